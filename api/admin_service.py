@@ -6,12 +6,15 @@ from dataclasses import asdict
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.api.cluster_status import (
+from quorumlog.api.admin.cluster_status import (
     EXPOSED_TAG,
     PUBLIC_TAG,
     ReplicationSummary,
     fill_replica_states,
 )
+from quorumlog.api.admin.machine_status import by_machine, without_repetitions
+from quorumlog.api.admin.object_check import check_objects
+from quorumlog.api.admin.usage_messages import TopicUsage, fill_node_usage
 from quorumlog.api.convert import (
     node_message,
     plan_message,
@@ -20,9 +23,6 @@ from quorumlog.api.convert import (
     settings_of,
     topic_message,
 )
-from quorumlog.api.machine_status import by_machine, without_repetitions
-from quorumlog.api.object_check import check_objects
-from quorumlog.api.usage_messages import TopicUsage, fill_node_usage
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.admin.topics import TopicAdmin

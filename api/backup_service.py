@@ -12,7 +12,7 @@ from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.objects import EXTENT_BYTES, decode_extents, encode_extents
 from quorumlog.errors import InvalidArgument, ProtocolError, StorageError, WrongCluster
-from quorumlog.log.batch import ENCRYPTED, iterate_batches
+from quorumlog.log.format.batch import ENCRYPTED, iterate_batches
 from quorumlog.log.state_snapshot import LogOrigin, decode_snapshot, encode_snapshot
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.types import GroupId, Index, Offset, Term

@@ -24,7 +24,7 @@ from quorumlog.errors import (
     ConditionFailed,
     QuorumlogError,
 )
-from quorumlog.log.batch import Draft
+from quorumlog.log.format.batch import Draft
 from quorumlog.log.key_index.joining import MAX_JOINED_BYTES
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.topic_id import topic_id_of
@@ -39,7 +39,7 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
-    from quorumlog.broker.reconcilers.balance import Plan
+    from quorumlog.broker.reconcilers.placement.balance import Plan
 
 
 def start_of(message: quorumlog_pb2.Start) -> Start:

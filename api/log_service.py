@@ -11,7 +11,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from quorumlog.api.call_streams import one_by_one
 from quorumlog.api.convert import (
     checkpoint_move_of,
     conditions_of,
@@ -23,13 +22,14 @@ from quorumlog.api.convert import (
     read_key_response,
     start_of,
 )
-from quorumlog.api.fetch_message import FetchMessage
-from quorumlog.api.produce_stream import METHOD as PRODUCE_STREAM
-from quorumlog.api.produce_stream import ProduceStream
-from quorumlog.api.selection_stream import SelectionStream
-from quorumlog.api.tail_readings import TailMessage, TailReadings
-from quorumlog.api.tail_stream import TailStream
-from quorumlog.api.write_attempts import in_its_epoch
+from quorumlog.api.reading.fetch_message import FetchMessage
+from quorumlog.api.reading.selection_stream import SelectionStream
+from quorumlog.api.reading.tail_readings import TailMessage, TailReadings
+from quorumlog.api.reading.tail_stream import TailStream
+from quorumlog.api.serving.call_streams import one_by_one
+from quorumlog.api.writing.produce_stream import METHOD as PRODUCE_STREAM
+from quorumlog.api.writing.produce_stream import ProduceStream
+from quorumlog.api.writing.write_attempts import in_its_epoch
 from quorumlog.broker.access.call_rules import rule_of
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.access.checked_call import CheckedCall

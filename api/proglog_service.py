@@ -13,9 +13,9 @@ from functools import partial
 from time import perf_counter
 from typing import Final
 
-from quorumlog.api.append_queue import AppendQueue
-from quorumlog.api.pipeline import ProducePipeline, Submission
-from quorumlog.api.topic_reader import records_of
+from quorumlog.api.reading.topic_reader import records_of
+from quorumlog.api.writing.append_queue import AppendQueue
+from quorumlog.api.writing.pipeline import ProducePipeline, Submission
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.admin.metadata_commands import CATCH_UP_TIMEOUT_S, apply_command
 from quorumlog.broker.admin.topics import creation
@@ -31,8 +31,8 @@ from quorumlog.errors import (
     QuorumlogError,
     TopicExists,
 )
-from quorumlog.log.batch import Draft
-from quorumlog.log.records import encode_record
+from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.records import encode_record
 from quorumlog.protocol._pb import proglog_pb2
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.metrics import RequestMetrics

@@ -7,7 +7,7 @@ from dataclasses import replace
 from itertools import count
 from typing import Final
 
-from quorumlog.api.topic_reader import TopicReader
+from quorumlog.api.reading.topic_reader import TopicReader
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.leader_relay import LeaderRelay
@@ -15,8 +15,8 @@ from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.values import ProduceAck
 from quorumlog.errors import InvalidArgument, OutcomeUnknown, QuorumlogError
-from quorumlog.log.batch import MAX_RECORDS_PER_BATCH, Draft
-from quorumlog.log.records import encode_fields
+from quorumlog.log.format.batch import MAX_RECORDS_PER_BATCH, Draft
+from quorumlog.log.format.records import encode_fields
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.types import MAX_BATCH_BYTES

@@ -7,9 +7,9 @@ from typing import Any, Protocol
 
 from quorumlog.api.admin_service import AdminService, AskProblems
 from quorumlog.api.log_service import LogService
-from quorumlog.api.methods import MethodTable
-from quorumlog.api.produce_request import parse_request
+from quorumlog.api.serving.methods import MethodTable
 from quorumlog.api.table_service import TABLES, TableService
+from quorumlog.api.writing.produce_request import parse_request
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.admin.topic_guard import TopicGuard
 from quorumlog.broker.admin.topics import TopicAdmin

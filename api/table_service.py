@@ -8,8 +8,8 @@ from functools import partial
 from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
-from quorumlog.api.call_streams import one_by_one
-from quorumlog.api.write_attempts import in_its_epoch
+from quorumlog.api.serving.call_streams import one_by_one
+from quorumlog.api.writing.write_attempts import in_its_epoch
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.leader_relay import LeaderRelay
@@ -17,7 +17,7 @@ from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.levels import LEVEL_0_3, too_low
 from quorumlog.broker.tables import NodeTables
 from quorumlog.errors import InvalidArgument, QuorumlogError, RecordTooLarge, UnknownTopic
-from quorumlog.log.records import content_size
+from quorumlog.log.format.records import content_size
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt, KnownEpochs, unconfirmed_refusal

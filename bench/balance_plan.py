@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from quorumlog.broker.metadata.model import MAX_PARTITIONS, PartitionInfo, Topic
-from quorumlog.broker.reconcilers.balance_plan import BalancePlanner
+from quorumlog.broker.reconcilers.placement.balance_plan import BalancePlanner
 from quorumlog.broker.reports.usage import Usage
 from quorumlog.node.core import tune_garbage_collector
 from quorumlog.ports import Space

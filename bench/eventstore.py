@@ -15,7 +15,7 @@ from bench.figures import Figure, Scale, in_turns, latency_percentiles, median_r
 from bench.projections import measure_projections
 from examples.local_cluster import LocalCluster
 from quorumlog.eventstore import EventStore, NewEvent
-from quorumlog.log.paths import KEY_INDEX_NAME
+from quorumlog.log.segments.paths import KEY_INDEX_NAME
 
 _EVENTS: Final = 1_000_000
 _PER_STREAM: Final = 10

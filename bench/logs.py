@@ -3,10 +3,10 @@
 from pathlib import Path
 from typing import Final
 
-from quorumlog.log.batch import Draft
 from quorumlog.log.config import FSYNC_NEVER, LogConfig
+from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.records import encode_body
 from quorumlog.log.log import Log
-from quorumlog.log.records import encode_body
 from quorumlog.ports import Disk
 from quorumlog.runtime.system import SystemClock, SystemDisk
 from quorumlog.types import RecordData

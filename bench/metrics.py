@@ -17,11 +17,11 @@ from bench.figures import Figure, Scale
 from bench.partitions import process_usage
 from examples.local_cluster import LocalCluster, NodeProcess, free_address
 from quorumlog import AsyncClient, RecordData
-from quorumlog.api.pipeline import Submission, observe_durations
+from quorumlog.api.writing.pipeline import Submission, observe_durations
 from quorumlog.broker.partition.traffic import Traffic
 from quorumlog.errors import Unavailable
-from quorumlog.log.batch import Draft
-from quorumlog.log.records import encode_record
+from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.records import encode_record
 from quorumlog.net.channels import CLIENT_OPTIONS, open_channel
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.group_keys import POSITION, Source

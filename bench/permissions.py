@@ -17,7 +17,7 @@ import grpc
 
 from bench.figures import Figure, Scale, in_turns
 from quorumlog import Rule, Tls
-from quorumlog.api.grpc_caller import CALL_DETAILS, GrpcCaller
+from quorumlog.api.serving.grpc_caller import CALL_DETAILS, GrpcCaller
 from quorumlog.broker.access.call_rules import rule_of
 from quorumlog.broker.access.checked_call import CheckedCall
 from quorumlog.broker.access.gate import Gate

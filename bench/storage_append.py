@@ -10,8 +10,8 @@ import quorumlog
 from bench.baselines import write_rate
 from bench.figures import Figure, Scale, in_turns, median_ratio, percent
 from bench.logs import SEGMENT_BYTES, draft_of, open_log
-from quorumlog.log.batch import HEADER_SIZE, Draft
-from quorumlog.log.records import encode_body
+from quorumlog.log.format.batch import HEADER_SIZE, Draft
+from quorumlog.log.format.records import encode_body
 from quorumlog.types import RecordData
 
 _BATCH_BYTES: Final = 64 * 1024

@@ -10,10 +10,10 @@ from typing import Final
 
 from bench.figures import Figure, Scale, in_turns, median_ratio, percent
 from bench.logs import MIB, draft_of, make_log, open_log, segment_paths
-from quorumlog.log.batch import HEADER_SIZE, Draft
+from quorumlog.log.format.batch import HEADER_SIZE, Draft
+from quorumlog.log.format.records import decode_records
 from quorumlog.log.log import Log
-from quorumlog.log.records import decode_records
-from quorumlog.log.segment import DATA_START
+from quorumlog.log.segments.segment import DATA_START
 
 _LOG_BYTES: Final = 256 * MIB
 _KIB: Final = 1024

@@ -11,9 +11,9 @@ from typing import Final
 from bench.figures import Figure, Scale, microseconds, percentile
 from bench.logs import FIRST_TIMESTAMP_MS, draft_of, make_log, open_log
 from bench.storage_memory import memory_of_open_log
-from quorumlog.log.batch import Draft, iterate_batches
+from quorumlog.log.format.batch import Draft, iterate_batches
+from quorumlog.log.format.records import decode_records
 from quorumlog.log.log import Log
-from quorumlog.log.records import decode_records
 
 _SMALL_BYTES: Final = 100_000_000
 _LARGE_BYTES: Final = 10_000_000_000

@@ -11,7 +11,7 @@ from bench.child import run_child
 from bench.figures import Figure, Scale, in_turns, median_ratio
 from bench.logs import SEGMENT_BYTES, make_log, open_log
 from bench.sparse_disk import SparseDisk
-from quorumlog.log.batch import Draft
+from quorumlog.log.format.batch import Draft
 from quorumlog.types import MAX_BATCH_BYTES
 
 _BATCHES_IN_SEGMENT: Final = SEGMENT_BYTES // MAX_BATCH_BYTES - 1

@@ -12,8 +12,8 @@ from typing import Final
 import quorumlog
 from bench.baselines import BareGroupCommit
 from bench.figures import Figure, Scale, in_turns, median_ratio, percent
-from quorumlog.log.batch import HEADER_SIZE
-from quorumlog.log.records import encode_body
+from quorumlog.log.format.batch import HEADER_SIZE
+from quorumlog.log.format.records import encode_body
 from quorumlog.types import RecordData
 
 _VALUE: Final = bytes(256)

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 import quorumlog
 from bench.figures import Figure, Scale
 from quorumlog.eventstore import NewEvent
-from quorumlog.local.idle import IDLE_AFTER_S
+from quorumlog.local.node.idle import IDLE_AFTER_S
 
 _DIRECTORIES: Final = 200
 _DESCRIPTORS: Final = 1024

@@ -20,11 +20,11 @@ from typing import Final, NamedTuple
 from bench.figures import Figure, Scale, in_turns, median_ratio, percent
 from examples.local_cluster import LocalCluster, Place, free_address
 from quorumlog import AsyncClient, Client
+from quorumlog.client.admin.member_views import workers_of
 from quorumlog.client.grpc_transport import GrpcConnector
-from quorumlog.client.member_views import workers_of
 from quorumlog.client.transport import LOG_SERVICE
-from quorumlog.log.batch import Draft
-from quorumlog.log.records import encode_body
+from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.records import encode_body
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import RecordData
 

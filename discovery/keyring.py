@@ -19,7 +19,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorumlog.errors import ConfigError, InvalidArgument
-from quorumlog.log.key_ring import check_trust
+from quorumlog.log.segments.key_ring import check_trust
 from quorumlog.runtime.system import SystemDisk, absolute_path, sync_descriptor
 
 KEY_SIZES: Final = (16, 24, 32)

@@ -7,7 +7,7 @@ from quorumlog.errors import ConfigError
 from quorumlog.scalars import convert_fields
 
 if TYPE_CHECKING:
-    from quorumlog.log.key_ring import KeyRing
+    from quorumlog.log.segments.key_ring import KeyRing
 
 FSYNC_ALWAYS: Final = "always"
 FSYNC_INTERVAL: Final = "interval"

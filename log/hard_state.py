@@ -1,7 +1,7 @@
 """Stores Raft's term and vote (Raft §5.1, figure 2: persistent state on all servers).
 
-The file has two slots and a copy of each (:mod:`quorumlog.log.slots`, magic ``QLH`` and version 1),
-with this payload, little-endian:
+The file has two slots and a copy of each (:mod:`quorumlog.log.segments.slots`, magic ``QLH`` and
+version 1), with this payload, little-endian:
 
 ======  ====  ========  ========================================================================
 offset  size  field     meaning
@@ -17,9 +17,9 @@ from typing import Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, DiskFull, InvalidArgument, LogFenced
-from quorumlog.log.disk_errors import is_full, shortage_of
-from quorumlog.log.paths import parent_of
-from quorumlog.log.slots import SlotPair
+from quorumlog.log.segments.disk_errors import is_full, shortage_of
+from quorumlog.log.segments.paths import parent_of
+from quorumlog.log.segments.slots import SlotPair
 from quorumlog.ports import Disk, File
 from quorumlog.types import NodeId, Term
 

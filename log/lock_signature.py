@@ -2,13 +2,13 @@
 
 The error for a locked log names that process. The file also distinguishes releases: release 0.1
 writes ``<process id>\\n``, later ones write ``<process id> \\n``. Release 0.1 does not update the
-list of segments (:mod:`quorumlog.log.segment_list`). So a list that is older than its work is
-ignored.
+list of segments (:mod:`quorumlog.log.opening.segment_list`). So a list that is older than its work
+is ignored.
 """
 
 from contextlib import suppress
 
-from quorumlog.log.paths import LOCK_NAME
+from quorumlog.log.segments.paths import LOCK_NAME
 from quorumlog.ports import Disk
 
 _MAX_BYTES = 20

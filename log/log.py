@@ -3,20 +3,20 @@
 from collections.abc import Sequence
 
 from quorumlog.errors import InvariantViolation
-from quorumlog.log.batch import Batch, BatchHeader, Draft, Kind
 from quorumlog.log.config import LogConfig
 from quorumlog.log.filtering.indexer import Indexer
-from quorumlog.log.flusher import Flushed, Flusher
-from quorumlog.log.layout import Layout
-from quorumlog.log.readable import ReadableLog
-from quorumlog.log.reader import Fetched
-from quorumlog.log.recovery import RecoveryReport, recover
-from quorumlog.log.segment_files import SegmentFiles
-from quorumlog.log.segment_list_updater import SegmentListUpdater
-from quorumlog.log.segment_maintenance import SegmentInfo, SegmentMaintenance
-from quorumlog.log.state import LogState
-from quorumlog.log.view import LogView
-from quorumlog.log.writer import SegmentWriter
+from quorumlog.log.format.batch import Batch, BatchHeader, Draft, Kind
+from quorumlog.log.memory.layout import Layout
+from quorumlog.log.memory.state import LogState
+from quorumlog.log.opening.recovery import RecoveryReport, recover
+from quorumlog.log.reading.readable import ReadableLog
+from quorumlog.log.reading.reader import Fetched
+from quorumlog.log.reading.view import LogView
+from quorumlog.log.segments.segment_files import SegmentFiles
+from quorumlog.log.writing.flusher import Flushed, Flusher
+from quorumlog.log.writing.segment_list_updater import SegmentListUpdater
+from quorumlog.log.writing.segment_maintenance import SegmentInfo, SegmentMaintenance
+from quorumlog.log.writing.writer import SegmentWriter
 from quorumlog.ports import Clock, Disk
 from quorumlog.types import Index, Offset
 
@@ -77,8 +77,9 @@ class Log(ReadableLog):
         log are durable. Corruption of older segments is found when they are read.
 
         With ``is_complete``, a log with missing or outdated files is refused, and a list of
-        segments is kept next to them (:mod:`quorumlog.log.segment_list`). Use it for the only copy
-        of a log and for voting replicas. Without it, missing files are found when they are read.
+        segments is kept next to them (:mod:`quorumlog.log.opening.segment_list`). Use it for the
+        only copy of a log and for voting replicas. Without it, missing files are found when they
+        are read.
 
         Raises:
             Corrupt: data that may have been acknowledged is damaged. Nothing was changed.

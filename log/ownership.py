@@ -16,9 +16,9 @@ from contextlib import suppress
 from typing import Final
 
 from quorumlog.errors import ForeignLog, LogLocked, OwnedByNode
-from quorumlog.log.batch import Kind
+from quorumlog.log.format.batch import Kind
 from quorumlog.log.log import Log
-from quorumlog.log.paths import LOCK_NAME, first_indexes_of, parent_of
+from quorumlog.log.segments.paths import LOCK_NAME, first_indexes_of, parent_of
 from quorumlog.log.state_snapshot import snapshot_index_of
 from quorumlog.ports import Disk, Lock
 from quorumlog.types import GroupId, NodeId

@@ -20,7 +20,8 @@ offset  size  field                 meaning
 ======  ====  ====================  ============================================================
 
 An *installed* state came from another replica, whose log begins after the end of this one
-(:mod:`quorumlog.log.install`). Version 2 has the start of that log before the configuration:
+(:mod:`quorumlog.log.opening.install`). Version 2 has the start of that log before the
+configuration:
 
 ======  ====  ====================  ============================================================
 48      8     start_index           index of its first batch, at most index + 1
@@ -40,8 +41,8 @@ from typing import Final
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import StorageError
-from quorumlog.log.batch import MAX_BODY_BYTES
-from quorumlog.log.fast_dataclass import fast_dataclass
+from quorumlog.log.format.batch import MAX_BODY_BYTES
+from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.ports import Disk
 from quorumlog.types import Index, Offset, Term
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorumlog.errors import InvariantViolation
-from quorumlog.log.batch import HEADER_SIZE, Batch, Kind
+from quorumlog.log.format.batch import HEADER_SIZE, Batch, Kind
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.replication.barriers import Barriers

@@ -11,8 +11,8 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import DiskFull
-from quorumlog.log.flusher import Flushed
 from quorumlog.log.hard_state import HardStateFile
+from quorumlog.log.writing.flusher import Flushed
 from quorumlog.ports import Clock, Worker
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.raft import Role

@@ -10,12 +10,12 @@ from typing import Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, StorageError
-from quorumlog.log.batch import Kind
+from quorumlog.log.format.batch import Kind
 from quorumlog.log.hard_state import HardState, HardStateFile
-from quorumlog.log.install import commit_install
 from quorumlog.log.log import Log, LogConfig
+from quorumlog.log.opening.install import commit_install
 from quorumlog.log.ownership import ReplicaOwner
-from quorumlog.log.paths import SEGMENT_SUFFIX
+from quorumlog.log.segments.paths import SEGMENT_SUFFIX
 from quorumlog.log.state_snapshot import StateSnapshot, load_newest
 from quorumlog.ports import Clock, Disk
 from quorumlog.replication.catch_up.replica_removal import (
@@ -208,7 +208,7 @@ class GroupFiles:
         return Members.decode(known.configuration), entries
 
     def commit_install(self, group: GroupId) -> None:
-        """See :func:`quorumlog.log.install.commit_install`."""
+        """See :func:`quorumlog.log.opening.install.commit_install`."""
         commit_install(self._disk, self.path_of(group))
 
     def start_resync(self, group: GroupId, reason: str) -> str | None:

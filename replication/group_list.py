@@ -33,9 +33,9 @@ from typing import Final
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import DiskFull, ProtocolError, StorageError
-from quorumlog.log.disk_errors import is_full, shortage_of
 from quorumlog.log.hard_state import read_hard_state
-from quorumlog.log.paths import parent_of
+from quorumlog.log.segments.disk_errors import is_full, shortage_of
+from quorumlog.log.segments.paths import parent_of
 from quorumlog.ports import Disk
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.runtime.logger import get_logger

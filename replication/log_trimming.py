@@ -21,7 +21,7 @@ from quorumlog.errors import (
     QuorumlogError,
     Unavailable,
 )
-from quorumlog.log.batch import Draft
+from quorumlog.log.format.batch import Draft
 from quorumlog.ports import Clock
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.idleness import Idleness

@@ -6,10 +6,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from quorumlog.errors import DiskFull
-from quorumlog.log.batch import Kind
-from quorumlog.log.flusher import Flushed
+from quorumlog.log.format.batch import Kind
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log
+from quorumlog.log.writing.flusher import Flushed
 from quorumlog.ports import Clock, Worker
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.messages import Message

@@ -7,7 +7,7 @@ from operator import itemgetter
 from typing import Any
 
 from quorumlog.errors import NotLeader
-from quorumlog.log.batch import HEADER_SIZE, Batch, BatchHeader
+from quorumlog.log.format.batch import HEADER_SIZE, Batch, BatchHeader
 from quorumlog.types import Index
 
 _Proposal = tuple[Index, int, int, "asyncio.Future[Any]"]

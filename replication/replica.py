@@ -22,7 +22,7 @@ from quorumlog.errors import (
     ProtocolError,
     Unavailable,
 )
-from quorumlog.log.batch import HEADER_SIZE, Batch, Draft
+from quorumlog.log.format.batch import HEADER_SIZE, Batch, Draft
 from quorumlog.log.hard_state import HardStateFile
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import StateSnapshot

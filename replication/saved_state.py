@@ -12,10 +12,10 @@ from typing import Any, Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError, StorageError
-from quorumlog.log.batch import HEADER_SIZE, Batch, BatchHeader, Kind
-from quorumlog.log.disk_errors import is_full
+from quorumlog.log.format.batch import HEADER_SIZE, Batch, BatchHeader, Kind
 from quorumlog.log.log import Log
-from quorumlog.log.segment import placeholder_header
+from quorumlog.log.segments.disk_errors import is_full
+from quorumlog.log.segments.segment import placeholder_header
 from quorumlog.log.state_snapshot import (
     FoundSnapshot,
     LogOrigin,

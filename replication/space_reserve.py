@@ -20,7 +20,7 @@ from threading import Lock
 from typing import Final, TypeVar
 
 from quorumlog.errors import DiskFull
-from quorumlog.log.disk_errors import is_full
+from quorumlog.log.segments.disk_errors import is_full
 from quorumlog.ports import Disk
 
 T = TypeVar("T")

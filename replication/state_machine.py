@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Final, Protocol, runtime_checkable
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.log.batch import Batch, BatchHeader
+from quorumlog.log.format.batch import Batch, BatchHeader
 from quorumlog.types import Index, Offset
 
 

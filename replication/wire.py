@@ -20,7 +20,7 @@ import struct
 from typing import Any, Final
 
 from quorumlog.errors import ProtocolError
-from quorumlog.log.batch import ENCRYPTED, Batch, iterate_batches
+from quorumlog.log.format.batch import ENCRYPTED, Batch, iterate_batches
 from quorumlog.replication.core.messages import (
     AppendRequest,
     AppendResponse,

@@ -59,11 +59,15 @@ TWINS: Final = (
     Twin("client.blocking.queue.SyncQueue", "client.groups.queue.Queue", "_queue"),
     Twin("client.blocking.queue.SyncJob", "client.groups.jobs.Job"),
     Twin("client.groups.admin.SyncGroup", "client.groups.admin.Group", "_group"),
-    Twin("client.permissions.SyncPermissions", "client.permissions.Permissions", "_permissions"),
-    Twin("client.blocking.topic_log.TopicLog", "client.topic_log.AsyncTopicLog", "_log"),
+    Twin(
+        "client.admin.permissions.SyncPermissions",
+        "client.admin.permissions.Permissions",
+        "_permissions",
+    ),
+    Twin("client.blocking.topic_log.TopicLog", "client.events.topic_log.AsyncTopicLog", "_log"),
     Twin(
         "client.blocking.topic_log.TopicSnapshots",
-        "client.topic_snapshots.AsyncTopicSnapshots",
+        "client.events.topic_snapshots.AsyncTopicSnapshots",
         "_snapshots",
     ),
     Twin(
@@ -86,7 +90,10 @@ TWINS: Final = (
     Twin("coordination.transactions.Transaction", "coordination.transactions.AsyncTransaction"),
 )
 DOCSTRINGS_ONLY: Final = (
-    Twin("client.blocking.topic_store.TopicEventStore", "client.topic_store.AsyncTopicEventStore"),
+    Twin(
+        "client.blocking.topic_store.TopicEventStore",
+        "client.events.topic_store.AsyncTopicEventStore",
+    ),
     Twin("eventstore.aio.AsyncEventStore", "eventstore.store.EventStore"),
     Twin("eventstore.aggregates.api.AsyncAggregates", "eventstore.aggregates.api.Aggregates"),
     Twin("eventstore.aio_subscription.AsyncSubscription", "eventstore.subscription.Subscription"),

@@ -11,7 +11,7 @@ from google.protobuf import descriptor_pool
 from google.protobuf.json_format import ParseDict
 from google.protobuf.message_factory import GetMessageClass
 
-import quorumlog.node.server  # noqa: F401  (it imports the descriptors of the other services)
+import quorumlog.node.ports.server  # noqa: F401  (it imports the descriptors of the other services)
 from quorumlog.broker.access.call_rules import (
     MISSING_TOPIC,
     RULES,

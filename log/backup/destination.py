@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from quorumlog.errors import LogLocked, UnusableDirectory
 from quorumlog.log.ownership import check_not_owned
-from quorumlog.log.paths import parent_of
+from quorumlog.log.segments.paths import parent_of
 from quorumlog.ports import Disk, Lock
 
 MANIFEST_NAME: Final = "backup.json"

@@ -9,13 +9,13 @@ from contextlib import closing
 from typing import Final
 
 from quorumlog.errors import ConfigError, KeyMissing, WrongKey
-from quorumlog.log.batch import HEADER_SIZE, Batch
-from quorumlog.log.cipher import SegmentCipher
 from quorumlog.log.following.follower import segments_among
-from quorumlog.log.key_ring import KeyRing
-from quorumlog.log.scan import Scan
-from quorumlog.log.segment import DATA_START, header_before
-from quorumlog.log.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
+from quorumlog.log.format.batch import HEADER_SIZE, Batch
+from quorumlog.log.segments.cipher import SegmentCipher
+from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.log.segments.scan import Scan
+from quorumlog.log.segments.segment import DATA_START, header_before
+from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
 from quorumlog.ports import Disk
 
 

@@ -8,8 +8,8 @@ from quorumlog.errors import UnusableDirectory
 from quorumlog.log.backup.destination import Destination, read_manifest
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
-from quorumlog.log.mark import MarkPages
-from quorumlog.log.paths import first_indexes_of, segment_name
+from quorumlog.log.segments.mark import MarkPages
+from quorumlog.log.segments.paths import first_indexes_of, segment_name
 from quorumlog.ports import Clock, Disk
 
 KIND = "log"

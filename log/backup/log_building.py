@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from contextlib import closing
 
-from quorumlog.log.batch import Batch
 from quorumlog.log.config import LogConfig
-from quorumlog.log.install import create_first_segment
+from quorumlog.log.format.batch import Batch
 from quorumlog.log.log import Log
-from quorumlog.log.paths import parent_of
+from quorumlog.log.opening.install import create_first_segment
+from quorumlog.log.segments.paths import parent_of
 from quorumlog.log.state_snapshot import LogOrigin
 from quorumlog.ports import Clock, Disk
 from quorumlog.types import Index, Term

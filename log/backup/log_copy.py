@@ -25,17 +25,17 @@ from typing import Final
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, IncompleteLog, StorageError, UnusableDirectory
 from quorumlog.log.backup.left_out import LeftOut
-from quorumlog.log.batch import BatchHeader
 from quorumlog.log.config import LogConfig
 from quorumlog.log.following.follower import segments_among
-from quorumlog.log.index_files import seal_of, write_index
-from quorumlog.log.mark import MARKS_START, Mark, MarkPages
-from quorumlog.log.paths import first_indexes_of, index_path_of, segment_name
-from quorumlog.log.scan import Scan
-from quorumlog.log.segment import DATA_START, header_at_mark, header_before
-from quorumlog.log.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
-from quorumlog.log.segment_list import entries_of, forget_list, save_list
-from quorumlog.log.sparse_index import SparseIndex
+from quorumlog.log.format.batch import BatchHeader
+from quorumlog.log.opening.segment_list import entries_of, forget_list, save_list
+from quorumlog.log.segments.index_files import seal_of, write_index
+from quorumlog.log.segments.mark import MARKS_START, Mark, MarkPages
+from quorumlog.log.segments.paths import first_indexes_of, index_path_of, segment_name
+from quorumlog.log.segments.scan import Scan
+from quorumlog.log.segments.segment import DATA_START, header_at_mark, header_before
+from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
+from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.ports import Disk, File
 from quorumlog.types import Index, Offset, Term
 

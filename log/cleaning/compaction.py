@@ -17,16 +17,16 @@ from quorumlog.log.cleaning.compaction_plan import (
 from quorumlog.log.cleaning.key_map import PRODUCER_BYTES, NewestBatches
 from quorumlog.log.cleaning.record_ages import SteadyClock
 from quorumlog.log.cleaning.segment_rewrite import SegmentRewriter
-from quorumlog.log.compacted_file import remove_attempts
-from quorumlog.log.disk_errors import is_full, shortage_of
 from quorumlog.log.log import Log, SegmentInfo
 from quorumlog.log.pacer import Pacer, Stopped, StopSignal
+from quorumlog.log.segments.disk_errors import is_full, shortage_of
+from quorumlog.log.writing.compacted_file import remove_attempts
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.retention import Retention
 from quorumlog.types import Offset
 
 if TYPE_CHECKING:
-    from quorumlog.log.key_ring import KeyRing
+    from quorumlog.log.segments.key_ring import KeyRing
 
 _PRODUCERS_PART: Final = 8
 """Producers get this fraction of ``map_bytes``, as a divisor. Keys get the rest."""

@@ -14,7 +14,6 @@ from typing import Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, InvalidBatch
-from quorumlog.log.batch import Batch, BatchHeader, Kind
 from quorumlog.log.cleaning.compaction_plan import (
     NO_HORIZON,
     CleanState,
@@ -33,12 +32,13 @@ from quorumlog.log.cleaning.key_map import KeyMap, NewestBatches
 from quorumlog.log.cleaning.record_filter import FilteredBatch, FilterRules, filter_batch
 from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT
 from quorumlog.log.cleaning.segment_rewrite import SegmentRewriter
+from quorumlog.log.format.batch import Batch, BatchHeader, Kind
+from quorumlog.log.format.records import iterate_keyed
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.log import Log
-from quorumlog.log.records import iterate_keyed
-from quorumlog.log.segment import DATA_START
-from quorumlog.log.segment_files import SegmentChanged
-from quorumlog.log.segment_maintenance import SegmentInfo
+from quorumlog.log.segments.segment import DATA_START
+from quorumlog.log.segments.segment_files import SegmentChanged
+from quorumlog.log.writing.segment_maintenance import SegmentInfo
 from quorumlog.ports import Clock
 from quorumlog.protocol.retention import Retention
 from quorumlog.types import Offset

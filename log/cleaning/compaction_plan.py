@@ -83,7 +83,7 @@ def _check_range(name: str, number: float, low: float, high: float) -> None:
 
 class CleanableSegment(SegmentExtent, Protocol):
     """What a plan needs to know of a segment, see
-    :class:`quorumlog.log.segment_maintenance.SegmentInfo`."""
+    :class:`quorumlog.log.writing.segment_maintenance.SegmentInfo`."""
 
     @property
     def first_index(self) -> Index: ...

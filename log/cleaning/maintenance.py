@@ -9,7 +9,7 @@ from quorumlog.log.cleaning.compaction_plan import should_roll_to_compact
 from quorumlog.log.cleaning.record_ages import RecordAges
 from quorumlog.log.cleaning.retention import find_deletable
 from quorumlog.log.log import Log
-from quorumlog.log.segment_maintenance import SegmentInfo
+from quorumlog.log.writing.segment_maintenance import SegmentInfo
 from quorumlog.ports import Clock
 from quorumlog.protocol.retention import Retention
 from quorumlog.runtime.backoff import Backoff

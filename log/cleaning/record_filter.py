@@ -9,7 +9,9 @@ from dataclasses import replace
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.log.batch import (
+from quorumlog.log.cleaning.compaction_plan import Order
+from quorumlog.log.cleaning.key_map import KeyMap, NewestBatches
+from quorumlog.log.format.batch import (
     CODEC_NONE,
     MAX_BODY_BYTES,
     MAX_GAP,
@@ -19,12 +21,10 @@ from quorumlog.log.batch import (
     Kind,
     gap_batch,
 )
-from quorumlog.log.cleaning.compaction_plan import Order
-from quorumlog.log.cleaning.key_map import KeyMap, NewestBatches
-from quorumlog.log.compression import shrink
+from quorumlog.log.format.compression import shrink
+from quorumlog.log.format.records import encode_sparse_body, iterate_keyed
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.key_index.versions import remaining_versions
-from quorumlog.log.records import encode_sparse_body, iterate_keyed
 from quorumlog.types import Buffer, Offset
 
 

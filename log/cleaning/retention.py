@@ -20,7 +20,7 @@ ROLLS_PER_LIMIT: Final = 4
 
 class SegmentExtent(Protocol):
     """What retention needs to know of a segment, see
-    :class:`quorumlog.log.segment_maintenance.SegmentInfo`."""
+    :class:`quorumlog.log.writing.segment_maintenance.SegmentInfo`."""
 
     @property
     def base_offset(self) -> Offset: ...

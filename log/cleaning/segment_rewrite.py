@@ -5,26 +5,26 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import Corrupt
-from quorumlog.log.batch import Batch, BatchHeader
-from quorumlog.log.cipher import SegmentCipher
 from quorumlog.log.cleaning.compaction_plan import CleanState
 from quorumlog.log.cleaning.record_filter import with_gaps
-from quorumlog.log.compacted_file import CompactedFile
+from quorumlog.log.format.batch import Batch, BatchHeader
 from quorumlog.log.log import Log
-from quorumlog.log.mark import Mark
 from quorumlog.log.pacer import Pacer
-from quorumlog.log.paths import parent_of
-from quorumlog.log.reader import Range, read_batches
-from quorumlog.log.segment import DATA_START
-from quorumlog.log.segment_files import OpenSegment, SegmentChanged, SegmentFiles
-from quorumlog.log.segment_header import SegmentHeader
-from quorumlog.log.segment_maintenance import SegmentInfo
-from quorumlog.log.sparse_index import Entry
+from quorumlog.log.reading.reader import Range, read_batches
+from quorumlog.log.segments.cipher import SegmentCipher
+from quorumlog.log.segments.mark import Mark
+from quorumlog.log.segments.paths import parent_of
+from quorumlog.log.segments.segment import DATA_START
+from quorumlog.log.segments.segment_files import OpenSegment, SegmentChanged, SegmentFiles
+from quorumlog.log.segments.segment_header import SegmentHeader
+from quorumlog.log.segments.sparse_index import Entry
+from quorumlog.log.writing.compacted_file import CompactedFile
+from quorumlog.log.writing.segment_maintenance import SegmentInfo
 from quorumlog.ports import Clock, Disk
 from quorumlog.types import Index, Offset, Term
 
 if TYPE_CHECKING:
-    from quorumlog.log.key_ring import KeyRing
+    from quorumlog.log.segments.key_ring import KeyRing
 
 _READ_BYTES: Final = 1024 * 1024
 _INDEX_INTERVAL_BYTES: Final = 32 * 1024

@@ -8,11 +8,11 @@ import re
 from typing import Final
 
 from quorumlog.errors import QuorumlogError
-from quorumlog.log.batch import CODEC_NONE, Batch
-from quorumlog.log.compression import decompress
-from quorumlog.log.record_cut import MAX_TIME_BYTES, TIME_TAG, Unusual, cut_field
-from quorumlog.log.state import LogState
-from quorumlog.log.view import LogView
+from quorumlog.log.format.batch import CODEC_NONE, Batch
+from quorumlog.log.format.compression import decompress
+from quorumlog.log.format.record_cut import MAX_TIME_BYTES, TIME_TAG, Unusual, cut_field
+from quorumlog.log.memory.state import LogState
+from quorumlog.log.reading.view import LogView
 
 _SAMPLE_BYTES: Final = 256 * 1024
 _MIN_RECORDS: Final = 64

@@ -14,7 +14,8 @@ from google.protobuf.message import DecodeError
 from quorumlog.errors import InvalidBatch
 from quorumlog.log._pb.columns_pb2 import MergedBatch, TimesBatch
 from quorumlog.log._pb.record_pb2 import Record, RecordBatch
-from quorumlog.log.batch import (
+from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.format.batch import (
     CODEC_NONE,
     MAX_BODY_BYTES,
     SPARSE,
@@ -25,10 +26,9 @@ from quorumlog.log.batch import (
     iterate_batches,
     join_batches,
 )
-from quorumlog.log.compression import decompress, shrink
-from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.format.compression import decompress, shrink
+from quorumlog.log.format.records import parse_message
 from quorumlog.log.key_index.versions import versions_of
-from quorumlog.log.records import parse_message
 from quorumlog.types import Offset
 
 Bounds = tuple[int, int]

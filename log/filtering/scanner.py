@@ -6,19 +6,19 @@ from threading import RLock
 from typing import Final, NamedTuple, Protocol
 
 from quorumlog.errors import IndexOutOfRange, OffsetOutOfRange, QuorumlogError
-from quorumlog.log.batch import Batch
-from quorumlog.log.cipher import encrypted_size
-from quorumlog.log.compression import first_batches
-from quorumlog.log.disk_errors import is_interruption
 from quorumlog.log.filtering.matching import Bounds, bounds_of, matching
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.filtering.time_index import MAX_RANGES, TimeIndex, load_ranges, write_ranges
-from quorumlog.log.lookup import Lookup
-from quorumlog.log.mark import MarkPages
-from quorumlog.log.paths import lone_time_indexes, times_path_of
-from quorumlog.log.reader import read_headers
-from quorumlog.log.segment import Segment
-from quorumlog.log.state import LogState
+from quorumlog.log.format.batch import Batch
+from quorumlog.log.format.compression import first_batches
+from quorumlog.log.memory.state import LogState
+from quorumlog.log.reading.lookup import Lookup
+from quorumlog.log.reading.reader import read_headers
+from quorumlog.log.segments.cipher import encrypted_size
+from quorumlog.log.segments.disk_errors import is_interruption
+from quorumlog.log.segments.mark import MarkPages
+from quorumlog.log.segments.paths import lone_time_indexes, times_path_of
+from quorumlog.log.segments.segment import Segment
 from quorumlog.ports import Disk
 
 _STEP_BYTES: Final = 512 * 1024
@@ -39,7 +39,7 @@ class Scanned(NamedTuple):
 
 
 class View(Protocol):
-    """What a scanner needs of :class:`quorumlog.log.view.LogView`, which creates it."""
+    """What a scanner needs of :class:`quorumlog.log.reading.view.LogView`, which creates it."""
 
     def index_of_offset(self, offset: int) -> int: ...
 

@@ -26,7 +26,7 @@ from operator import itemgetter
 from typing import Final, NamedTuple
 
 from quorumlog.errors import Corrupt, ProtocolError
-from quorumlog.log.batch import (
+from quorumlog.log.format.batch import (
     HEADER_SIZE,
     MAX_BODY_BYTES,
     BatchHeader,
@@ -34,10 +34,10 @@ from quorumlog.log.batch import (
     Kind,
     iterate_batches,
 )
-from quorumlog.log.disk_errors import is_interruption
-from quorumlog.log.paths import times_path_of
-from quorumlog.log.segment_files import OpenSegment
-from quorumlog.log.segment_header import HEADER_BYTES
+from quorumlog.log.segments.disk_errors import is_interruption
+from quorumlog.log.segments.paths import times_path_of
+from quorumlog.log.segments.segment_files import OpenSegment
+from quorumlog.log.segments.segment_header import HEADER_BYTES
 from quorumlog.ports import Disk
 
 _MAGIC: Final = b"QLT\x01"

@@ -2,12 +2,12 @@
 
 from collections.abc import Sequence
 
-from quorumlog.log.batch import BatchHeader
-from quorumlog.log.mark import Mark, MarkPages
-from quorumlog.log.scan import sample_headers
-from quorumlog.log.segment import Segment, first_mark
-from quorumlog.log.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
-from quorumlog.log.sparse_index import SparseIndex
+from quorumlog.log.format.batch import BatchHeader
+from quorumlog.log.segments.mark import Mark, MarkPages
+from quorumlog.log.segments.scan import sample_headers
+from quorumlog.log.segments.segment import Segment, first_mark
+from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
+from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.ports import Disk, File
 from quorumlog.types import Index, Offset
 

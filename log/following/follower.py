@@ -16,9 +16,15 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, IncompleteLog, StorageError, UnusableDirectory
-from quorumlog.log.batch import Batch
-from quorumlog.log.cipher import SegmentCipher
-from quorumlog.log.completeness import (
+from quorumlog.log.config import LogConfig
+from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.following.active_segment import ActiveSegment, header_in
+from quorumlog.log.following.read_only import ReadOnlyDisk
+from quorumlog.log.format.batch import Batch
+from quorumlog.log.memory.layout import Layout
+from quorumlog.log.memory.state import LogState
+from quorumlog.log.memory.tail import Tail
+from quorumlog.log.opening.completeness import (
     check_compacted,
     check_no_lone_index,
     check_own_index,
@@ -28,28 +34,27 @@ from quorumlog.log.completeness import (
     check_start,
     end_behind,
 )
-from quorumlog.log.config import LogConfig
-from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.following.active_segment import ActiveSegment, header_in
-from quorumlog.log.following.read_only import ReadOnlyDisk
-from quorumlog.log.interrupted_operations import is_obsolete_compaction
-from quorumlog.log.layout import Layout
-from quorumlog.log.mark import Mark
-from quorumlog.log.paths import compacted_range_of, first_indexes_of, segment_paths
-from quorumlog.log.readable import ReadableLog
-from quorumlog.log.segment import Segment, header_at_mark
-from quorumlog.log.segment_files import OpenSegment, SegmentChanged, SegmentFiles, unreadable
-from quorumlog.log.segment_header import HEADER_BYTES, decode_segment_header
-from quorumlog.log.segment_list import Listed, load_list
-from quorumlog.log.state import LogState
-from quorumlog.log.tail import Tail
-from quorumlog.log.view import STREAM_BYTES, LogView
+from quorumlog.log.opening.interrupted_operations import is_obsolete_compaction
+from quorumlog.log.opening.segment_list import Listed, load_list
+from quorumlog.log.reading.readable import ReadableLog
+from quorumlog.log.reading.view import STREAM_BYTES, LogView
+from quorumlog.log.segments.cipher import SegmentCipher
+from quorumlog.log.segments.mark import Mark
+from quorumlog.log.segments.paths import compacted_range_of, first_indexes_of, segment_paths
+from quorumlog.log.segments.segment import Segment, header_at_mark
+from quorumlog.log.segments.segment_files import (
+    OpenSegment,
+    SegmentChanged,
+    SegmentFiles,
+    unreadable,
+)
+from quorumlog.log.segments.segment_header import HEADER_BYTES, decode_segment_header
 from quorumlog.ports import Clock, Disk
 from quorumlog.types import Index, Offset
 
 if TYPE_CHECKING:
     from quorumlog.log.filtering.scanner import Scanned
-    from quorumlog.log.key_ring import KeyRing
+    from quorumlog.log.segments.key_ring import KeyRing
 
 T = TypeVar("T")
 
@@ -251,7 +256,8 @@ class FollowedLog:
             self._active = listing.active
 
     def _list_complete(self) -> "_Listing":
-        """The first listing. The log has to be complete, see :mod:`quorumlog.log.completeness`.
+        """The first listing. The log has to be complete, see
+        :mod:`quorumlog.log.opening.completeness`.
 
         The writer may change files in the meantime, so a missing file counts only if it is missing
         twice.

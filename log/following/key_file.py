@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from quorumlog.log.key_ring import KeyRing
+from quorumlog.log.segments.key_ring import KeyRing
 
 
 class ReloadingKeyRing(KeyRing):

@@ -8,7 +8,7 @@ from google.protobuf.message import DecodeError
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError, Corrupt, InvalidBatch, ProtocolError, StorageError
 from quorumlog.log._pb.record_pb2 import RecordBatch
-from quorumlog.log.batch import (
+from quorumlog.log.format.batch import (
     CODEC_NONE,
     ENCRYPTED,
     Batch,
@@ -17,11 +17,11 @@ from quorumlog.log.batch import (
     check_body,
     header_of,
 )
-from quorumlog.log.cipher import SegmentCipher
-from quorumlog.log.key_ring import KeyRing
-from quorumlog.log.records import parse_records
-from quorumlog.log.segment_header import SegmentHeader
-from quorumlog.log.sparse_index import Entry, SparseIndex
+from quorumlog.log.format.records import parse_records
+from quorumlog.log.segments.cipher import SegmentCipher
+from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.log.segments.segment_header import SegmentHeader
+from quorumlog.log.segments.sparse_index import Entry, SparseIndex
 from quorumlog.types import Buffer
 
 

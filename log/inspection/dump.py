@@ -11,8 +11,8 @@ from quorumlog.errors import (
     StorageError,
     UnusableDirectory,
 )
-from quorumlog.log.batch import ENCRYPTED, HEADER_SIZE, Batch, Kind, decode_header
-from quorumlog.log.cipher import SegmentCipher
+from quorumlog.log.format.batch import ENCRYPTED, HEADER_SIZE, Batch, Kind, decode_header
+from quorumlog.log.format.records import decode_records
 from quorumlog.log.inspection.damage import Finding, Flaw, Point, Severity, Span
 from quorumlog.log.inspection.examine import begin_of, examine
 from quorumlog.log.inspection.examined import Examined, Task
@@ -20,9 +20,9 @@ from quorumlog.log.inspection.find_logs import is_locked
 from quorumlog.log.inspection.inventory import SegmentFile, take_inventory
 from quorumlog.log.inspection.log_walk import OPEN_ATTEMPTS
 from quorumlog.log.inspection.survey import Run
-from quorumlog.log.key_ring import KeyRing
-from quorumlog.log.records import decode_records
-from quorumlog.log.segment_files import SegmentChanged
+from quorumlog.log.segments.cipher import SegmentCipher
+from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.log.segments.segment_files import SegmentChanged
 from quorumlog.ports import Disk, File
 from quorumlog.types import Record
 

@@ -3,7 +3,7 @@
 from contextlib import suppress
 
 from quorumlog.errors import ProtocolError
-from quorumlog.log.batch import HEADER_SIZE, decode_fields
+from quorumlog.log.format.batch import HEADER_SIZE, decode_fields
 from quorumlog.log.inspection.batch_check import BatchCheck
 from quorumlog.log.inspection.damage import Flaw, Point, Severity, Span
 from quorumlog.log.inspection.examined import Examined, Progress, Task, point_at
@@ -11,9 +11,9 @@ from quorumlog.log.inspection.index_check import load_index, note_wrong_index
 from quorumlog.log.inspection.inventory import SegmentFile, header_in
 from quorumlog.log.inspection.segment_pages import check_header, check_marks
 from quorumlog.log.inspection.survey import Hole, SafeReader, follow, survey
-from quorumlog.log.mark import MARKS_START
-from quorumlog.log.scan import end_of_data
-from quorumlog.log.segment import DATA_START
+from quorumlog.log.segments.mark import MARKS_START
+from quorumlog.log.segments.scan import end_of_data
+from quorumlog.log.segments.segment import DATA_START
 from quorumlog.ports import Disk
 from quorumlog.types import Index, Offset, Term
 

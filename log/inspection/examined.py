@@ -8,10 +8,10 @@ from quorumlog.log.inspection.batch_check import Counts
 from quorumlog.log.inspection.damage import ORIGIN, Finding, Flaw, Point, Severity, Span
 from quorumlog.log.inspection.inventory import SegmentFile
 from quorumlog.log.inspection.survey import Run, Survey
-from quorumlog.log.key_ring import KeyRing
-from quorumlog.log.mark import Mark
-from quorumlog.log.segment import DATA_START
-from quorumlog.log.segment_header import SegmentHeader
+from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.log.segments.mark import Mark
+from quorumlog.log.segments.segment import DATA_START
+from quorumlog.log.segments.segment_header import SegmentHeader
 from quorumlog.types import Index
 
 Progress = Callable[[int], None]

@@ -4,7 +4,7 @@ from typing import Final
 
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.inspection.inventory import QUARANTINE_PREFIX, is_log
-from quorumlog.log.paths import QUARANTINE_INFIX, parent_of
+from quorumlog.log.segments.paths import QUARANTINE_INFIX, parent_of
 from quorumlog.ports import Disk
 
 MAX_DEPTH: Final = 4

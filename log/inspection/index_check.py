@@ -1,10 +1,10 @@
 """Checks the sparse index next to a segment."""
 
-from quorumlog.log.index_files import seal_of
 from quorumlog.log.inspection.damage import Flaw, Severity
 from quorumlog.log.inspection.examined import Examined, Task
-from quorumlog.log.paths import index_path_of
-from quorumlog.log.sparse_index import SparseIndex, decode_index, read_index
+from quorumlog.log.segments.index_files import seal_of
+from quorumlog.log.segments.paths import index_path_of
+from quorumlog.log.segments.sparse_index import SparseIndex, decode_index, read_index
 from quorumlog.ports import Disk
 
 

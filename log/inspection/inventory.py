@@ -8,13 +8,13 @@ from typing import Final
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt
 from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
-from quorumlog.log.install import DRAFT_NAME, find_damage, install_index_of, is_emptied
-from quorumlog.log.interrupted_operations import (
+from quorumlog.log.opening.install import DRAFT_NAME, find_damage, install_index_of, is_emptied
+from quorumlog.log.opening.interrupted_operations import (
     indexed_end,
     is_obsolete_compaction,
     is_unfinished_segment,
 )
-from quorumlog.log.paths import (
+from quorumlog.log.segments.paths import (
     AGGREGATES_NAME,
     LIST_NAME,
     compacted_range_of,
@@ -26,7 +26,7 @@ from quorumlog.log.paths import (
     is_times_name,
     segment_name,
 )
-from quorumlog.log.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
+from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
 from quorumlog.log.state_snapshot import snapshot_index_of
 from quorumlog.ports import Disk
 from quorumlog.types import Index

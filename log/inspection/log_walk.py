@@ -16,9 +16,9 @@ from quorumlog.log.inspection.inventory import (
 )
 from quorumlog.log.inspection.log_report import LogReport, Verified
 from quorumlog.log.inspection.owner_files import check_hard_state, check_snapshot
-from quorumlog.log.key_ring import KeyRing
-from quorumlog.log.paths import first_index_of, segment_name
-from quorumlog.log.segment_list import LIST_NAME, load_list
+from quorumlog.log.opening.segment_list import LIST_NAME, load_list
+from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.log.segments.paths import first_index_of, segment_name
 from quorumlog.ports import Disk
 from quorumlog.types import Index, Offset
 

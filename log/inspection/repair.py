@@ -1,8 +1,9 @@
 """Carries out a repair. After a crash at any point, the next repair finishes the work.
 
 Each step first copies or moves the data that it removes into the quarantine, durably. Segments are
-rewritten in the same way as by compaction (:mod:`quorumlog.log.interrupted_operations`): the new
-file is complete and synced before it counts. From then on, the next open also puts it in place.
+rewritten in the same way as by compaction (:mod:`quorumlog.log.opening.interrupted_operations`):
+the new file is complete and synced before it counts. From then on, the next open also puts it in
+place.
 """
 
 from collections.abc import Iterator
@@ -15,12 +16,9 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import DiskFull, InvariantViolation, LogLocked, StorageError
-from quorumlog.log.batch import Batch, BatchHeader, Kind
-from quorumlog.log.compacted_file import CompactedFile
 from quorumlog.log.config import LogConfig
-from quorumlog.log.disk_errors import is_full
+from quorumlog.log.format.batch import Batch, BatchHeader, Kind
 from quorumlog.log.hard_state import HardStateFile
-from quorumlog.log.index_files import build_index, remove_time_index, seal_of, write_index
 from quorumlog.log.inspection.damage import Point
 from quorumlog.log.inspection.dump import batches_of
 from quorumlog.log.inspection.find_logs import is_locked, locks_of
@@ -44,12 +42,15 @@ from quorumlog.log.inspection.repair_actions import (
 from quorumlog.log.inspection.repair_plan import plan_repair
 from quorumlog.log.inspection.survey import SafeReader
 from quorumlog.log.inspection.verify import verify_log
-from quorumlog.log.interrupted_operations import finish_interrupted, replace_segments
-from quorumlog.log.key_ring import KeyRing
-from quorumlog.log.mark import MARKS_END, MarkPages
+from quorumlog.log.opening.interrupted_operations import finish_interrupted, replace_segments
 from quorumlog.log.pacer import Pacer
-from quorumlog.log.paths import compacted_name, first_index_of, index_path_of, segment_name
-from quorumlog.log.segment_header import HEADER_BYTES, decode_segment_header
+from quorumlog.log.segments.disk_errors import is_full
+from quorumlog.log.segments.index_files import build_index, remove_time_index, seal_of, write_index
+from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.log.segments.mark import MARKS_END, MarkPages
+from quorumlog.log.segments.paths import compacted_name, first_index_of, index_path_of, segment_name
+from quorumlog.log.segments.segment_header import HEADER_BYTES, decode_segment_header
+from quorumlog.log.writing.compacted_file import CompactedFile
 from quorumlog.ports import Clock, Disk
 
 MAX_ROUNDS: Final = 6

@@ -7,11 +7,11 @@ from dataclasses import field
 from typing import Final
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.log.batch import MAX_GAP
+from quorumlog.log.format.batch import MAX_GAP
 from quorumlog.log.inspection.damage import ORIGIN, Point, Span
 from quorumlog.log.inspection.survey import Run
-from quorumlog.log.mark import Mark
-from quorumlog.log.segment_header import SegmentHeader
+from quorumlog.log.segments.mark import Mark
+from quorumlog.log.segments.segment_header import SegmentHeader
 from quorumlog.types import Index
 
 MAX_FILLERS: Final = 1_000_000

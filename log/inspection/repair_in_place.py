@@ -12,7 +12,7 @@ from quorumlog.log.inspection.repair_actions import (
     WriteMark,
 )
 from quorumlog.log.inspection.repair_parts import Part, is_end_unknown, mark_at
-from quorumlog.log.segment_header import SegmentHeader
+from quorumlog.log.segments.segment_header import SegmentHeader
 from quorumlog.types import Index, Offset
 
 

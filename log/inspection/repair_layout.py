@@ -8,8 +8,8 @@ from quorumlog.log.inspection.damage import Point, Span
 from quorumlog.log.inspection.repair_actions import Gap, KeepAside, Plan, Rewrite
 from quorumlog.log.inspection.repair_parts import Part, mark_at
 from quorumlog.log.inspection.survey import Run
-from quorumlog.log.paths import segment_name
-from quorumlog.log.segment_header import SegmentHeader
+from quorumlog.log.segments.paths import segment_name
+from quorumlog.log.segments.segment_header import SegmentHeader
 from quorumlog.types import Offset
 
 

@@ -6,8 +6,8 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.log.inspection.damage import Flaw, Point
 from quorumlog.log.inspection.examined import Examined, point_at
 from quorumlog.log.inspection.survey import Run
-from quorumlog.log.mark import Mark
-from quorumlog.log.segment import DATA_START
+from quorumlog.log.segments.mark import Mark
+from quorumlog.log.segments.segment import DATA_START
 from quorumlog.types import Index, Offset
 
 

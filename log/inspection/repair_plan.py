@@ -19,7 +19,7 @@ from quorumlog.log.inspection.repair_actions import (
 from quorumlog.log.inspection.repair_in_place import InPlaceRepairs
 from quorumlog.log.inspection.repair_layout import RepairLayout
 from quorumlog.log.inspection.repair_parts import Part, end_of, is_end_unknown, part_of
-from quorumlog.log.segment_list import LIST_NAME
+from quorumlog.log.opening.segment_list import LIST_NAME
 from quorumlog.types import Offset
 
 

@@ -18,8 +18,8 @@ from quorumlog.log.inspection.examine import begin_of, examine
 from quorumlog.log.inspection.examined import Task
 from quorumlog.log.inspection.inventory import SegmentFile
 from quorumlog.log.pacer import MIN_BYTES_S, Pacer, Stopped, StopSignal
-from quorumlog.log.paths import first_indexes_of, parent_of, segment_name
-from quorumlog.log.segment_maintenance import SegmentInfo
+from quorumlog.log.segments.paths import first_indexes_of, parent_of, segment_name
+from quorumlog.log.writing.segment_maintenance import SegmentInfo
 from quorumlog.ports import Clock, Disk
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index

@@ -6,8 +6,8 @@ from quorumlog.errors import Corrupt
 from quorumlog.log.inspection.damage import Flaw, Point, Severity
 from quorumlog.log.inspection.examined import Examined, Task
 from quorumlog.log.inspection.survey import SafeReader
-from quorumlog.log.mark import MarkPages
-from quorumlog.log.segment_header import HEADER_BYTES, decode_segment_header
+from quorumlog.log.segments.mark import MarkPages
+from quorumlog.log.segments.segment_header import HEADER_BYTES, decode_segment_header
 from quorumlog.types import Offset, Term
 
 _PAGE_BYTES: Final = 4096

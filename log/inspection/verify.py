@@ -12,9 +12,9 @@ from quorumlog.log.inspection.examined import Progress
 from quorumlog.log.inspection.find_logs import find_logs, is_locked
 from quorumlog.log.inspection.log_report import LogReport, Verified
 from quorumlog.log.inspection.log_walk import OPEN_ATTEMPTS, LogWalk
-from quorumlog.log.key_ring import KeyRing
-from quorumlog.log.mark import MARKS_END
-from quorumlog.log.paths import first_index_of
+from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.log.segments.mark import MARKS_END
+from quorumlog.log.segments.paths import first_index_of
 from quorumlog.ports import Disk
 
 

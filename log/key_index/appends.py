@@ -12,15 +12,15 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from quorumlog.errors import ConditionFailed, FailedCondition
-from quorumlog.log.batch import Batch, BatchHeader, Draft, Kind
-from quorumlog.log.compression import decompress
+from quorumlog.log.format.batch import Batch, BatchHeader, Draft, Kind
+from quorumlog.log.format.compression import decompress
+from quorumlog.log.format.records import parse_body
 from quorumlog.log.key_index.conditions import shown_expectation
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.store import Entry
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, keyed_records, versions_of, with_versions
-from quorumlog.log.readable import ReadableLog
-from quorumlog.log.records import parse_body
+from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.types import ABSENT, ExpectedVersions, Index, KeySpan, KeyState, Offset
 
 DEFAULT_MAX_GAP: Final = 10_000

@@ -8,7 +8,7 @@ from threading import Lock
 from typing import Final, Protocol
 
 from quorumlog.errors import DiskFull, IndexOutOfRange, StorageError
-from quorumlog.log.batch import SPARSE, Batch, Kind
+from quorumlog.log.format.batch import SPARSE, Batch, Kind
 from quorumlog.log.key_index.store import (
     NOTHING_COVERED,
     Changes,
@@ -20,7 +20,7 @@ from quorumlog.log.key_index.store import (
 )
 from quorumlog.log.key_index.truncation import Truncation, truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, versions_of
-from quorumlog.log.readable import ReadableLog
+from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import MAX_VERSION, Index, Offset
 

@@ -7,7 +7,7 @@ one check of all their conditions says that each of them would succeed.
 from collections.abc import Sequence
 from typing import Final
 
-from quorumlog.log.batch import Draft
+from quorumlog.log.format.batch import Draft
 from quorumlog.log.key_index.appends import PreparedBatch
 from quorumlog.types import Expectation, ExpectedVersions
 

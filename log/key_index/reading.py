@@ -10,9 +10,9 @@ from google.protobuf.message import DecodeError
 
 from quorumlog.errors import InvalidBatch
 from quorumlog.log._pb.columns_pb2 import EncodedBatch
-from quorumlog.log.batch import SPARSE, Batch, BatchHeader, Draft
-from quorumlog.log.compression import decompress
-from quorumlog.log.records import decode_records, parse_record
+from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader, Draft
+from quorumlog.log.format.compression import decompress
+from quorumlog.log.format.records import decode_records, parse_record
 from quorumlog.types import (
     NO_HEADERS,
     PAGE_BYTES,
@@ -28,7 +28,7 @@ from quorumlog.types import (
 if TYPE_CHECKING:
     # Clients use this module too, and do not need the storage engine.
     from quorumlog.log.key_index.store import Entry
-    from quorumlog.log.readable import ReadableLog
+    from quorumlog.log.reading.readable import ReadableLog
 
 EncodedRecord = tuple[bytes, int, int, int]
 """A message ``Record`` as it is stored, its offset, the time of its append, and its version."""

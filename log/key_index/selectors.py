@@ -3,9 +3,9 @@
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Generic, NamedTuple, TypeVar
 
-from quorumlog.log.batch import Batch, Kind
-from quorumlog.log.compression import decompress
-from quorumlog.log.records import parse_body
+from quorumlog.log.format.batch import Batch, Kind
+from quorumlog.log.format.compression import decompress
+from quorumlog.log.format.records import parse_body
 from quorumlog.types import VersionedRecord
 
 T = TypeVar("T")

@@ -17,7 +17,7 @@ It names an offset, not a version: replicas can count records from before the in
 import struct
 from typing import Final, NamedTuple
 
-from quorumlog.log.batch import Draft, Kind
+from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.types import Buffer
 
 _MAGIC: Final = b"QLK\x02"

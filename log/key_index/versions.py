@@ -16,9 +16,9 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.log._pb.record_pb2 import RecordBatch
-from quorumlog.log.batch import CODEC_NONE, MAX_BODY_BYTES, Batch, Draft
-from quorumlog.log.compression import DEFAULT_LEVEL, decompress, shrink
-from quorumlog.log.records import encode_versions, parse_body
+from quorumlog.log.format.batch import CODEC_NONE, MAX_BODY_BYTES, Batch, Draft
+from quorumlog.log.format.compression import DEFAULT_LEVEL, decompress, shrink
+from quorumlog.log.format.records import encode_versions, parse_body
 from quorumlog.types import Buffer
 
 RECORD_ID: Final = "quorumlog-id"

@@ -5,7 +5,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import Closed, IndexOutOfRange, LogFenced
-from quorumlog.log.batch import Batch
+from quorumlog.log.format.batch import Batch
 from quorumlog.ports import Worker
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.core.leadership import ColdRead, Leadership

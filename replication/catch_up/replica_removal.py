@@ -8,7 +8,7 @@ The rest is renamed to ``<group>.left`` and deleted.
 
 from typing import Final
 
-from quorumlog.log.paths import first_indexes_of, parent_of
+from quorumlog.log.segments.paths import first_indexes_of, parent_of
 from quorumlog.ports import Disk
 from quorumlog.replication.catch_up.resync import (
     MARKER_NAME,

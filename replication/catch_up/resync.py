@@ -33,10 +33,10 @@ from fastcrc.crc32 import iscsi as crc32c
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, StorageError
 from quorumlog.log.hard_state import VOTE_LOST, HardState, HardStateFile
-from quorumlog.log.install import install_index_of
-from quorumlog.log.paths import QUARANTINE_INFIX, first_indexes_of, parent_of, segment_name
-from quorumlog.log.segment import DATA_START
-from quorumlog.log.segment_header import decode_segment_header
+from quorumlog.log.opening.install import install_index_of
+from quorumlog.log.segments.paths import QUARANTINE_INFIX, first_indexes_of, parent_of, segment_name
+from quorumlog.log.segments.segment import DATA_START
+from quorumlog.log.segments.segment_header import decode_segment_header
 from quorumlog.ports import Disk
 
 HARD_STATE_NAME: Final = "hard-state"

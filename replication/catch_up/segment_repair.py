@@ -28,10 +28,10 @@ from quorumlog.errors import (
     ProtocolError,
     StorageError,
 )
-from quorumlog.log.batch import Batch, iterate_batches, join_batches
 from quorumlog.log.config import LogConfig
+from quorumlog.log.format.batch import Batch, iterate_batches, join_batches
 from quorumlog.log.pacer import Stopped
-from quorumlog.log.segment_repair import DamagedSegment, SegmentRepair, find_damaged
+from quorumlog.log.writing.segment_repair import DamagedSegment, SegmentRepair, find_damaged
 from quorumlog.ports import Clock, Disk, Worker
 from quorumlog.replication.catch_up.feeder import MAX_READ_BYTES
 from quorumlog.replication.catch_up.messages import (

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from functools import partial
 
 from quorumlog.errors import StorageError
-from quorumlog.log.install import DRAFT_NAME
 from quorumlog.log.log import Log
+from quorumlog.log.opening.install import DRAFT_NAME
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, read_snapshot
 from quorumlog.ports import Disk, Worker
 from quorumlog.replication.catch_up.messages import ChunkAnswer, StateChunk, StateId

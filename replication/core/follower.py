@@ -3,8 +3,8 @@
 from bisect import bisect_left
 
 from quorumlog.errors import InvariantViolation
-from quorumlog.log.batch import Batch, BatchHeader, Kind, gap_batch
-from quorumlog.log.fast_dataclass import fast_dataclass
+from quorumlog.log.format.batch import Batch, BatchHeader, Kind, gap_batch
+from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.replication.core.log_port import RaftLog
 from quorumlog.replication.core.members import Configurations, Members
 from quorumlog.replication.core.messages import AppendRequest, AppendResponse

@@ -10,7 +10,7 @@ from math import inf
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvariantViolation, Unavailable
-from quorumlog.log.batch import Batch, size_of
+from quorumlog.log.format.batch import Batch, size_of
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.log_port import RaftLog
 from quorumlog.replication.core.members import Members

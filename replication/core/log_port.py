@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Protocol
 
-from quorumlog.log.batch import Batch
+from quorumlog.log.format.batch import Batch
 from quorumlog.types import Index, Offset, Term
 
 

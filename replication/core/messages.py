@@ -7,8 +7,8 @@ A message does not contain its sender, because the transport knows it.
 from typing import Final
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.log.batch import Batch
-from quorumlog.log.fast_dataclass import fast_dataclass
+from quorumlog.log.format.batch import Batch
+from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.types import Index, Term
 
 _NO_INDEX: Final = Index(0)

@@ -10,7 +10,7 @@ from math import inf
 from typing import Final
 
 from quorumlog.errors import InvalidArgument, InvariantViolation, NotLeader, Unavailable
-from quorumlog.log.batch import Batch, Draft, Kind
+from quorumlog.log.format.batch import Batch, Draft, Kind
 from quorumlog.log.hard_state import HardState
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.follower import accept

@@ -1,7 +1,7 @@
 """The output of the core: what the driver has to do, in order."""
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.log.fast_dataclass import fast_dataclass
+from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.hard_state import HardState
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import Message

@@ -35,7 +35,7 @@ import struct
 from typing import Final
 
 from quorumlog.errors import ProtocolError
-from quorumlog.log.fast_dataclass import fast_dataclass
+from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.types import Buffer, GroupId, Index, Term
 
 HEARTBEAT_GROUP: Final = GroupId((1 << 64) - 1)

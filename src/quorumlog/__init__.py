@@ -112,6 +112,13 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
+    from quorumlog.backups import back_up_node, restore_node
+    from quorumlog.backups.copying import NodeBackup
+    from quorumlog.backups.log_import import ImportedLogs, ImportedTopic, import_logs
+    from quorumlog.backups.restore import RestoredNode
+    from quorumlog.client.admin.permissions import Permissions as AsyncPermissions
+    from quorumlog.client.admin.permissions import SyncPermissions
+    from quorumlog.client.admin.quotas import ClientsInfo, ConnectedClient, QuotaInfo
     from quorumlog.client.blocking.client import Client
     from quorumlog.client.blocking.consumer import SyncConsumer, SyncMultiTopicConsumer
     from quorumlog.client.blocking.group_consumer import SyncGroupConsumer, SyncGroupTransaction
@@ -123,6 +130,7 @@ if TYPE_CHECKING:
     from quorumlog.client.consuming.consumer import Consumer
     from quorumlog.client.consuming.consumer import Consumer as AsyncConsumer
     from quorumlog.client.consuming.multi_topic import MultiTopicConsumer as AsyncMultiTopicConsumer
+    from quorumlog.client.events.topic_store import AsyncTopicEventStore
     from quorumlog.client.groups.admin import Group as AsyncGroup
     from quorumlog.client.groups.admin import SyncGroup
     from quorumlog.client.groups.consumer import GroupConsumer
@@ -162,13 +170,9 @@ if TYPE_CHECKING:
         StopInfo,
         TopicInfo,
     )
-    from quorumlog.client.permissions import Permissions as AsyncPermissions
-    from quorumlog.client.permissions import SyncPermissions
     from quorumlog.client.producing.deduplication import AppendedOnce
     from quorumlog.client.producing.producer import Producer, SubmittedRun
     from quorumlog.client.producing.producer import Producer as AsyncProducer
-    from quorumlog.client.quotas import ClientsInfo, ConnectedClient, QuotaInfo
-    from quorumlog.client.topic_store import AsyncTopicEventStore
     from quorumlog.codec import JSON, Codec
     from quorumlog.coordination.embedded import open_tables, open_tables_async
     from quorumlog.embedded import EmbeddedLog, open
@@ -188,14 +192,10 @@ if TYPE_CHECKING:
     from quorumlog.log.cleaning.compaction_plan import Compaction
     from quorumlog.log.cleaning.maintenance import MaintenanceReport
     from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
-    from quorumlog.log.key_ring import KeyRing
-    from quorumlog.log.recovery import RecoveryReport
+    from quorumlog.log.opening.recovery import RecoveryReport
+    from quorumlog.log.segments.key_ring import KeyRing
     from quorumlog.net.tls.settings import Tls
-    from quorumlog.node.backup import back_up_node, restore_node
-    from quorumlog.node.backup.copying import NodeBackup
-    from quorumlog.node.backup.restore import RestoredNode
     from quorumlog.node.config import NodeConfig
-    from quorumlog.node.log_import import ImportedLogs, ImportedTopic, import_logs
     from quorumlog.node.node import Node
     from quorumlog.permissions.answers import Decision, Identity, PermissionsInfo
     from quorumlog.permissions.rules import Rule
@@ -437,10 +437,10 @@ _LAZY = {
     "AsyncJob": "quorumlog.client.groups.jobs:Job",
     "AsyncLog": "quorumlog.embedded.aio",
     "AsyncMultiTopicConsumer": "quorumlog.client.consuming.multi_topic:MultiTopicConsumer",
-    "AsyncPermissions": "quorumlog.client.permissions:Permissions",
+    "AsyncPermissions": "quorumlog.client.admin.permissions:Permissions",
     "AsyncProducer": "quorumlog.client.producing.producer:Producer",
     "AsyncQueue": "quorumlog.client.groups.queue:Queue",
-    "AsyncTopicEventStore": "quorumlog.client.topic_store",
+    "AsyncTopicEventStore": "quorumlog.client.events.topic_store",
     "Client": "quorumlog.client.blocking.client",
     "ClientMetrics": "quorumlog.client.metrics",
     "ClosedReplicaInfo": "quorumlog.client.models",
@@ -456,8 +456,8 @@ _LAZY = {
     "CopiedLog": "quorumlog.log.backup.log_copy",
     "LeftOut": "quorumlog.log.backup.left_out",
     "DeadLetter": "quorumlog.client.groups.models",
-    "ClientsInfo": "quorumlog.client.quotas",
-    "ConnectedClient": "quorumlog.client.quotas",
+    "ClientsInfo": "quorumlog.client.admin.quotas",
+    "ConnectedClient": "quorumlog.client.admin.quotas",
     "Decision": "quorumlog.permissions.answers",
     "EmbeddedLog": "quorumlog.embedded",
     "LogRead": "quorumlog.embedded.log_read",
@@ -472,18 +472,18 @@ _LAZY = {
     "GroupMember": "quorumlog.client.groups.models",
     "GroupPartition": "quorumlog.client.groups.models",
     "Identity": "quorumlog.permissions.answers",
-    "ImportedLogs": "quorumlog.node.log_import",
-    "ImportedTopic": "quorumlog.node.log_import",
+    "ImportedLogs": "quorumlog.backups.log_import",
+    "ImportedTopic": "quorumlog.backups.log_import",
     "InMemoryGroup": "quorumlog.replicated.in_memory",
     "JSON": "quorumlog.codec",
     "Job": "quorumlog.client.groups.jobs",
-    "KeyRing": "quorumlog.log.key_ring",
+    "KeyRing": "quorumlog.log.segments.key_ring",
     "KeyState": "quorumlog.types",
     "LogFollower": "quorumlog.embedded.following",
     "Machine": "quorumlog.replicated.machine",
     "MaintenanceReport": "quorumlog.log.cleaning.maintenance",
     "Node": "quorumlog.node.node",
-    "NodeBackup": "quorumlog.node.backup.copying",
+    "NodeBackup": "quorumlog.backups.copying",
     "NodeConfig": "quorumlog.node.config",
     "NodeInfo": "quorumlog.client.models",
     "OffsetRange": "quorumlog.client.models",
@@ -493,7 +493,7 @@ _LAZY = {
     "Producer": "quorumlog.client.producing.producer",
     "Queue": "quorumlog.client.groups.queue",
     "RecordMetadata": "quorumlog.client.models",
-    "RecoveryReport": "quorumlog.log.recovery",
+    "RecoveryReport": "quorumlog.log.opening.recovery",
     "Reject": "quorumlog.client.groups.jobs",
     "RatesInfo": "quorumlog.client.models",
     "ReplacementInfo": "quorumlog.client.models",
@@ -502,9 +502,9 @@ _LAZY = {
     "ReplicatedConfig": "quorumlog.replicated.config",
     "Reset": "quorumlog.client.groups.models",
     "RestoreInfo": "quorumlog.protocol.restore_info",
-    "RestoredNode": "quorumlog.node.backup.restore",
+    "RestoredNode": "quorumlog.backups.restore",
     "Retention": "quorumlog.protocol.retention",
-    "QuotaInfo": "quorumlog.client.quotas",
+    "QuotaInfo": "quorumlog.client.admin.quotas",
     "Rule": "quorumlog.permissions.rules",
     "RunMetadata": "quorumlog.client.models",
     "SendSummary": "quorumlog.client.models",
@@ -521,7 +521,7 @@ _LAZY = {
     "SyncGroupTransaction": "quorumlog.client.blocking.group_consumer",
     "SyncJob": "quorumlog.client.blocking.queue",
     "SyncMultiTopicConsumer": "quorumlog.client.blocking.consumer",
-    "SyncPermissions": "quorumlog.client.permissions",
+    "SyncPermissions": "quorumlog.client.admin.permissions",
     "SyncProducer": "quorumlog.client.blocking.producer",
     "SyncQueue": "quorumlog.client.blocking.queue",
     "SyncSubmittedRun": "quorumlog.client.blocking.producer",
@@ -532,14 +532,14 @@ _LAZY = {
     "TopicInfo": "quorumlog.client.models",
     "TopicPartition": "quorumlog.client.groups.models",
     "Totals": "quorumlog.log.cleaning.compaction_pass",
-    "back_up_node": "quorumlog.node.backup",
+    "back_up_node": "quorumlog.backups",
     "backup": "quorumlog.embedded.backup",
     "connect": "quorumlog.local.connect",
     "connect_async": "quorumlog.local.connect",
     "deliver_after": "quorumlog.protocol.job_headers",
     "deliver_at": "quorumlog.protocol.job_headers",
     "follow": "quorumlog.embedded.following",
-    "import_logs": "quorumlog.node.log_import",
+    "import_logs": "quorumlog.backups.log_import",
     "open": "quorumlog.embedded",
     "open_async": "quorumlog.embedded.aio_opening",
     "open_event_store": "quorumlog.eventstore.opening",
@@ -547,7 +547,7 @@ _LAZY = {
     "open_tables": "quorumlog.coordination.embedded",
     "open_tables_async": "quorumlog.coordination.embedded",
     "restore": "quorumlog.embedded.backup",
-    "restore_node": "quorumlog.node.backup",
+    "restore_node": "quorumlog.backups",
 }
 """The module of each name, and after a colon the name that it has there, if that is another."""
 

@@ -25,9 +25,18 @@ MOVED: Final = {
     "client.sync_producer": "client.blocking.producer",
     "client.groups.sync_consumer": "client.blocking.group_consumer",
     "client.groups.sync_queue": "client.blocking.queue",
+    "client.permissions": "client.admin.permissions",
+    "client.quotas": "client.admin.quotas",
+    "client.topic_log": "client.events.topic_log",
+    "client.topic_snapshots": "client.events.topic_snapshots",
+    "client.topic_store": "client.events.topic_store",
+    "log.key_ring": "log.segments.key_ring",
+    "log.recovery": "log.opening.recovery",
+    "node.backup": "backups",
+    "node.log_import": "backups.log_import",
 }
-"""Modules and packages that the examples of a release have imported, or that had a class which was
-returned and not exported."""
+"""Modules and packages that the examples or guides of a release have imported, or that had a public
+class. A pickle of an instance names the module of its class."""
 
 _PREFIXES: Final = tuple(f"quorumlog.{old}" for old in MOVED)
 

@@ -287,7 +287,7 @@ class Member:
     - ``ver``: release
     - ``rack``: rack or zone; optional
     - ``bucket``: a random token of its process, if it has object storage
-    - ``more``: a digest of the tags that do not fit (:mod:`quorumlog.node.long_tags`)
+    - ``more``: a digest of the tags that do not fit (:mod:`quorumlog.node.joining.long_tags`)
     - ``lacks``: set if the node has lost the list of its earlier groups
     """
 

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from quorumlog.api.admin_service import AdminService
-from quorumlog.api.peer_messages import replacements_of, replacements_reply
+from quorumlog.api.peers.messages import replacements_of, replacements_reply
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.metadata.levels import LEVEL_0_2

@@ -22,9 +22,9 @@ from quorumlog.errors import (
     UnknownTopic,
     WrongExpectedOffset,
 )
-from quorumlog.log.batch import CODEC_ZSTD, Draft, iterate_batches
-from quorumlog.log.compression import compress
-from quorumlog.log.records import encode_body, encode_record, encode_sparse_body, parse_body
+from quorumlog.log.format.batch import CODEC_ZSTD, Draft, iterate_batches
+from quorumlog.log.format.compression import compress
+from quorumlog.log.format.records import encode_body, encode_record, encode_sparse_body, parse_body
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import RecordData
 from support.brokers import Brokers

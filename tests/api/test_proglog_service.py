@@ -11,8 +11,8 @@ from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.values import PartitionStatus
 from quorumlog.errors import OffsetOutOfRange, RecordTooLarge, Unavailable
-from quorumlog.log.batch import Draft
-from quorumlog.log.records import encode_body
+from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.records import encode_body
 from quorumlog.protocol._pb import proglog_pb2 as pb
 from quorumlog.types import RecordData
 from support.brokers import Brokers

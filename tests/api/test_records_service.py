@@ -23,8 +23,8 @@ from quorumlog.errors import (
     Unavailable,
     UnknownTopic,
 )
-from quorumlog.log.batch import Draft
-from quorumlog.log.records import encode_body
+from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.records import encode_body
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.types import RecordData

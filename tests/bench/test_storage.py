@@ -11,7 +11,7 @@ from bench.logs import append_many, disk_bytes, draft_of, make_log, open_log, se
 from bench.sparse_disk import SparseDisk
 from bench.storage import measure_storage
 from bench.storage_sqlite import SqliteLog
-from quorumlog.log.batch import Draft
+from quorumlog.log.format.batch import Draft
 
 _TINY = Scale(repeats=1, factor=0.0005)
 

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from quorumlog.errors import NotLeader, OffsetOutOfRange, Unavailable
-from quorumlog.log.batch import Draft, Kind
-from quorumlog.log.records import encode_body
+from quorumlog.log.format.batch import Draft, Kind
+from quorumlog.log.format.records import encode_body
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import RecordData
 from sim.node import SimNode

@@ -10,8 +10,8 @@ from quorumlog.broker.metadata import deleted
 from quorumlog.broker.metadata.events import PartitionRemoved
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import NotFound, TopicExists, TopicRecreated, UnsafeChange
-from quorumlog.log.batch import Draft
-from quorumlog.log.records import encode_body
+from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.records import encode_body
 from quorumlog.types import RecordData
 from support.brokers import Brokers
 from support.virtual_time import simulated

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from broker.test_retention import Kept
+from broker.reconcilers.cleaning.test_retention import Kept
 from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.reconcilers.retention import RetentionConfig
+from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
 from quorumlog.errors import DiskFull, LogFenced, OutcomeUnknown, Overloaded, Unavailable
 from quorumlog.log.config import LogConfig
 from quorumlog.replication.config import ReplicationConfig

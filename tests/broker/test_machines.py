@@ -11,8 +11,8 @@ from quorumlog.broker.admin.topics import creation
 from quorumlog.broker.metadata.commands import raise_for
 from quorumlog.broker.metadata.levels import LEVEL_0_2, LEVEL_0_3, check_level
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.balance_plan import BalancePlanner
-from quorumlog.broker.reconcilers.new_replicas import NewReplicas
+from quorumlog.broker.reconcilers.placement.balance_plan import BalancePlanner
+from quorumlog.broker.reconcilers.placement.new_replicas import NewReplicas
 from quorumlog.broker.reports.usage import Usage
 from quorumlog.errors import InvalidArgument, NodeRemoved, UnsafeChange
 from quorumlog.protocol.workers import machine_of, machines_of

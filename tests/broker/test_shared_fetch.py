@@ -2,8 +2,8 @@
 
 import asyncio
 
-from quorumlog.log.batch import Draft, iterate_batches
-from quorumlog.log.records import encode_body
+from quorumlog.log.format.batch import Draft, iterate_batches
+from quorumlog.log.format.records import encode_body
 from quorumlog.types import RecordData
 from support.moving_cluster import RECORDS, TOPIC, MovingCluster
 

@@ -55,7 +55,7 @@ def test_remove_asks_on_a_terminal_before_deleted_topics_are_lost(
     cluster = with_deleted_topics()
     requests = cluster.record("RemoveNode")
     terminal = SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True))
-    monkeypatch.setattr("quorumlog.cli.cluster_changes.sys", terminal)
+    monkeypatch.setattr("quorumlog.cli.cluster.changes.sys", terminal)
     invoke(cluster, "cluster", "remove", "node4", *flags, stdin=b"n\n")
     assert len(requests) == removals
 

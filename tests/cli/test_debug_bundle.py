@@ -13,11 +13,11 @@ import pytest
 
 from quorumlog import Rule
 from quorumlog.broker.status.gossip_view import http_address_of
-from quorumlog.cli import bundle as bundle_module
+from quorumlog.cli.debug import bundle as bundle_module
+from quorumlog.cli.debug.redaction import Redaction
 from quorumlog.cli.main import run
-from quorumlog.cli.redaction import Redaction
-from quorumlog.log.key_ring import write_new_key
-from quorumlog.node.http_port import http_tag
+from quorumlog.log.segments.key_ring import write_new_key
+from quorumlog.node.ports.http_port import http_tag
 from quorumlog.permissions.tokens import digest_of, new_secret
 from quorumlog.runtime.system import environment_without_settings
 from quorumlog.testing import Cluster

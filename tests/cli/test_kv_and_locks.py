@@ -197,7 +197,7 @@ def test_a_busy_lock_is_shown_and_revoked(cli: Cli, client: Client) -> None:
 
 
 def test_processes_that_a_command_leaves_behind_are_stopped(cli: Cli, monkeypatch) -> None:
-    monkeypatch.setattr("quorumlog.cli.supervisor._CHILDREN_GRACE_S", 0.05)
+    monkeypatch.setattr("quorumlog.cli.coordination.supervisor._CHILDREN_GRACE_S", 0.05)
     outcome = cli("lock behind -- sh -c", "trap '' TERM; sleep 100 & echo $!")
     assert outcome.code == 0
     wait_until(lambda: state_of(outcome.out.strip()) == "ended")

@@ -7,7 +7,7 @@ import pytest
 
 import quorumlog
 from cli.runner import Outcome, invoke
-from quorumlog.log.segment import DATA_START
+from quorumlog.log.segments.segment import DATA_START
 
 FIRST = f"{1:020d}.log"
 
@@ -158,7 +158,7 @@ def test_repair_prints_json(directory: Path) -> None:
 
 
 def test_keys_open_encrypted_records(tmp_path: Path) -> None:
-    from quorumlog.log.key_ring import KeyRing
+    from quorumlog.log.segments.key_ring import KeyRing
 
     keys, data = tmp_path / "keys.toml", tmp_path / "data"
     assert run("new-key", keys, "k1").code == 0

@@ -1,4 +1,4 @@
-"""``quorumlog import`` with real files. ``tests/node/test_log_import.py`` tests the result."""
+"""``quorumlog import`` with real files. ``tests/backups/test_log_import.py`` tests the result."""
 
 import json
 from pathlib import Path

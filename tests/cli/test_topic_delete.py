@@ -8,7 +8,7 @@ import pytest
 from cli.runner import invoke
 from quorumlog.broker.metadata.levels import LEVEL_0_2
 from quorumlog.cli.output import local_time
-from quorumlog.client.topic_deletion import TopicDeletion
+from quorumlog.client.reports.topic_deletion import TopicDeletion
 from quorumlog.errors import Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from support.brokers import Brokers

@@ -16,7 +16,7 @@ import grpc.aio
 import pytest
 
 from examples.local_cluster import free_address
-from quorumlog.api.peers import GrpcPeers
+from quorumlog.api.peers.streams import GrpcPeers
 from quorumlog.net.channels import (
     CLIENT_OPTIONS,
     PEER_OPTIONS,

@@ -9,9 +9,9 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.client.blocking.client import Client
 from quorumlog.errors import CodecUnavailable, InvalidArgument
-from quorumlog.log.batch import CODEC_NONE, CODEC_ZSTD, SPARSE, Batch, BatchHeader, Kind
-from quorumlog.log.compression import shrink
-from quorumlog.log.records import encode_record, encode_sparse_body
+from quorumlog.log.format.batch import CODEC_NONE, CODEC_ZSTD, SPARSE, Batch, BatchHeader, Kind
+from quorumlog.log.format.compression import shrink
+from quorumlog.log.format.records import encode_record, encode_sparse_body
 from quorumlog.types import Index, Offset, RecordData, Term
 from support.hooked_cluster import HookedCluster, Partition, client_of, fill
 from support.libraries import without_zstd

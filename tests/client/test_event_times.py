@@ -7,8 +7,8 @@ import pytest
 
 import quorumlog
 from quorumlog import JSON, Compaction, InvalidArgument, RecordData
+from quorumlog.backups import back_up_node, restore_partition
 from quorumlog.cli.main import run
-from quorumlog.node.backup import back_up_node, restore_partition
 from quorumlog.types import given_time_ms
 from support.waiting import until
 

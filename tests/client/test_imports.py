@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from importlib.util import find_spec
 
 PROGRAM = """
 import sys
@@ -19,10 +20,16 @@ print(*sys.modules)
 """
 
 
+def count_own_modules(names):
+    """Packages are not counted, so that a new folder does not look like more code."""
+    own = [name for name in names if name.startswith("quorumlog")]
+    return sum(find_spec(name).submodule_search_locations is None for name in own)
+
+
 def test_a_client_imports_little():
     output = subprocess.check_output([sys.executable, "-c", PROGRAM], text=True, timeout=60)
     imported, used = (set(line.split()) for line in output.splitlines())
-    assert sum(name.startswith("quorumlog") for name in imported) <= 100
+    assert count_own_modules(imported) <= 83
     assert not used & {"grpc", "structlog", "quorumlog.net.tls.contexts", "quorumlog.client.groups"}
 
 
@@ -38,12 +45,14 @@ print(*sys.modules)
 def test_a_script_imports_only_what_a_lone_node_uses(tmp_path):
     command = [sys.executable, "-c", SCRIPT, f"file:{tmp_path}?exclusive=1"]
     modules = set(subprocess.check_output(command, text=True, timeout=60).split())
-    assert sum(name.startswith("quorumlog") for name in modules) <= 435
+    assert count_own_modules(modules) <= 391
     rare = [
         *("api.backup_service", "api.quotas_service", "broker.admin.cluster"),
-        *("broker.groups.queue_server", "broker.reconcilers.balance", "broker.reconcilers.erasure"),
+        *("broker.groups.queue_server", "broker.reconcilers.placement.balance"),
+        "broker.reconcilers.buckets.erasure",
         *("eventstore.dataclass_codec", "log.cleaning.compaction", "tables.server"),
     ]
+    assert all(find_spec(f"quorumlog.{it}") for it in rare)
     assert not modules & {"zoneinfo", *(f"quorumlog.{it}" for it in rare)}
 
 
@@ -60,4 +69,6 @@ def test_an_event_store_of_a_client_does_not_import_the_storage_engine():
         "print(*sys.modules)"
     )
     modules = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60)
-    assert not {"quorumlog.embedded", "quorumlog.log.segment"}.intersection(modules.split())
+    assert not {"quorumlog.embedded", "quorumlog.log.segments.segment"}.intersection(
+        modules.split()
+    )

@@ -7,7 +7,7 @@ import pytest
 
 from examples.local_cluster import LocalCluster, NodeProcess
 from quorumlog import Client
-from quorumlog.log.batch import CODEC_ZSTD
+from quorumlog.log.format.batch import CODEC_ZSTD
 from support.command_line import run, start, succeed, succeed_json
 from support.waiting import wait_for
 

@@ -13,7 +13,7 @@ import pytest
 
 from examples.local_cluster import LocalCluster, NodeProcess, Place, free_address
 from quorumlog import Client
-from quorumlog.node.backup import back_up_node, restore_node, restore_partition
+from quorumlog.backups import back_up_node, restore_node, restore_partition
 from quorumlog.protocol.workers import machine_of, machines_of
 from support.certificates import Issuer, environment_of
 from support.command_line import run, succeed

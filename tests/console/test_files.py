@@ -10,7 +10,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from quorumlog.http.console import files
-from quorumlog.node.http_port import console_url
+from quorumlog.node.ports.http_port import console_url
 from support.scrapes import get, node_in
 
 STATIC = Path(files.__file__).with_name("static")

@@ -14,7 +14,7 @@ NOT_OURS = {
     "docs/operations/deployment.md": ["--set"],  # Helm
     "docs/operations/encryption.md": ["segment v1"],  # a label in the derivation of keys
     "docs/operations/security.md": ["permissions are on"],  # a line of output
-    "log/cipher.py": ["segment v1"],
+    "log/segments/cipher.py": ["segment v1"],
     "src/quorumlog/cli/completion.py": ["--command", "--no-files", "--arguments"],  # fish
     "src/quorumlog/runtime/affinity.py": ["--worker-class", "--pool"],  # gunicorn, Celery
     "src/quorumlog/testing/plugin.py": ["--quorumlog-data"],  # pytest
@@ -52,7 +52,7 @@ def test_all_kinds_of_files_are_read():
         "deploy/systemd/quorumlog.service",
         "src/quorumlog/cli/serve.py",
         "src/quorumlog/http/console/static/views/topics.js",
-        "log/recovery.py",
+        "log/opening/recovery.py",
     }
 
 

@@ -262,7 +262,7 @@ async def test_a_silent_topic_of_snapshots_delays_only_one_command(monkeypatch):
         waits.append(record)
         await asyncio.Event().wait()
 
-    monkeypatch.setattr("quorumlog.client.topic_snapshots._TIMEOUT_S", 0)
+    monkeypatch.setattr("quorumlog.client.events.topic_snapshots._TIMEOUT_S", 0)
     async with quorumlog.connect_async("memory:") as client:
         store = client.event_store("s", types=types)
         monkeypatch.setattr(store._snapshots, "_append", hang)

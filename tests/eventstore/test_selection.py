@@ -10,10 +10,10 @@ from quorumlog import RecordData
 from quorumlog.eventstore import EventTypes
 from quorumlog.eventstore.selection import EventFilter
 from quorumlog.eventstore.translation import events_of
-from quorumlog.log.batch import Draft
+from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.records import encode_body
 from quorumlog.log.key_index.reading import EncodedRecords
 from quorumlog.log.key_index.versions import RECORD_ID
-from quorumlog.log.records import encode_body
 
 USUAL = {RECORD_ID: bytes(16), "type": b"placed", "codec": b"json"}
 HEADERS = (USUAL, USUAL | {"type": b"paid", "meta-a": b"b"}, dict(reversed(USUAL.items())), {})

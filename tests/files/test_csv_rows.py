@@ -17,11 +17,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorumlog.cli.file_options import file_options
+from quorumlog.cli.records.file_options import file_options
 from quorumlog.errors import InvalidArgument
-from quorumlog.files import csv_layout
-from quorumlog.files.csv_history import earlier_readings
-from quorumlog.files.csv_rows import read_csv
+from quorumlog.files.csv import layout as csv_layout
+from quorumlog.files.csv.history import earlier_readings
+from quorumlog.files.csv.reader import read_csv
 from quorumlog.files.rows import BadRow, Excerpt, ReadOptions
 from quorumlog.files.source import Source
 

@@ -4,8 +4,7 @@ import gzip
 from typing import Final
 
 from fuzz.target import Target, expect
-from quorumlog.errors import Corrupt, UnusableDirectory
-from quorumlog.node.backup.cluster.manifest import (
+from quorumlog.backups.cluster.manifest import (
     LogEntry,
     Manifest,
     ObjectCopy,
@@ -18,6 +17,7 @@ from quorumlog.node.backup.cluster.manifest import (
     decode_list,
     encode_list,
 )
+from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.types import GroupId
 
 _ID: Final = "20260131T120000Z-77cefc"

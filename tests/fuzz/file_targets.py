@@ -17,13 +17,13 @@ import click
 from fuzz.target import Target, expect
 from quorumlog.cli.positions import absolute, parse_event_time, parse_position
 from quorumlog.errors import InvalidArgument
-from quorumlog.files.csv_history import earlier_readings
-from quorumlog.files.csv_rows import read_csv
-from quorumlog.files.parts import input_files
+from quorumlog.files.csv.history import earlier_readings
+from quorumlog.files.csv.reader import read_csv
+from quorumlog.files.importing.parts import input_files
 from quorumlog.files.rows import ReadOptions
 from quorumlog.files.source import Source
 from quorumlog.files.times import parse_time
-from quorumlog.log.records import encode_record, record_data
+from quorumlog.log.format.records import encode_record, record_data
 from support.file_reading import records_in
 
 _CSV: Final = b'k,t,n,s\r\n007,2013-07-01 10:00,-1.5,"a""\nb"\r\n1,13/01/2013,NA,true\r\n'
@@ -83,7 +83,7 @@ def _check_time(data: bytes) -> None:
 
 
 def _check_type(data: bytes) -> None:
-    from quorumlog.files.type_names import parse_setting  # only this target needs pyarrow
+    from quorumlog.files.export.type_names import parse_setting  # only this target needs pyarrow
 
     text = os.fsdecode(data)
     field, _ = parse_setting(text)

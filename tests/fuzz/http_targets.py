@@ -5,8 +5,8 @@ from contextlib import suppress
 from typing import Final
 
 from fuzz.target import Target, expect
-from quorumlog.client.documents import as_base64, record_document
 from quorumlog.client.models import ConsumedRecord
+from quorumlog.client.reports.documents import as_base64, record_document
 from quorumlog.errors import InvalidArgument
 from quorumlog.http import cursors
 from quorumlog.http.bodies import lines_of, records_of
@@ -16,7 +16,7 @@ from quorumlog.http.origins import check_host, check_origin
 from quorumlog.http.parameters import given_in_query, parse_all, parse_body
 from quorumlog.http.responses import encode
 from quorumlog.http.routes import ROUTES
-from quorumlog.log.records import encode_record
+from quorumlog.log.format.records import encode_record
 from quorumlog.net.http_server.messages import Refusal
 from quorumlog.net.http_server.preconditions import Preconditions
 

@@ -7,7 +7,7 @@ from fuzz.target import Target, WrongResult, expect
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import InvalidBatch, QuorumlogError, RecordTooLarge
 from quorumlog.kafka.batches import incoming, outgoing
-from quorumlog.log.batch import Draft, join_batches
+from quorumlog.log.format.batch import Draft, join_batches
 from support.kafka_batches import CODECS, Sent, built, finished, repaired
 
 _LIMITS: Final = Limits(max_record_bytes=512, max_batch_bytes=64 * 1024)

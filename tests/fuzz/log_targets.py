@@ -12,7 +12,8 @@ from typing import Final
 from fuzz.repair import repair_batches, repair_segment_header, repair_slots
 from fuzz.target import Target, expect, file_with
 from quorumlog.errors import ConfigError, Corrupt, InvalidBatch, OffsetOutOfRange, ProtocolError
-from quorumlog.log.batch import (
+from quorumlog.log.config import LogConfig
+from quorumlog.log.format.batch import (
     CODEC_NONE,
     CODEC_ZSTD,
     SPARSE,
@@ -23,14 +24,8 @@ from quorumlog.log.batch import (
     iterate_batches,
     join_batches,
 )
-from quorumlog.log.cipher import SegmentCipher
-from quorumlog.log.compression import compress, decompress
-from quorumlog.log.config import LogConfig
-from quorumlog.log.key_index.truncation import Truncation, truncation_of
-from quorumlog.log.key_ring import KeyRing, write_new_key
-from quorumlog.log.log import Log
-from quorumlog.log.mark import MARKS_END
-from quorumlog.log.records import (
+from quorumlog.log.format.compression import compress, decompress
+from quorumlog.log.format.records import (
     decode_records,
     encode_body,
     encode_record,
@@ -39,7 +34,12 @@ from quorumlog.log.records import (
     parse_records,
     time_of,
 )
-from quorumlog.log.segment_header import SegmentHeader
+from quorumlog.log.key_index.truncation import Truncation, truncation_of
+from quorumlog.log.log import Log
+from quorumlog.log.segments.cipher import SegmentCipher
+from quorumlog.log.segments.key_ring import KeyRing, write_new_key
+from quorumlog.log.segments.mark import MARKS_END
+from quorumlog.log.segments.segment_header import SegmentHeader
 from quorumlog.runtime.system import SystemClock
 from quorumlog.types import Index, Offset, RecordData, Term, given_time_ms
 from sim.disk import SimDisk

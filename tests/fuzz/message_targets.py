@@ -4,7 +4,7 @@ from typing import Final
 
 from fuzz.repair import repair_request
 from fuzz.target import Target, expect
-from quorumlog.api.frames import frame_head, split_frame
+from quorumlog.api.peers.frames import frame_head, split_frame
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
 from quorumlog.broker.metadata.commands import check_command, parse_command
@@ -36,7 +36,7 @@ from quorumlog.discovery.wire.packet import decode_packet, encode_packet
 from quorumlog.discovery.wire.stream import StreamDecoder
 from quorumlog.discovery.wire.tags import decode_tags, encode_tags
 from quorumlog.errors import InvalidArgument, ProtocolError
-from quorumlog.log.batch import Draft
+from quorumlog.log.format.batch import Draft
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import (

@@ -5,9 +5,9 @@ from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.log.batch import HEADER_SIZE
-from quorumlog.log.segment_header import HEADER_BYTES
-from quorumlog.log.slots import SLOT_STRIDE
+from quorumlog.log.format.batch import HEADER_SIZE
+from quorumlog.log.segments.segment_header import HEADER_BYTES
+from quorumlog.log.segments.slots import SLOT_STRIDE
 
 _CRC: Final = struct.Struct("<I")
 _BODY_CRC_AT: Final = 4

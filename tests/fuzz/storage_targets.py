@@ -20,7 +20,9 @@ from fuzz.repair import (
 from fuzz.target import Target, expect
 from quorumlog.errors import Corrupt, InvalidBatch, ProtocolError, RecordTooLarge
 from quorumlog.log._pb.record_pb2 import RecordBatch
-from quorumlog.log.batch import (
+from quorumlog.log.filtering.matching import matching
+from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.format.batch import (
     ENCRYPTED,
     HEADER_SIZE,
     BatchHeader,
@@ -32,21 +34,19 @@ from quorumlog.log.batch import (
     iterate_batches,
     join_batches,
 )
-from quorumlog.log.filtering.matching import matching
-from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.format.records import check_records, decode_records, encode_body
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log
-from quorumlog.log.mark import Mark, MarkPages
-from quorumlog.log.paths import (
+from quorumlog.log.segments.mark import Mark, MarkPages
+from quorumlog.log.segments.paths import (
     compacted_name,
     compacted_range_of,
     first_index_of,
     segment_name,
 )
-from quorumlog.log.records import check_records, decode_records, encode_body
-from quorumlog.log.segment_header import KeyStamp, SegmentHeader, decode_segment_header
-from quorumlog.log.slots import SLOT_STRIDE
-from quorumlog.log.sparse_index import Seal, SparseIndex, decode_index
+from quorumlog.log.segments.segment_header import KeyStamp, SegmentHeader, decode_segment_header
+from quorumlog.log.segments.slots import SLOT_STRIDE
+from quorumlog.log.segments.sparse_index import Seal, SparseIndex, decode_index
 from quorumlog.log.state_snapshot import StateSnapshot, load_newest, save_snapshot
 from quorumlog.ports import File
 from quorumlog.types import Index, NodeId, Offset, Record, RecordData, Term

@@ -12,8 +12,8 @@ from quorumlog.errors import (
     ProtocolError,
     StaleFencingToken,
 )
-from quorumlog.log.batch import Draft
-from quorumlog.log.records import parse_body
+from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.records import parse_body
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.tables import commands

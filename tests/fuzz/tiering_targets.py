@@ -9,8 +9,8 @@ from fuzz.target import Target, expect
 from quorumlog.broker.tiering.catalog import Catalog, Erasure
 from quorumlog.broker.tiering.objects import decode_head, encode_object, encode_page
 from quorumlog.errors import ProtocolError, StorageError
-from quorumlog.log.batch import Draft, Kind
-from quorumlog.log.key_ring import KeyRing
+from quorumlog.log.format.batch import Draft, Kind
+from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.types import Index, Offset
 
 _KEYS: Final = KeyRing("a", {"a": bytes(32)}, bytes)

@@ -16,7 +16,7 @@ from quorumlog import (
     deliver_at,
 )
 from quorumlog.broker.groups import queue_state
-from quorumlog.log.batch import Draft
+from quorumlog.log.format.batch import Draft
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.types import RecordData
 from sim.clock import SimClock

@@ -3,7 +3,7 @@
 import asyncio
 from dataclasses import astuple
 
-from quorumlog.client import topic_consumers
+from quorumlog.client.reports import topic_consumers
 from support.coordinators import on_nodes
 from support.group_members import fill, take
 

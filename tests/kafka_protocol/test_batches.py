@@ -18,12 +18,12 @@ from quorumlog.broker.limits import Limits
 from quorumlog.errors import CodecUnavailable, InvalidBatch, ProtocolError, RecordTooLarge
 from quorumlog.kafka.batches import incoming, outgoing
 from quorumlog.kafka.batches.layout import read_varint, varint
-from quorumlog.log.batch import CODEC_ZSTD, Draft, Kind, join_batches
-from quorumlog.log.compression import compress
 from quorumlog.log.filtering.matching import given_times
+from quorumlog.log.format.batch import CODEC_ZSTD, Draft, Kind, join_batches
+from quorumlog.log.format.compression import compress
+from quorumlog.log.format.record_columns import RecordColumns
+from quorumlog.log.format.records import decode_records, encode_body
 from quorumlog.log.key_index.versions import with_versions
-from quorumlog.log.record_columns import RecordColumns
-from quorumlog.log.records import decode_records, encode_body
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 from quorumlog.types import MAX_BATCH_BYTES, MAX_RECORD_BYTES, RecordData
 from sim.disk import SimDisk

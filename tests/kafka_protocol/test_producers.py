@@ -14,8 +14,8 @@ from quorumlog.errors import DiskFull, NotLeader
 from quorumlog.kafka import refused_batches
 from quorumlog.kafka.requests.produce import ROOM_WAIT_S
 from quorumlog.kafka.wire.codes import Code
-from quorumlog.log.batch import Draft
-from quorumlog.log.records import encode_body
+from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.records import encode_body
 from quorumlog.types import RecordData
 from support.brokers import Brokers
 from support.kafka_wire import batch_of, frame_of, produce_request, records_in, schema, session_of

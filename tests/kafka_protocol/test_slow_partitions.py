@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from quorumlog.broker.reconcilers.retention import RetentionConfig
+from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
 from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.log.config import LogConfig

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import quorumlog
-from quorumlog.local import file_systems
 from quorumlog.local.addresses import MemoryAddress, parse_address
+from quorumlog.local.files import file_systems
 from quorumlog.protocol.directory_address import DirectoryAddress
 from upgrade.release import RELEASE_0_3, environment_of
 

@@ -10,9 +10,9 @@ from itertools import count
 import pytest
 
 import quorumlog
+from quorumlog.backups.cluster.calls import ClusterCalls
 from quorumlog.eventstore import NewEvent
-from quorumlog.log.key_ring import write_new_key
-from quorumlog.node.backup.cluster.calls import ClusterCalls
+from quorumlog.log.segments.key_ring import write_new_key
 from support.local_nodes import client_of
 from support.waiting import until
 

@@ -10,9 +10,9 @@ import pytest
 from quorumlog import AsyncClient
 from quorumlog.client.local_transport import LocalConnector
 from quorumlog.errors import NotLeader, OutcomeUnknown
-from quorumlog.local.in_process import serve_link
-from quorumlog.local.memory import SETTINGS
-from quorumlog.local.node import LocalNode
+from quorumlog.local.in_process.hosting import serve_link
+from quorumlog.local.in_process.memory import SETTINGS
+from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import Machine, Workers

@@ -21,7 +21,7 @@ sys.addaudithook(note)
 
 client = quorumlog.connect(sys.argv[1])
 assert spawned == [False], "a process is started before the client is imported"
-from quorumlog.client.early_start import _waiting
+from quorumlog.client.directory.early_start import _waiting
 """
 
 

@@ -138,7 +138,7 @@ def test_a_node_imports_nothing_from_an_installation_that_has_changed(path, tmp_
 @pytest.mark.slow
 def test_a_program_whose_node_does_not_start_uses_the_one_that_runs(path, tmp_path):
     environment = installed_copy(tmp_path / "broken")
-    (tmp_path / "broken/quorumlog/local/node.py").write_text("raise ImportError")
+    (tmp_path / "broken/quorumlog/local/node/lone_node.py").write_text("raise ImportError")
     with program_on(path, "nice", "-n", "19") as first, program_on(path, **environment) as second:
         assert first(_USE) == "True"
         node = node_of(path)

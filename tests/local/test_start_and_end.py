@@ -36,7 +36,10 @@ def in_the_node(directory, code):
     ("code", "reason"),
     [
         ("sys.modules['quorumlog.errors'] = None", "exit code 1: ModuleNotFoundError"),
-        ("sys.modules['quorumlog.local.node'] = None", "import of quorumlog.local.node halted"),
+        (
+            "sys.modules['quorumlog.local.node.lone_node'] = None",
+            "import of quorumlog.local.node.lone_node halted",
+        ),
         ("import signal; signal.raise_signal(signal.SIGUSR1)", f"signal {signal.SIGUSR1:d}"),
         (
             "sys.addaudithook(lambda event, _: event == 'open' "

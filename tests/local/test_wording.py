@@ -18,8 +18,8 @@ from quorumlog.runtime.system import SystemDisk
 _SOURCE = Path(quorumlog.__file__).parent
 
 _WITHOUT_A_NETWORK = [
-    "api/object_check.py",
-    "api/selection_stream.py",
+    "api/admin/object_check.py",
+    "api/reading/selection_stream.py",
     "broker/admin/metadata_commands.py",
     "broker/admin/restored_topics.py",
     "broker/admin/topic_guard.py",
@@ -44,7 +44,7 @@ _WITHOUT_A_NETWORK = [
     "broker/tiering/storage.py",
     "client/routing/retry.py",
     "errors.py",
-    "log/cipher.py",
+    "log/segments/cipher.py",
     "log/hard_state.py",
     "log/ownership.py",
     "node/core.py",

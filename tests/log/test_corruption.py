@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from quorumlog.errors import Corrupt, ProtocolError
-from quorumlog.log.batch import iterate_batches
-from quorumlog.log.segment import DATA_START
+from quorumlog.log.format.batch import iterate_batches
+from quorumlog.log.segments.segment import DATA_START
 from sim.disk import SimDisk
 from sim.storage.batches import DIRECTORY, append, content, open_log, plain
 

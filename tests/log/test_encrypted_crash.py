@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from quorumlog.log.key_ring import KeyRing
+from quorumlog.log.segments.key_ring import KeyRing
 from sim.storage.interruptions import (
     calls_of,
     full_at_call,

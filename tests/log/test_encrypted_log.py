@@ -21,21 +21,21 @@ from quorumlog.errors import (
     ProtocolError,
     WrongKey,
 )
-from quorumlog.log.batch import (
+from quorumlog.log.cleaning.compaction_plan import Compaction
+from quorumlog.log.config import LogConfig
+from quorumlog.log.format.batch import (
     ENCRYPTED,
     HEADER_SIZE,
     Batch,
     decode_header,
     iterate_batches,
 )
-from quorumlog.log.cipher import SegmentCipher
-from quorumlog.log.cleaning.compaction_plan import Compaction
-from quorumlog.log.config import LogConfig
-from quorumlog.log.key_ring import KeyRing
 from quorumlog.log.log import Log
-from quorumlog.log.scan import Scan
-from quorumlog.log.segment import DATA_START, header_before
-from quorumlog.log.segment_header import HEADER_BYTES, decode_segment_header
+from quorumlog.log.segments.cipher import SegmentCipher
+from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.log.segments.scan import Scan
+from quorumlog.log.segments.segment import DATA_START, header_before
+from quorumlog.log.segments.segment_header import HEADER_BYTES, decode_segment_header
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import (
     DIRECTORY,

@@ -13,19 +13,19 @@ from quorumlog.embedded.options import Options
 from quorumlog.embedded.reading import Cursor
 from quorumlog.errors import Corrupt, InvalidArgument
 from quorumlog.log.backup.log_backup import back_up_log, restore_log
-from quorumlog.log.batch import Draft, iterate_batches, join_batches
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.config import LogConfig
 from quorumlog.log.filtering import matching, scanner
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.following.follower import FollowedLog
+from quorumlog.log.format.batch import Draft, iterate_batches, join_batches
+from quorumlog.log.format.records import encode_body, encode_versions
 from quorumlog.log.inspection.repair import repair
 from quorumlog.log.inspection.verify import verify
 from quorumlog.log.key_index.reading import decode_versioned
-from quorumlog.log.key_ring import KeyRing
-from quorumlog.log.paths import lone_time_indexes
-from quorumlog.log.records import encode_body, encode_versions
-from quorumlog.log.segment import DATA_START
+from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.log.segments.paths import lone_time_indexes
+from quorumlog.log.segments.segment import DATA_START
 from quorumlog.types import RecordData
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import DIRECTORY, SMALL, FixedClock, open_log

@@ -33,16 +33,16 @@ from quorumlog.errors import (
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.config import LogConfig
 from quorumlog.log.following.follower import FollowedLog
-from quorumlog.log.interrupted_operations import finish_interrupted
-from quorumlog.log.key_ring import KeyRing, write_new_key
-from quorumlog.log.paths import (
+from quorumlog.log.opening.interrupted_operations import finish_interrupted
+from quorumlog.log.reading.view import LogView
+from quorumlog.log.segments.key_ring import KeyRing, write_new_key
+from quorumlog.log.segments.paths import (
     compacted_name,
     compacted_range_of,
     first_indexes_of,
     segment_name,
 )
-from quorumlog.log.segment_header import SegmentHeader
-from quorumlog.log.view import LogView
+from quorumlog.log.segments.segment_header import SegmentHeader
 from quorumlog.types import Index, Offset, Record, Term
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import FixedClock, append, open_log

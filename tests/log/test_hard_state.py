@@ -8,7 +8,7 @@ import pytest
 
 from quorumlog.errors import Corrupt, DiskFull, InvalidArgument, LogFenced
 from quorumlog.log.hard_state import HardState, HardStateFile
-from quorumlog.log.slots import SLOT_STRIDE, SlotPair
+from quorumlog.log.segments.slots import SLOT_STRIDE, SlotPair
 from quorumlog.types import NodeId, Term
 from sim.disk import SimDisk, SimulatedCrash
 

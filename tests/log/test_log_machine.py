@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from quorumlog.errors import DiskFull, IndexOutOfRange
-from quorumlog.log.batch import Batch, Kind, iterate_batches
 from quorumlog.log.config import LogConfig
-from quorumlog.log.key_ring import KeyRing
+from quorumlog.log.format.batch import Batch, Kind, iterate_batches
 from quorumlog.log.log import Log
+from quorumlog.log.segments.key_ring import KeyRing
 from sim.disk import SimDisk
 from sim.storage.batches import FixedClock, next_batch, open_complete, plain
 

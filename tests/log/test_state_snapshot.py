@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from quorumlog.errors import StorageError
 from quorumlog.log import state_snapshot
-from quorumlog.log.batch import MAX_BODY_BYTES
+from quorumlog.log.format.batch import MAX_BODY_BYTES
 from quorumlog.log.state_snapshot import (
     MAX_STATE_BYTES,
     FoundSnapshot,

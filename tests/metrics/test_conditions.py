@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from quorumlog.client import problems as of_cluster
+from quorumlog.client.admin import problems as of_cluster
 from quorumlog.errors import Unavailable
 from quorumlog.node.metrics import conditions, problems
 from quorumlog.node.metrics import families as f

@@ -9,9 +9,10 @@ from structlog.testing import capture_logs
 
 from quorumlog import AddressInUse, ConfigError, Node, NodeConfig
 from quorumlog.net.channels import open_channel
-from quorumlog.node import http_port, main
+from quorumlog.node import main
 from quorumlog.node import node as node_module
-from quorumlog.node.server import Health
+from quorumlog.node.ports import http_port
+from quorumlog.node.ports.server import Health
 from quorumlog.testing import Cluster
 from quorumlog.testing.ports import reserve_port, text_of
 from support.scrapes import get, node_in, scrape

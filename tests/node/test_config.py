@@ -7,7 +7,7 @@ import pytest
 from quorumlog.discovery.resolver import ServiceTarget
 from quorumlog.errors import ConfigError
 from quorumlog.node.config import NodeConfig, load_config, unknown_variables
-from quorumlog.node.gossip_settings import gossip_advertise, gossip_config
+from quorumlog.node.joining.gossip_settings import gossip_advertise, gossip_config
 
 
 def test_defaults_are_a_single_durable_node() -> None:

@@ -21,8 +21,8 @@ from quorumlog.errors import (
     UnsafeChange,
     UnusableDirectory,
 )
-from quorumlog.log.batch import Draft, Kind
-from quorumlog.node.peer_port import NodePeerPort
+from quorumlog.log.format.batch import Draft, Kind
+from quorumlog.node.joining.peer_port import NodePeerPort
 from quorumlog.node.storage import DataDirectory
 from quorumlog.runtime.system import SystemDisk
 from support.scrapes import node_in

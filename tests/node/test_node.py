@@ -28,7 +28,7 @@ from quorumlog.errors import (
     UnknownTopic,
     WrongCluster,
 )
-from quorumlog.log.key_ring import write_new_key
+from quorumlog.log.segments.key_ring import write_new_key
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.identity import Identity
 from quorumlog.node.node import Node

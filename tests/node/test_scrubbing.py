@@ -15,7 +15,7 @@ from quorumlog.errors import Corrupt
 from quorumlog.log.config import LogConfig
 from quorumlog.log.inspection.scrubber import Scrubber
 from quorumlog.log.log import Log
-from quorumlog.log.segment import DATA_START
+from quorumlog.log.segments.segment import DATA_START
 from quorumlog.node import scrubbing as scrubbing_module
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from quorumlog import Node, NodeConfig
-from quorumlog.api.machine_status import by_machine, without_repetitions
-from quorumlog.client.problems import status_of
+from quorumlog.api.admin.machine_status import by_machine, without_repetitions
+from quorumlog.client.admin.problems import status_of
 from quorumlog.errors import ConfigError, UnusableDirectory
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.conditions import CONDITIONS

@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from quorumlog import AsyncClient, InvalidArgument, PermissionDenied, Rule, SubjectRule
-from quorumlog.api.grpc_caller import CALL_DETAILS
+from quorumlog.api.serving.grpc_caller import CALL_DETAILS
 from quorumlog.broker.access import gate as gates
 from quorumlog.broker.access.call_rules import RULES
 from quorumlog.net.channels import open_channel

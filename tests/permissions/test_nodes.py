@@ -231,7 +231,7 @@ async def test_certificates_get_their_principals_by_the_subject_rules(tmp_path):
 
 @pytest.mark.slow
 async def test_with_tokens_a_client_needs_tls_but_no_certificate(tmp_path, monkeypatch):
-    monkeypatch.setattr("quorumlog.node.access.is_loopback", lambda host: False)
+    monkeypatch.setattr("quorumlog.node.ports.access.is_loopback", lambda host: False)
     issuer = Issuer(tmp_path)
     tls, settings = Tls(ca=issuer.node.ca), settings_of(issuer.node) | token_settings(tmp_path)
     async with AsyncExitStack() as stack:

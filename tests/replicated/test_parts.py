@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorumlog.errors import ConfigError, InvalidArgument, InvariantViolation, ProtocolError
-from quorumlog.log.batch import Draft, Kind
+from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.replicated import state as bounds
 from quorumlog.replicated.command import TrimCommand, UserCommand, decode_command
 from quorumlog.replicated.config import ReplicatedConfig, check_peers, id_prefix, name_of

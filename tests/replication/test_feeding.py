@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
-from quorumlog.log.batch import Kind
+from quorumlog.log.format.batch import Kind
 from quorumlog.replication.catch_up import feeder
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.config import ReplicationConfig

@@ -5,11 +5,11 @@ from collections.abc import Sequence
 
 import pytest
 
-from quorumlog.log.batch import Batch, Draft, Kind
 from quorumlog.log.cleaning.record_filter import with_gaps
 from quorumlog.log.config import LogConfig
+from quorumlog.log.format.batch import Batch, Draft, Kind
+from quorumlog.log.format.records import encode_body
 from quorumlog.log.log import Log
-from quorumlog.log.records import encode_body
 from quorumlog.replication import wire
 from quorumlog.replication.core.follower import accept
 from quorumlog.replication.core.members import Configurations, Members

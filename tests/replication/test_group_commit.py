@@ -6,8 +6,8 @@ import asyncio
 import pytest
 
 from quorumlog.errors import OutcomeUnknown
-from quorumlog.log.flusher import Flushed
 from quorumlog.log.log import Log
+from quorumlog.log.writing.flusher import Flushed
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.messages import AppendRequest, AppendResponse
 from quorumlog.replication.replica import Replica

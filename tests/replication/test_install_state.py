@@ -9,7 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from quorumlog.errors import ProtocolError
-from quorumlog.log.install import DRAFT_NAME
+from quorumlog.log.opening.install import DRAFT_NAME
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, load_newest
 from quorumlog.replication.catch_up import messages, state_sender
 from quorumlog.replication.catch_up.messages import (

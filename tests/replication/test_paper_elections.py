@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from quorumlog.errors import InvalidArgument, InvariantViolation, NotLeader
-from quorumlog.log.batch import Draft, Kind
+from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.hard_state import HardState
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.members import Members

@@ -3,7 +3,7 @@
 import pytest
 
 from quorumlog.errors import InvariantViolation, NotLeader
-from quorumlog.log.batch import Draft, Kind
+from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.replication.core.messages import (
     AppendRequest,
     AppendResponse,

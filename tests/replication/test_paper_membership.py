@@ -3,7 +3,7 @@
 import pytest
 
 from quorumlog.errors import InvalidArgument, NotLeader, Unavailable
-from quorumlog.log.batch import Batch, Draft, Kind
+from quorumlog.log.format.batch import Batch, Draft, Kind
 from quorumlog.log.hard_state import HardState
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import AppendRequest, TimeoutNow, VoteResponse

@@ -3,7 +3,7 @@
 import pytest
 
 from quorumlog.errors import ConfigError, InvariantViolation, NotLeader, Overloaded
-from quorumlog.log.batch import Draft
+from quorumlog.log.format.batch import Draft
 from quorumlog.log.hard_state import HardState
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.members import Members

@@ -13,10 +13,10 @@ from typing import TypeVar, cast
 import pytest
 
 from quorumlog.errors import DiskFull, LogFenced
-from quorumlog.log.batch import Draft, Kind
-from quorumlog.log.flusher import Flushed
+from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log, LogConfig
+from quorumlog.log.writing.flusher import Flushed
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.messages import VoteResponse
 from quorumlog.replication.disk_latency import DiskLatency

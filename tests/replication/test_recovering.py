@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from quorumlog.errors import LogFenced
-from quorumlog.log.batch import Draft, Kind
+from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot
 from quorumlog.replication.catch_up import catch_up
 from quorumlog.replication.catch_up.messages import EndAnswer, EndQuestion

@@ -15,8 +15,8 @@ from quorumlog.errors import (
     Overloaded,
     Unavailable,
 )
-from quorumlog.log.batch import Draft, Kind
 from quorumlog.log.config import LogConfig
+from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.replication import opening as opening_module
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig

@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 from quorumlog.errors import Corrupt, StorageError
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log, LogConfig
-from quorumlog.log.segment import DATA_START
+from quorumlog.log.segments.segment import DATA_START
 from quorumlog.replication.catch_up import recovery
 from quorumlog.replication.catch_up.resync import (
     MAX_QUARANTINED,

@@ -11,10 +11,10 @@ import pytest
 from structlog.testing import capture_logs
 
 from quorumlog.errors import Corrupt, ProtocolError, StorageError
-from quorumlog.log.batch import Batch, iterate_batches, join_batches
-from quorumlog.log.key_ring import KeyRing
-from quorumlog.log.segment import DATA_START
-from quorumlog.log.segment_repair import MAX_KEPT
+from quorumlog.log.format.batch import Batch, iterate_batches, join_batches
+from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.log.segments.segment import DATA_START
+from quorumlog.log.writing.segment_repair import MAX_KEPT
 from quorumlog.replication.catch_up.feeder import MAX_READ_BYTES
 from quorumlog.replication.catch_up.messages import (
     BatchAnswer,

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorumlog.errors import ProtocolError
-from quorumlog.log.batch import ENCRYPTED, Batch, Draft
+from quorumlog.log.format.batch import ENCRYPTED, Batch, Draft
 from quorumlog.replication.core.messages import (
     AppendRequest,
     AppendResponse,

@@ -1,6 +1,6 @@
 """Checks that the queues and buffers of a replica stay within their limits."""
 
-from quorumlog.log.batch import HEADER_SIZE, MAX_BODY_BYTES
+from quorumlog.log.format.batch import HEADER_SIZE, MAX_BODY_BYTES
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.replica import Replica
 from sim.history import Violation

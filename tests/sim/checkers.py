@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from quorumlog.errors import Closed, Corrupt, LogFenced
-from quorumlog.log.batch import Batch, Draft, Kind
+from quorumlog.log.format.batch import Batch, Draft, Kind
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import StateSnapshot, load_newest
 from quorumlog.replication.catch_up.messages import FIRST_TYPE

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import ConditionFailed, OffsetOutOfRange, QuorumlogError
-from quorumlog.log.batch import Batch, Kind
+from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.key_index.reading import decode_versioned, read_entries
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.types import CheckpointMove, GroupId, NodeId, RecordData, VersionedRecord

@@ -17,7 +17,7 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import Closed, Corrupt, LogFenced
 from quorumlog.log.inspection.damage import Severity
 from quorumlog.log.inspection.scrubber import Scrubber
-from quorumlog.log.segment import DATA_START
+from quorumlog.log.segments.segment import DATA_START
 from quorumlog.ports import Clock, Worker
 from quorumlog.replication.catch_up.replica_removal import is_removed
 from quorumlog.replication.catch_up.resync import (

@@ -11,9 +11,9 @@ from quorumlog.broker.partition.client_state_commands import is_client_state_com
 from quorumlog.broker.partition.compaction_state import NOT_COMPACTED, CompactionState
 from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.broker.tiering.catalog import Catalog
-from quorumlog.log.batch import SPARSE, Batch, Kind, gap_batch
+from quorumlog.log.format.batch import SPARSE, Batch, Kind, gap_batch
+from quorumlog.log.format.records import decode_records
 from quorumlog.log.key_index.truncation import truncation_of
-from quorumlog.log.records import decode_records
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
 from quorumlog.tables.rows import HEADER
 from quorumlog.types import METADATA_GROUP, Index

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import ConditionFailed, QuorumlogError
-from quorumlog.log.batch import Kind
+from quorumlog.log.format.batch import Kind
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.log.key_index.store import MemoryKeyStore

@@ -11,7 +11,7 @@ from typing import Final
 
 from quorumlog.broker.partition.client_state_commands import is_client_state_command
 from quorumlog.broker.partition.start_command import StartCommand
-from quorumlog.log.batch import Batch, Kind
+from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.types import METADATA_GROUP
 from sim.history import Violation
 from sim.swarm import Swarm, rng_for

@@ -16,12 +16,12 @@ from quorumlog.client.consuming.consumer import Consumer
 from quorumlog.client.producing.producer import Producer
 from quorumlog.client.routing.routes import Routes
 from quorumlog.errors import WrongExpectedOffset
-from quorumlog.log.batch import Draft
 from quorumlog.log.config import FSYNC_INTERVAL
-from quorumlog.log.flusher import Flusher
+from quorumlog.log.format.batch import Draft
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log
-from quorumlog.log.writer import SegmentWriter
+from quorumlog.log.writing.flusher import Flusher
+from quorumlog.log.writing.writer import SegmentWriter
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.replication.applier import Applier
 from quorumlog.replication.core import follower as follower_module

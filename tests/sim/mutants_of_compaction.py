@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from quorumlog.broker.partition.leader import LedPartition
-from quorumlog.broker.reconcilers import compaction
+from quorumlog.broker.reconcilers.cleaning import compaction
 from quorumlog.log.cleaning.record_filter import FilterRules
 from quorumlog.replication.catch_up import clean_points
 from quorumlog.replication.catch_up.clean_points import CleanPoints

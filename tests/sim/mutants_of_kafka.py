@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.partition.producers import ProducerTable
-from quorumlog.broker.reconcilers import compaction
+from quorumlog.broker.reconcilers.cleaning import compaction
 from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination.transactions import TransactionBuilder
 from quorumlog.errors import OutcomeUnknown
@@ -22,7 +22,7 @@ from quorumlog.kafka.leaders import Leaders
 from quorumlog.kafka.refused_batches import RefusedBatches
 from quorumlog.kafka.requests import produce
 from quorumlog.kafka.wire.codes import Code
-from quorumlog.log.batch import iterate_batches
+from quorumlog.log.format.batch import iterate_batches
 from sim.kafka import seeds
 from sim.kafka.seeds import (
     ACKS_0,

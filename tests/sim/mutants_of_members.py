@@ -7,10 +7,10 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.events import NodeForgotten
 from quorumlog.broker.metadata.model import MembershipStatus, PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers import reassignment
 from quorumlog.broker.reconcilers.local_replicas import LocalReplicaReconciler
-from quorumlog.broker.reconcilers.reassignment import ReassignmentReconciler
-from quorumlog.broker.reconcilers.registration import RegistrationReconciler
+from quorumlog.broker.reconcilers.members.registration import RegistrationReconciler
+from quorumlog.broker.reconcilers.placement import reassignment
+from quorumlog.broker.reconcilers.placement.reassignment import ReassignmentReconciler
 from quorumlog.log.config import FSYNC_ALWAYS
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot

@@ -4,14 +4,14 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
+from quorumlog.backups import repair, restore
+from quorumlog.backups.cluster.archive import Archive
+from quorumlog.backups.cluster.log_copy import LogCopy
+from quorumlog.backups.cluster.object_copy import ObjectCopies
+from quorumlog.backups.cluster.point import LogAtPoint
+from quorumlog.backups.history import History
+from quorumlog.backups.repair import Repair
 from quorumlog.broker.backups.staging import Staging
-from quorumlog.node.backup import repair, restore
-from quorumlog.node.backup.cluster.archive import Archive
-from quorumlog.node.backup.cluster.log_copy import LogCopy
-from quorumlog.node.backup.cluster.object_copy import ObjectCopies
-from quorumlog.node.backup.cluster.point import LogAtPoint
-from quorumlog.node.backup.history import History
-from quorumlog.node.backup.repair import Repair
 from sim.mutant import Mutant
 from sim.network import LinkQuality
 from sim.restore.simulation import LOCKERS, TELLERS, with_load

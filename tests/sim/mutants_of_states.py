@@ -11,7 +11,7 @@ from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.producers import ProducerTable
 from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.log import state_snapshot
-from quorumlog.log.batch import BatchHeader, Draft, Kind
+from quorumlog.log.format.batch import BatchHeader, Draft, Kind
 from quorumlog.log.log import Log
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.saved_state import StateSaver

@@ -5,8 +5,8 @@ from dataclasses import replace
 from typing import Any, Final
 
 from quorumlog.broker.partition.uploaded import UploadedRecords
-from quorumlog.broker.reconcilers import erasure
-from quorumlog.broker.reconcilers.uploads import UploadReconciler
+from quorumlog.broker.reconcilers.buckets import erasure
+from quorumlog.broker.reconcilers.buckets.uploads import UploadReconciler
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.storage import ObjectStorage
 from quorumlog.errors import Unavailable

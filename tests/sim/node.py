@@ -11,8 +11,8 @@ from typing import Any
 
 from google.protobuf.message_factory import GetMessageClass
 
-from quorumlog.api.peer_messages import introduction_of, led_groups_of, node_report_of, usage_of
-from quorumlog.api.peer_service import PEER, PeerService
+from quorumlog.api.peers.messages import introduction_of, led_groups_of, node_report_of, usage_of
+from quorumlog.api.peers.service import PEER, PeerService
 from quorumlog.api.quotas_service import QUOTAS
 from quorumlog.api.services import Services
 from quorumlog.api.table_service import TABLES
@@ -23,8 +23,8 @@ from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.levels import NEWEST
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.peer_calls import Introduction
-from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
-from quorumlog.broker.reconcilers.retention import RetentionConfig
+from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
+from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
 from quorumlog.broker.reports.led_groups import LedGroup
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.reports.replica_states import NodeReport

@@ -10,7 +10,7 @@ from quorumlog.broker.metadata.events import Change, PartitionAdded, PartitionCh
 from quorumlog.broker.metadata.model import MembershipStatus
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import QuorumlogError
-from quorumlog.log.batch import Batch, Kind
+from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.core.members import Members
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId

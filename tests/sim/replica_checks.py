@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from quorumlog.broker.reconcilers.reassignment import has_caught_up
-from quorumlog.log.batch import Batch
+from quorumlog.broker.reconcilers.placement.reassignment import has_caught_up
+from quorumlog.log.format.batch import Batch
 from quorumlog.log.log import Log
 from quorumlog.replication.core.role import Role
 from quorumlog.replication.replica import Replica

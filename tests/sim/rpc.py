@@ -14,7 +14,7 @@ from typing import Final, Generic
 import grpc
 from google.protobuf.message import Message
 
-from quorumlog.api.methods import MethodTable
+from quorumlog.api.serving.methods import MethodTable
 from quorumlog.broker.access.callers import Caller, Credentials
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.transport import Connection, MessageT

@@ -15,8 +15,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
-from quorumlog.broker.reconcilers.retention import RetentionConfig
+from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
+from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
 from quorumlog.client.client import AsyncClient
 from quorumlog.log.config import LogConfig
 from quorumlog.replication.config import ReplicationConfig

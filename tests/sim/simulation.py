@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 from unittest.mock import patch
 
-from quorumlog.api import tail_readings
+from quorumlog.api.reading import tail_readings
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
-from quorumlog.broker.reconcilers.retention import RetentionConfig
+from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
+from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
 from quorumlog.log.config import LogConfig
 from quorumlog.node.identity import Identity
 from quorumlog.replication.config import ReplicationConfig

@@ -5,7 +5,7 @@ from unittest.mock import patch
 import pytest
 
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.balance import BalanceReconciler
+from quorumlog.broker.reconcilers.placement.balance import BalanceReconciler
 from sim.campaign import SeedFailed
 from sim.operations import OPERATION_SEEDS
 from sim.simulation import Simulation, swarm_of

@@ -8,9 +8,9 @@ from itertools import islice
 import pytest
 
 from quorumlog.errors import Corrupt
-from quorumlog.log.batch import Draft, Kind
-from quorumlog.log.paths import segment_name
-from quorumlog.log.records import encode_body
+from quorumlog.log.format.batch import Draft, Kind
+from quorumlog.log.format.records import encode_body
+from quorumlog.log.segments.paths import segment_name
 from quorumlog.replication.group_list import GroupList, list_path_of
 from quorumlog.types import RecordData
 from sim.corruption import Corruption

@@ -23,7 +23,7 @@ from quorumlog.errors import (
     TopicExists,
     Unavailable,
 )
-from quorumlog.log.batch import Kind
+from quorumlog.log.format.batch import Kind
 from quorumlog.types import METADATA_GROUP
 from sim.history import GroupHistory, Violation
 from sim.loop import SimLoop

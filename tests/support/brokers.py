@@ -6,7 +6,7 @@ from collections import defaultdict, deque
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
-from quorumlog.api.peer_messages import usage_of, usage_reply
+from quorumlog.api.peers.messages import usage_of, usage_reply
 from quorumlog.api.services import Services
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.callers import LOCAL_CALLER
@@ -16,7 +16,7 @@ from quorumlog.broker.controller import Controller
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.levels import NEWEST
 from quorumlog.broker.peer_calls import Introduction
-from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
+from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
 from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.log.config import LogConfig
 from quorumlog.ports import Member, MemberState

@@ -8,14 +8,14 @@ from itertools import count
 from types import SimpleNamespace
 
 from quorumlog.broker.access.callers import LOCAL_CALLER
-from quorumlog.broker.reconcilers.retention import RetentionConfig
+from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
 from quorumlog.broker.tiering.storage import TieringConfig
-from quorumlog.client.object_check import check_all_objects
+from quorumlog.client.reports.object_check import check_all_objects
 from quorumlog.errors import Unavailable
-from quorumlog.log.batch import Draft
 from quorumlog.log.config import LogConfig
-from quorumlog.log.key_ring import KeyRing
-from quorumlog.log.records import encode_body
+from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.records import encode_body
+from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.types import RecordData
 from sim.tiering import SimBucket
 from support.brokers import Brokers

@@ -6,18 +6,18 @@ import inspect
 import random
 from dataclasses import replace
 
+from quorumlog.backups.cluster.archive import Archive
+from quorumlog.backups.cluster.calls import ClusterCalls
+from quorumlog.backups.cluster.plan import Plan
+from quorumlog.backups.cluster.point import LogAtPoint, Point
+from quorumlog.backups.cluster.restoring import restore_cluster
+from quorumlog.backups.cluster.taking import Options, back_up_cluster
+from quorumlog.backups.cluster.topic import restore_topic
 from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.log.backup.destination import Destination
-from quorumlog.log.batch import Kind
 from quorumlog.log.config import LogConfig
-from quorumlog.log.records import decode_records
-from quorumlog.node.backup.cluster.archive import Archive
-from quorumlog.node.backup.cluster.calls import ClusterCalls
-from quorumlog.node.backup.cluster.plan import Plan
-from quorumlog.node.backup.cluster.point import LogAtPoint, Point
-from quorumlog.node.backup.cluster.restoring import restore_cluster
-from quorumlog.node.backup.cluster.taking import Options, back_up_cluster
-from quorumlog.node.backup.cluster.topic import restore_topic
+from quorumlog.log.format.batch import Kind
+from quorumlog.log.format.records import decode_records
 from sim.disk import SimDisk
 from sim.process import Process
 from sim.restore.over_the_network import SimBucket

@@ -5,9 +5,9 @@ from dataclasses import replace
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.log.batch import SPARSE, Batch, Kind
 from quorumlog.log.cleaning.record_filter import with_gaps
-from quorumlog.log.records import (
+from quorumlog.log.format.batch import SPARSE, Batch, Kind
+from quorumlog.log.format.records import (
     encode_sparse_body,
     iterate_keyed,
 )

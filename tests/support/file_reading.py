@@ -9,7 +9,7 @@ from quorumlog.errors import InvalidArgument
 from quorumlog.files.formats import format_of, read
 from quorumlog.files.rows import ReadOptions
 from quorumlog.files.source import Source
-from quorumlog.log.records import record_data
+from quorumlog.log.format.records import record_data
 from quorumlog.types import RecordData
 
 

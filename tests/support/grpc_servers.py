@@ -7,8 +7,8 @@ from typing import Final
 
 import grpc
 
-from quorumlog.api.grpc_handlers import handler_of
-from quorumlog.api.methods import Method
+from quorumlog.api.serving.grpc_handlers import handler_of
+from quorumlog.api.serving.methods import Method
 from quorumlog.broker.access.gate import Gate
 from quorumlog.runtime.metrics import RequestMetrics
 

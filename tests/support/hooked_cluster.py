@@ -16,11 +16,11 @@ from functools import partial
 
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
+from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import OutcomeUnknown, Unavailable
-from quorumlog.log.batch import Draft, iterate_batches, join_batches
-from quorumlog.log.records import decode_records, encode_body
+from quorumlog.log.format.batch import Draft, iterate_batches, join_batches
+from quorumlog.log.format.records import decode_records, encode_body
 from quorumlog.ports import MemberState
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.replication.core.config import RaftConfig

@@ -15,13 +15,13 @@ from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.commands import raise_for
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
-from quorumlog.broker.reconcilers.retention import RetentionConfig
+from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
+from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
 from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.errors import QuorumlogError
-from quorumlog.log.batch import Draft, Kind
 from quorumlog.log.config import LogConfig
-from quorumlog.log.records import encode_body
+from quorumlog.log.format.batch import Draft, Kind
+from quorumlog.log.format.records import encode_body
 from quorumlog.ports import Member, MemberState
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.config import ReplicationConfig

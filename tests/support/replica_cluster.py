@@ -8,9 +8,9 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from quorumlog.errors import ProtocolError
-from quorumlog.log.batch import Batch, BatchHeader, Draft, Kind
 from quorumlog.log.config import LogConfig
-from quorumlog.log.records import encode_body
+from quorumlog.log.format.batch import Batch, BatchHeader, Draft, Kind
+from quorumlog.log.format.records import encode_body
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.host import GroupHost

@@ -2,9 +2,9 @@
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.api.fetch_message import FetchMessage
-from quorumlog.log.batch import iterate_batches
-from quorumlog.log.records import decode_records, encode_body
+from quorumlog.api.reading.fetch_message import FetchMessage
+from quorumlog.log.format.batch import iterate_batches
+from quorumlog.log.format.records import decode_records, encode_body
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import RecordData
 

@@ -5,9 +5,9 @@ from dataclasses import replace
 from typing import Final
 
 from quorumlog.broker._pb import metadata_pb2 as pb
-from quorumlog.log.batch import Draft, Kind
 from quorumlog.log.config import LogConfig
-from quorumlog.log.records import encode_body
+from quorumlog.log.format.batch import Draft, Kind
+from quorumlog.log.format.records import encode_body
 from quorumlog.types import GroupId, NodeId, RecordData
 from sim.history import Violation
 from support.moving_cluster import SETTINGS, MovingCluster

@@ -6,7 +6,7 @@ from copy import deepcopy
 from typing import Any
 
 from quorumlog.errors import NotLeader, QuorumlogError
-from quorumlog.log.batch import Batch, Draft
+from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.replication.watermark import Watermark
 from quorumlog.tables.rows import StoredRow

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from quorumlog.errors import InvalidArgument, Overloaded, TableFull
-from quorumlog.log.batch import MAX_BODY_BYTES
+from quorumlog.log.format.batch import MAX_BODY_BYTES
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.tables import server

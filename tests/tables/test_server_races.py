@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from quorumlog.errors import NotLeader, OutcomeUnknown
-from quorumlog.log.batch import Draft
+from quorumlog.log.format.batch import Draft
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.tables.server import TableServer
 from sim.clock import SimClock

@@ -9,7 +9,7 @@ import grpc
 import pytest
 from structlog.testing import capture_logs
 
-from quorumlog.api.grpc_handlers import abort
+from quorumlog.api.serving.grpc_handlers import abort
 from quorumlog.client.grpc_transport import SWITCH_AFTER_RESPONSES, GrpcConnection
 from quorumlog.errors import NotLeader, QuorumlogError, Unavailable
 from quorumlog.net import channels

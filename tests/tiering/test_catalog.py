@@ -4,7 +4,7 @@ import pytest
 
 from quorumlog.broker.tiering.catalog import Catalog, Erasure
 from quorumlog.broker.tiering.objects import Extent, encode_object
-from quorumlog.log.batch import gap_batch
+from quorumlog.log.format.batch import gap_batch
 
 
 def extents(count, size_bytes=100):

@@ -8,9 +8,9 @@ import pytest
 
 from quorumlog.broker.tiering import small_uploads
 from quorumlog.broker.tiering.small_uploads import BURST, SmallUploads
-from quorumlog.log.batch import Draft
 from quorumlog.log.config import LogConfig
-from quorumlog.log.records import encode_body
+from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.records import encode_body
 from quorumlog.types import RecordData
 from support.virtual_time import simulated
 from tiering.test_reads import Tiered

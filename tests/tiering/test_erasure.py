@@ -8,16 +8,16 @@ import pytest
 
 from quorumlog.broker.metadata import proposer
 from quorumlog.broker.metadata.levels import LEVEL_0_3
-from quorumlog.broker.reconcilers.erasure import Obstacle
-from quorumlog.broker.reconcilers.retention import RetentionConfig
+from quorumlog.broker.reconcilers.buckets.erasure import Obstacle
+from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
 from quorumlog.broker.tiering import deletions
 from quorumlog.broker.tiering.reader import BucketReader
 from quorumlog.broker.tiering.storage import ObjectStorage
 from quorumlog.errors import InvalidArgument, Unavailable, UnsafeChange
-from quorumlog.log.batch import Draft, iterate_batches
+from quorumlog.log.format.batch import Draft, iterate_batches
+from quorumlog.log.format.records import decode_records, encode_body
 from quorumlog.log.key_index.reading import decoded
 from quorumlog.log.key_index.versions import RECORD_ID
-from quorumlog.log.records import decode_records, encode_body
 from quorumlog.types import RecordData
 from support.virtual_time import simulated
 from tiering.test_reads import LOCAL_BYTES, Tiered

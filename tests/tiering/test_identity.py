@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 
 from quorumlog.broker.metadata.levels import LEVEL_0_3
-from quorumlog.broker.reconcilers import object_check
-from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
+from quorumlog.broker.reconcilers.buckets import object_check
+from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
 from quorumlog.errors import UnsafeChange
-from quorumlog.log.key_ring import KeyRing
+from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.ports import MemberState
 from quorumlog.types import METADATA_GROUP
 from support.changing_buckets import KEYS, TIERED, ChangingBuckets, CountingBucket

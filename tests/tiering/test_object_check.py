@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from quorumlog.broker.reconcilers import object_check
-from quorumlog.cli.check_objects import print_report
+from quorumlog.broker.reconcilers.buckets import object_check
+from quorumlog.cli.cluster.check_objects import print_report
 from quorumlog.errors import StorageError, Unavailable
 from quorumlog.ports import ObjectArchived
 from quorumlog.protocol._pb import quorumlog_pb2 as pb

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from quorumlog.broker.reconcilers.retention import RetentionConfig
+from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
 from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.broker.values import At, Earliest, Since
 from quorumlog.errors import (
@@ -16,13 +16,13 @@ from quorumlog.errors import (
     StorageError,
     Unavailable,
 )
-from quorumlog.log.batch import Draft, iterate_batches
 from quorumlog.log.config import LogConfig
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.format.batch import Draft, iterate_batches
+from quorumlog.log.format.records import decode_records, encode_body
 from quorumlog.log.key_index.reading import decoded
 from quorumlog.log.key_index.versions import RECORD_ID
-from quorumlog.log.key_ring import KeyRing
-from quorumlog.log.records import decode_records, encode_body
+from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.ports import MAX_TRANSFER_S, MemberState
 from quorumlog.types import MAX_VERSION, RecordData
 from sim.tiering import SimBucket

@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from quorumlog.log.batch import Batch, Kind
+from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import AppendResponse, Message, VoteResponse
 from quorumlog.replication.core.ready import ReadConfirmed, Ready

@@ -11,8 +11,8 @@ from structlog.testing import capture_logs
 
 from examples.local_cluster import free_address
 from quorumlog import AsyncClient, PermissionDenied, Tls, Unavailable
-from quorumlog.api.grpc_caller import certificate_of
-from quorumlog.api.peer_calls import GrpcPeerCalls
+from quorumlog.api.peers.calls import GrpcPeerCalls
+from quorumlog.api.serving.grpc_caller import certificate_of
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.net.channels import SERVER_OPTIONS, diagnosis_of, listen_at, open_channel
 from quorumlog.net.rpc_status import error_from_rpc

@@ -10,7 +10,7 @@ from quorumlog import AsyncClient, Replicated
 from quorumlog.cli.main import cli
 from quorumlog.eventsourcing import QuorumlogFactory
 from quorumlog.net.tls.certificates import NodeCertificates
-from quorumlog.node.clear_text import warn_if_exposed
+from quorumlog.node.ports.clear_text import warn_if_exposed
 from quorumlog.testing import Cluster, MemoryNode
 from support.certificates import environment_of, flags_of, settings_of
 from support.command_line import environment_for, run, serve, succeed
@@ -82,7 +82,7 @@ def test_clear_text_beyond_loopback_is_a_warning(ours, listen, mode, warnings):
 
 @pytest.mark.cluster
 def test_an_exposed_node_says_so_at_its_start_and_in_the_status(monkeypatch):
-    monkeypatch.setattr("quorumlog.node.clear_text.is_loopback", lambda host: False)
+    monkeypatch.setattr("quorumlog.node.ports.clear_text.is_loopback", lambda host: False)
     with capture_logs() as logs, MemoryNode(name="a") as node:
         status = succeed([node.address], "cluster", "status")
     assert "a accepts clear text from other machines, without authentication" in status

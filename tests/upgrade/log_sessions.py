@@ -15,6 +15,7 @@ from contextlib import suppress
 from random import Random
 from typing import Final
 
+from quorumlog import KeyRing
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.options import Options
 from quorumlog.errors import QuorumlogError
@@ -22,7 +23,6 @@ from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.cleaning.retention import Retention
 from quorumlog.log.config import LogConfig
 from quorumlog.log.inspection.repair import repair
-from quorumlog.log.key_ring import KeyRing
 from sim.disk import SimDisk, SimulatedCrash
 
 DIRECTORY: Final = "data"

@@ -11,7 +11,7 @@ from importlib import import_module
 
 from quorumlog.broker.partition import client_state, client_state_commands, snapshot, start_command
 from quorumlog.errors import ProtocolError
-from quorumlog.log.batch import Kind
+from quorumlog.log.format.batch import Kind
 from quorumlog.log.key_index import truncation
 from quorumlog.tables import rows
 from quorumlog.tables._pb import stored_pb2

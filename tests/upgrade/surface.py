@@ -39,9 +39,9 @@ _PACKAGES = (
 )
 _PACKAGES_WITH_PROTOCOLS = ("protocol", "api", "log", "tables")
 _ALSO_RETURNED = {
-    "CompactionReport": "quorumlog.log.cleaning.compaction",
-    "Permissions": "quorumlog.client.permissions",
-    "SyncPermissions": "quorumlog.client.permissions",
+    "quorumlog.log.cleaning.compaction": ("CompactionReport",),
+    "quorumlog.client.admin.permissions": ("Permissions", "SyncPermissions"),
+    "quorumlog.client.permissions": ("Permissions", "SyncPermissions"),  # up to release 0.3
 }
 """No annotation leads to these classes while a program runs."""
 _INTERNAL_RESULTS = re.compile(
@@ -87,10 +87,10 @@ def _python() -> dict[str, list[str] | None]:
     }
     found = {name: _parameters(value) for name, value in exported.items()}
     waiting = list(exported.items())
-    for name, place in _ALSO_RETURNED.items():
+    for place, names in _ALSO_RETURNED.items():
         if module := _module(place):
-            found[name] = None
-            waiting.append((name, getattr(module, name)))
+            found |= dict.fromkeys(names)
+            waiting += [(name, getattr(module, name)) for name in names]
     seen = {value for value in exported.values() if isinstance(value, type)}
     for name, value in waiting:
         members = dict(_members(name, value)) if isinstance(value, type) else {name: value}

@@ -14,7 +14,7 @@ from google.protobuf.descriptor import Descriptor, MethodDescriptor
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
 
-from quorumlog.api.unknown_fields import FIRST_HINT
+from quorumlog.api.serving.unknown_fields import FIRST_HINT
 from quorumlog.client.routing.older_nodes import CHECKED_SERVICES, FIELDS, release_of_call
 from quorumlog.protocol import group_keys as keys
 from upgrade.release import RELEASES, source_of

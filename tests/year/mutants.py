@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorumlog.broker.reconcilers import erasure
+from quorumlog.backups.cluster import restoring
+from quorumlog.broker.reconcilers.buckets import erasure
 from quorumlog.broker.reconcilers.purge import PurgeReconciler
-from quorumlog.node.backup.cluster import restoring
 from quorumlog.replication.space_reserve import SpaceReserve
 from sim.mutant import Mutant
 from year.scenario import Script

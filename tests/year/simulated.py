@@ -25,15 +25,15 @@ from unittest.mock import patch
 
 import structlog
 
+from quorumlog.backups.lost_nodes import check_lost
 from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.cli import connect
 from quorumlog.cli import main as command_line
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.groups import joining
 from quorumlog.eventstore import event_ids
-from quorumlog.log.key_ring import KeyRing
+from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.net.buckets.locations import open_bucket
-from quorumlog.node.backup.lost_nodes import check_lost
 from quorumlog.ports import Bucket
 from quorumlog.replication import trimmer
 from quorumlog.runtime import logger, time_slices
@@ -233,7 +233,8 @@ class SimulatedWorld:
 
 def _import_product() -> None:
     """A module that is imported during a run could keep a simulated part for later tests."""
-    for name in ("broker", "client", "coordination", "eventstore", "kafka", "log", "node"):
+    packages = ("backups", "broker", "client", "coordination", "eventstore", "kafka", "log", "node")
+    for name in packages:
         package = import_module(f"quorumlog.{name}")
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             import_module(module.name)

@@ -14,17 +14,17 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from quorumlog.api.peer_calls import GrpcPeerCalls
-from quorumlog.api.peer_messages import introduction_of
-from quorumlog.api.peers import GrpcPeers
+from quorumlog.api.peers.calls import GrpcPeerCalls
+from quorumlog.api.peers.messages import introduction_of
+from quorumlog.api.peers.streams import GrpcPeers
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.errors import NodeRemoved, NotLeader, OutcomeUnknown, Unavailable
 from quorumlog.kafka import listener
 from quorumlog.net.addresses import parse_address
-from quorumlog.node import kafka_port, server
 from quorumlog.node import node as node_module
 from quorumlog.node.config import NodeConfig, load_config
 from quorumlog.node.main import NOT_A_MEMBER
+from quorumlog.node.ports import kafka_port, server
 from quorumlog.node.workers.messages import Assignment, Others
 from quorumlog.node.workers.supervisor import Supervisor
 from quorumlog.node.workers.worker import FirstWorker, FurtherWorker

@@ -23,8 +23,8 @@ from quorumlog.arrow.one_pass import OnePassReader
 from quorumlog.arrow.record_arrays import HEADERS, array_of, decode
 from quorumlog.arrow.record_bounds import Messages, find_records
 from quorumlog.errors import InvalidArgument, UndecodableValue
-from quorumlog.log.batch import Batch
-from quorumlog.log.records import plain_body
+from quorumlog.log.format.batch import Batch
+from quorumlog.log.format.records import plain_body
 from quorumlog.runtime.json_fields import column_names
 from quorumlog.types import Buffer
 

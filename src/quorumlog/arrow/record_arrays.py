@@ -9,7 +9,7 @@ is the time. The content of a header consists of fields again, with the tags of 
                              header of 6 bytes
 
 No Python code runs for a single record, which makes this several times faster than
-``log/record_columns.py`` for records with headers:
+``log/format/record_columns.py`` for records with headers:
 
 1. ``_find_fields`` reads the first field of all records at once with numpy, then the second one,
    and so on. It only notes where the fields are.
@@ -31,8 +31,8 @@ import pyarrow as pa
 from numpy.typing import NDArray
 
 from quorumlog.arrow.record_bounds import Bytes, Messages, Numbers, read_varints
-from quorumlog.log.record_cut import KEY_TAG, TIME_TAG, VALUE_TAG, Unusual
-from quorumlog.log.records import parse_record
+from quorumlog.log.format.record_cut import KEY_TAG, TIME_TAG, VALUE_TAG, Unusual
+from quorumlog.log.format.records import parse_record
 
 HEADERS: Final = pa.map_(pa.string(), pa.binary())
 

@@ -23,7 +23,7 @@ from quorumlog.broker.partition.scans import Scans
 from quorumlog.broker.partition.selections import SelectingReader, Selections
 from quorumlog.broker.partition.uploaded import UploadedRecords, start_of, timestamp_of
 from quorumlog.broker.quotas.storage import Storage
-from quorumlog.broker.reconcilers.retention import log_deletion
+from quorumlog.broker.reconcilers.cleaning.retention import log_deletion
 from quorumlog.broker.reports.led_groups import LedGroups
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.reports.replica_states import ReplicaStates
@@ -59,8 +59,8 @@ from quorumlog.errors import (
     Unavailable,
     WrongExpectedOffset,
 )
-from quorumlog.log.batch import Draft
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.format.batch import Draft
 from quorumlog.ports import Membership, MemberState
 from quorumlog.protocol.leader_epochs import Admission, LeaderEpochs
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
@@ -73,8 +73,8 @@ if TYPE_CHECKING:
     from quorumlog.broker.backups.object_reading import ObjectReading
     from quorumlog.broker.backups.reading import LogReading
     from quorumlog.broker.backups.staging import Staging
-    from quorumlog.broker.reconcilers.balance import Plan
-    from quorumlog.broker.reconcilers.object_check import ObjectCheck
+    from quorumlog.broker.reconcilers.buckets.object_check import ObjectCheck
+    from quorumlog.broker.reconcilers.placement.balance import Plan
 
 _TRANSFER_TIMEOUT_S = 5.0
 _COMMIT_TIMEOUT_S = 10.0

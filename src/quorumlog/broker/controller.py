@@ -22,28 +22,31 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.producers import ProducerMemory
 from quorumlog.broker.peer_calls import PeerCalls, Unreachable
-from quorumlog.broker.reconcilers.bucket_holders import Holders
-from quorumlog.broker.reconcilers.bucket_identity import BucketIdentity
-from quorumlog.broker.reconcilers.claim_check import ClaimCheck, is_address
-from quorumlog.broker.reconcilers.compaction import CompactionReconciler
+from quorumlog.broker.reconcilers.buckets.holders import Holders
+from quorumlog.broker.reconcilers.buckets.identity import BucketIdentity
+from quorumlog.broker.reconcilers.buckets.uploads import UploadReconciler
+from quorumlog.broker.reconcilers.cleaning.compaction import CompactionReconciler
+from quorumlog.broker.reconcilers.cleaning.local_compaction import LocalCompactionReconciler
+from quorumlog.broker.reconcilers.cleaning.lone_clock import ClockState, LoneClock
+from quorumlog.broker.reconcilers.cleaning.producer_memory import remembered_batches
+from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig, RetentionReconciler
 from quorumlog.broker.reconcilers.freshness import MetadataFreshness
 from quorumlog.broker.reconcilers.key_indexes import KeyIndexReconciler, KeyStores
-from quorumlog.broker.reconcilers.leader_balance import BalanceConfig, LeaderBalanceReconciler
+from quorumlog.broker.reconcilers.leaders.leader_balance import (
+    BalanceConfig,
+    LeaderBalanceReconciler,
+)
 from quorumlog.broker.reconcilers.liveness import FailureDetector, LivenessReconciler
-from quorumlog.broker.reconcilers.local_compaction import LocalCompactionReconciler
 from quorumlog.broker.reconcilers.local_replicas import LocalReplicaReconciler
-from quorumlog.broker.reconcilers.lone_clock import ClockState, LoneClock
 from quorumlog.broker.reconcilers.loop import ReconcileLoop, Reconciler
-from quorumlog.broker.reconcilers.metadata_voters import MetadataVoterReconciler
-from quorumlog.broker.reconcilers.move_room import MoveRoom
-from quorumlog.broker.reconcilers.producer_memory import remembered_batches
+from quorumlog.broker.reconcilers.members.claim_check import ClaimCheck, is_address
+from quorumlog.broker.reconcilers.members.metadata_voters import MetadataVoterReconciler
+from quorumlog.broker.reconcilers.members.reachability import Peer, Reachability
+from quorumlog.broker.reconcilers.members.registration import RegistrationReconciler
+from quorumlog.broker.reconcilers.placement.move_room import MoveRoom
+from quorumlog.broker.reconcilers.placement.reassignment import ReassignmentReconciler
 from quorumlog.broker.reconcilers.purge import PurgeReconciler
 from quorumlog.broker.reconcilers.rates import RateMeter
-from quorumlog.broker.reconcilers.reachability import Peer, Reachability
-from quorumlog.broker.reconcilers.reassignment import ReassignmentReconciler
-from quorumlog.broker.reconcilers.registration import RegistrationReconciler
-from quorumlog.broker.reconcilers.retention import RetentionConfig, RetentionReconciler
-from quorumlog.broker.reconcilers.uploads import UploadReconciler
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.status.gossip_view import GossipView
@@ -66,8 +69,8 @@ from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 if TYPE_CHECKING:
-    from quorumlog.broker.reconcilers.balance import BalanceReconciler
-    from quorumlog.broker.reconcilers.object_check import ObjectCheck
+    from quorumlog.broker.reconcilers.buckets.object_check import ObjectCheck
+    from quorumlog.broker.reconcilers.placement.balance import BalanceReconciler
 
 _log = get_logger(__name__)
 
@@ -389,9 +392,9 @@ class Controller:
     def _create_cluster_duties(self, membership: Membership, balance: BalanceConfig) -> None:
         """The reconcilers that move replicas and leaderships between nodes. A node without a
         network neither runs nor imports them."""
-        from quorumlog.broker.reconcilers.drain import DrainReconciler
-        from quorumlog.broker.reconcilers.growth import GrowthReconciler
-        from quorumlog.broker.reconcilers.replacement import ReplacementReconciler
+        from quorumlog.broker.reconcilers.leaders.drain import DrainReconciler
+        from quorumlog.broker.reconcilers.placement.growth import GrowthReconciler
+        from quorumlog.broker.reconcilers.placement.replacement import ReplacementReconciler
 
         self._leader_balance = LeaderBalanceReconciler(
             node_id=self.node_id,
@@ -442,7 +445,7 @@ class Controller:
     @cached_property
     def balance(self) -> "BalanceReconciler":
         """A node without a network needs it only to tell its plan."""
-        from quorumlog.broker.reconcilers.balance import BalanceReconciler
+        from quorumlog.broker.reconcilers.placement.balance import BalanceReconciler
 
         return BalanceReconciler(
             node_id=self.node_id,
@@ -460,7 +463,7 @@ class Controller:
 
     @cached_property
     def object_check(self) -> "ObjectCheck":
-        from quorumlog.broker.reconcilers.object_check import ObjectCheck
+        from quorumlog.broker.reconcilers.buckets.object_check import ObjectCheck
 
         return ObjectCheck(self._host, self.metadata, self.bucket_reader, self.bucket)
 
@@ -525,7 +528,7 @@ class Controller:
             _UnknownMetadata(self._host),
         ]
         if self.has_bucket:
-            from quorumlog.broker.reconcilers.bucket_upkeep import BucketUpkeep
+            from quorumlog.broker.reconcilers.buckets.upkeep import BucketUpkeep
 
             storage, interval_s = self.bucket_reader.storage, self._retention_config.interval_s
             upkeep = BucketUpkeep(

@@ -10,8 +10,8 @@ from quorumlog.errors import (
     InvalidBatch,
     RecordTooLarge,
 )
-from quorumlog.log.batch import MAX_RECORDS_PER_BATCH, Draft
-from quorumlog.log.records import check_records
+from quorumlog.log.format.batch import MAX_RECORDS_PER_BATCH, Draft
+from quorumlog.log.format.records import check_records
 from quorumlog.types import MAX_BATCH_BYTES, MAX_MESSAGE_BYTES, MAX_RECORD_BYTES
 
 _MAX_UINT64 = (1 << 64) - 1

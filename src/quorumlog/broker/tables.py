@@ -13,7 +13,7 @@ from quorumlog.broker.partition.leader import Lead, LedPartition
 from quorumlog.broker.reconcilers.loop import ReconcileLoop
 from quorumlog.broker.values import Fetch, Latest, ProduceAck, Since, Start
 from quorumlog.errors import InvalidArgument, NotFound, NotLeader, QuorumlogError, Unavailable
-from quorumlog.log.batch import Draft
+from quorumlog.log.format.batch import Draft
 from quorumlog.ports import Clock, ClockReading
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import Source

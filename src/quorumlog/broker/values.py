@@ -5,7 +5,7 @@ from dataclasses import field
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.peer_calls import Unreachable
-from quorumlog.log.fast_dataclass import fast_dataclass
+from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.key_index.reading import EncodedRecord
 from quorumlog.ports import Member
 from quorumlog.types import (

@@ -9,7 +9,7 @@ import click
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import escaped, plural, print_json, print_table
 from quorumlog.cli.positions import parse_start
-from quorumlog.client.documents import (
+from quorumlog.client.reports.documents import (
     dead_letter_document,
     group_document,
     groups_document,

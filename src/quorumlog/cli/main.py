@@ -12,35 +12,35 @@ from collections.abc import Sequence
 
 import click
 
-from quorumlog.cli.backup import backup, restore
-from quorumlog.cli.certs import certs
-from quorumlog.cli.checkpoint import checkpoint
-from quorumlog.cli.cluster import cluster
-from quorumlog.cli.cluster_backup import (
+from quorumlog.cli.access.certs import certs
+from quorumlog.cli.access.permissions import can_i, permissions
+from quorumlog.cli.access.quota import quota
+from quorumlog.cli.access.tokens import token, whoami
+from quorumlog.cli.backups.backup import backup, restore
+from quorumlog.cli.backups.cluster_backup import (
     cluster_backup,
     cluster_backups,
     cluster_restore,
     topic_restore,
 )
+from quorumlog.cli.backups.log_import import import_
+from quorumlog.cli.checkpoint import checkpoint
+from quorumlog.cli.cluster.commands import cluster
 from quorumlog.cli.completion import COMPLETE_VARIABLE, complete, completion
 from quorumlog.cli.connect import CliContext, Interrupted
-from quorumlog.cli.consume import consume
 from quorumlog.cli.context import context_group
-from quorumlog.cli.debug import debug
+from quorumlog.cli.coordination.kv import kv
+from quorumlog.cli.coordination.lock import elect, lock
+from quorumlog.cli.debug.commands import debug
 from quorumlog.cli.dev import dev
 from quorumlog.cli.group import dead_letters, group, queue
-from quorumlog.cli.kv import kv
-from quorumlog.cli.lock import elect, lock
-from quorumlog.cli.log_commands import log
-from quorumlog.cli.log_import import import_
+from quorumlog.cli.logs.commands import log
 from quorumlog.cli.outbox import outbox
 from quorumlog.cli.output import print_error, take_any_text
-from quorumlog.cli.permissions import can_i, permissions
-from quorumlog.cli.produce import produce
-from quorumlog.cli.quota import quota
+from quorumlog.cli.records.consume import consume
+from quorumlog.cli.records.produce import produce
 from quorumlog.cli.serve import serve
 from quorumlog.cli.stopping import exit_within
-from quorumlog.cli.tokens import token, whoami
 from quorumlog.cli.topic import topic
 from quorumlog.cli.work import work
 from quorumlog.errors import ConfigError, QuorumlogError

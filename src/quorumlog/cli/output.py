@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
-from quorumlog.client.documents import error_document
+from quorumlog.client.reports.documents import error_document
 
 
 def take_any_text() -> None:

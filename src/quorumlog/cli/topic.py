@@ -18,15 +18,15 @@ from quorumlog.cli.connect import (
 )
 from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_table
 from quorumlog.cli.usage import RATE_HEADERS, print_consumers, print_usage, rate_cells, size_cell
-from quorumlog.client.exact_offsets import with_exact_offsets
-from quorumlog.client.member_views import workers_of
+from quorumlog.client.admin.member_views import workers_of
+from quorumlog.client.reports.exact_offsets import with_exact_offsets
 from quorumlog.errors import PermissionDenied
 from quorumlog.protocol.names import is_internal_table
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.models import PartitionInfo, ReplicaInfo, TopicInfo
-    from quorumlog.client.topic_consumers import TopicConsumers
+    from quorumlog.client.reports.topic_consumers import TopicConsumers
 
 fsync_choice = click.Choice(["always", "interval"])
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -331,7 +331,7 @@ async def _describe(
 ) -> "tuple[TopicInfo, dict[str, str], TopicConsumers]":
     """Return the topic, the names of the nodes, and the consumers. Offsets are from the leaders if
     these respond."""
-    from quorumlog.client.topic_consumers import consumers_of
+    from quorumlog.client.reports.topic_consumers import consumers_of
 
     described = await client.describe_topic(name, usage=True)
     names = {}
@@ -407,7 +407,7 @@ def delete(context: CliContext, name: str, yes: bool, force: bool) -> None:
     `topic undelete` can bring it back within `cluster settings --keep-deleted-s`, unless it is a
     table. The command prints whether that is possible, and until when.
     """
-    from quorumlog.client.topic_deletion import TopicDeletion
+    from quorumlog.client.reports.topic_deletion import TopicDeletion
 
     if not yes and sys.stdin.isatty():
         click.confirm(f"Delete topic {name} and all its records?", abort=True, err=True)

@@ -9,7 +9,7 @@ from quorumlog.cli.output import byte_size, print_table
 
 if TYPE_CHECKING:
     from quorumlog.client.models import RatesInfo, TopicInfo
-    from quorumlog.client.topic_consumers import TopicConsumers
+    from quorumlog.client.reports.topic_consumers import TopicConsumers
 
 RATE_HEADERS: Final = "IN/S", "OUT/S"
 

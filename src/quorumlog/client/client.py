@@ -33,7 +33,7 @@ from quorumlog.client.transport import AddressedConnector, Connector
 from quorumlog.codec import Codec
 from quorumlog.coordination.coordinator import AsyncCoordinator
 from quorumlog.errors import ConfigError, InvalidArgument, QuorumlogError
-from quorumlog.log.compression import DEFAULT_LEVEL
+from quorumlog.log.format.compression import DEFAULT_LEVEL
 from quorumlog.ports import Clock
 from quorumlog.runtime import checks
 from quorumlog.runtime.system import PathArgument, SystemClock
@@ -51,16 +51,16 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
+    from quorumlog.client.admin.permissions import Permissions
     from quorumlog.client.consuming.consumer import Consumer, ConsumerOptions
     from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
     from quorumlog.client.consuming.record_source import Wakeup
+    from quorumlog.client.events.topic_store import AsyncTopicEventStore
     from quorumlog.client.groups.admin import Group, Kind
     from quorumlog.client.groups.consumer import Callback, GroupConsumer
     from quorumlog.client.groups.queue import Queue
-    from quorumlog.client.permissions import Permissions
     from quorumlog.client.producing.deduplication import AppendedOnce
     from quorumlog.client.producing.producer import Producer
-    from quorumlog.client.topic_store import AsyncTopicEventStore
     from quorumlog.coordination.ports import TablePort
     from quorumlog.eventstore.event_types import EventTypes
     from quorumlog.eventstore.subject_keys import SubjectKeys
@@ -219,13 +219,13 @@ class AsyncClient(ClientParts, AsyncCoordinator):
     @part
     def permissions(self) -> "Permissions":
         """The tokens and rules of the cluster."""
-        from quorumlog.client.permissions import Permissions
+        from quorumlog.client.admin.permissions import Permissions
 
         return Permissions(self._nodes, self._request_timeout_s)
 
     async def whoami(self) -> "Identity":
         """Return the principal of this client. Raises Unauthenticated for an invalid token."""
-        from quorumlog.client.permissions import whoami
+        from quorumlog.client.admin.permissions import whoami
 
         return await whoami(self._nodes, self._request_timeout_s)
 
@@ -475,9 +475,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             fencing_token: token of the lock under which this store appends, deletes and truncates.
                 Once the topic has a newer token, these calls raise ``StaleFencingToken``.
         """
-        from quorumlog.client.topic_log import AsyncTopicLog
-        from quorumlog.client.topic_snapshots import AsyncTopicSnapshots
-        from quorumlog.client.topic_store import AsyncTopicEventStore
+        from quorumlog.client.events.topic_log import AsyncTopicLog
+        from quorumlog.client.events.topic_snapshots import AsyncTopicSnapshots
+        from quorumlog.client.events.topic_store import AsyncTopicEventStore
         from quorumlog.eventstore.subjects import opened_keys
 
         return AsyncTopicEventStore(

@@ -30,10 +30,10 @@ from quorumlog.errors import (
     Unavailable,
     WrongExpectedOffset,
 )
+from quorumlog.log.format.records import encode_body, record_data
 from quorumlog.log.key_index.conditions import shown_expectation
 from quorumlog.log.key_index.reading import decoded
 from quorumlog.log.key_index.versions import RECORD_ID
-from quorumlog.log.records import encode_body, record_data
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt, unconfirmed_refusal
 from quorumlog.protocol.leader_epochs import forgotten_outcome

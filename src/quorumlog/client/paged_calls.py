@@ -6,7 +6,7 @@ request. The gateway uses the routing of the client only through this module.
 
 from typing import cast
 
-from quorumlog.client.admin import topic_messages
+from quorumlog.client.admin.cluster import topic_messages
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.consuming.fetch_calls import Page as Page
 from quorumlog.client.consuming.fetch_calls import fetch_request

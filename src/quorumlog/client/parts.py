@@ -8,11 +8,11 @@ from collections.abc import Callable
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from quorumlog.client.admin.quotas import QuotaClient
 from quorumlog.client.client_state import ClientStateCalls
 from quorumlog.client.consuming.fetch_calls import FetchCalls
 from quorumlog.client.keyed import KeyedCalls
 from quorumlog.client.metrics import Recorder
-from quorumlog.client.quotas import QuotaClient
 from quorumlog.client.renewer import Renewer
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.nodes import Nodes

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.directory import connector_of
+from quorumlog.client.directory.connector import connector_of
 from quorumlog.client.known_store import KnownStore
 from quorumlog.client.renewer import MEMORY_BYTES, MEMORY_DESCRIPTOR
 from quorumlog.client.tables import ClusterTable

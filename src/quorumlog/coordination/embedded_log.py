@@ -14,8 +14,8 @@ from quorumlog.errors import (
     Unavailable,
     WrongExpectedOffset,
 )
-from quorumlog.log.batch import Batch, Draft
 from quorumlog.log.cleaning.compaction_plan import clean_point_of
+from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.ports import Worker
 from quorumlog.replication.watermark import Watermark
 from quorumlog.tables.rows import committed_batches

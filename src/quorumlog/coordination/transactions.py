@@ -16,7 +16,7 @@ from quorumlog.errors import (
     NotFound,
     QuorumlogError,
 )
-from quorumlog.log.records import encode_fields
+from quorumlog.log.format.records import encode_fields
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt

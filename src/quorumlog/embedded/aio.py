@@ -38,13 +38,13 @@ from quorumlog.embedded.reading import (
     take_page,
 )
 from quorumlog.errors import Closed
-from quorumlog.log.batch import HEADER_SIZE, Draft
 from quorumlog.log.cleaning.maintenance import MaintenanceReport
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.format.batch import HEADER_SIZE, Draft
+from quorumlog.log.format.records import encode_fields
 from quorumlog.log.inspection.damage import Finding
 from quorumlog.log.key_index.conditions import checked_versions
-from quorumlog.log.records import encode_fields
-from quorumlog.log.recovery import RecoveryReport
+from quorumlog.log.opening.recovery import RecoveryReport
 from quorumlog.ports import Worker
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.former_names import KeepsFormerNames

@@ -20,7 +20,7 @@ from quorumlog.log.ownership import node_of
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 
 if TYPE_CHECKING:
-    from quorumlog.log.key_ring import KeyRing
+    from quorumlog.log.segments.key_ring import KeyRing
 
 
 def backup(
@@ -57,7 +57,7 @@ def backup(
         if node_of(path) is None:
             return back_up_log(SystemDisk(), path, copy, SystemClock())
         # Not at the top: an embedded log does not need the server.
-        from quorumlog.node.backup.one_replica import left_out_of_backup
+        from quorumlog.backups.one_replica import left_out_of_backup
 
         find_left_out = partial(left_out_of_backup, path, key_ring(keys))
         return back_up_log(SystemDisk(), path, copy, SystemClock(), find_left_out)
@@ -93,7 +93,7 @@ def restore(
         manifest = read_manifest(SystemDisk(), path)
         left_out: Sequence[LeftOut] = ()
         if manifest.get("kind") == KIND and node_of(manifest["source"]) is not None:
-            from quorumlog.node.backup.one_replica import left_out_of_restore
+            from quorumlog.backups.one_replica import left_out_of_restore
 
             ring = key_files(keys)
             left_out = left_out_of_restore(path, manifest, ring, allow_missing=allow_missing)

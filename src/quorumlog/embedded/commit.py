@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from quorumlog._dataclasses import dataclass
 from quorumlog.embedded.watches import Watches
 from quorumlog.errors import DiskFull, WrongExpectedOffset
-from quorumlog.log.batch import BatchHeader, Draft
+from quorumlog.log.format.batch import BatchHeader, Draft
 from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.log import Log
 from quorumlog.ports import Clock

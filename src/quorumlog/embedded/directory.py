@@ -6,11 +6,11 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 from quorumlog.errors import DiskFull, LogLocked, QuorumlogError, StorageError, UnusableDirectory
-from quorumlog.log.disk_errors import is_full, shortage_of
 from quorumlog.log.lock_signature import sign, signer_of, was_open_in_release_0_1
+from quorumlog.log.opening.segment_list import forget_list
 from quorumlog.log.ownership import check_not_owned
-from quorumlog.log.paths import LOCK_NAME
-from quorumlog.log.segment_list import forget_list
+from quorumlog.log.segments.disk_errors import is_full, shortage_of
+from quorumlog.log.segments.paths import LOCK_NAME
 from quorumlog.ports import Disk, Lock
 
 IN_MEMORY: Final = "(in memory)"

@@ -21,7 +21,7 @@ from quorumlog.types import Offset, Record, Start, V
 if TYPE_CHECKING:
     from quorumlog.codec import Codec
     from quorumlog.embedded.coder import Coder
-    from quorumlog.log.key_ring import KeyRing
+    from quorumlog.log.segments.key_ring import KeyRing
 
 
 def follow(
@@ -60,7 +60,7 @@ def _reloading_ring(keys: "KeyRing | PathArgument | None") -> "KeyRing | None":
     if not isinstance(keys, str | os.PathLike):
         return key_ring(keys)
     from quorumlog.log.following.key_file import ReloadingKeyRing
-    from quorumlog.log.key_ring import KeyRing
+    from quorumlog.log.segments.key_ring import KeyRing
 
     path = absolute_path("keys", keys)
     return ReloadingKeyRing(lambda: KeyRing.load(path))

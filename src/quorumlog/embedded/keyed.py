@@ -17,7 +17,7 @@ from quorumlog.errors import (
     RecordIdReused,
     StorageError,
 )
-from quorumlog.log.batch import Batch, Draft
+from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, KnownRecordId
 from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.index import KeyIndex

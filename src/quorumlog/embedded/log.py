@@ -30,14 +30,14 @@ from quorumlog.errors import (
     TimedOut,
     WrongContext,
 )
-from quorumlog.log.batch import Draft
 from quorumlog.log.config import FSYNC_ALWAYS, FSYNC_INTERVAL, MIN_SEGMENT_BYTES, LogConfig
-from quorumlog.log.disk_errors import is_interruption
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.records import encode_fields
 from quorumlog.log.key_index.conditions import checked_versions
 from quorumlog.log.log import Log
-from quorumlog.log.records import encode_fields
-from quorumlog.log.recovery import RecoveryReport
+from quorumlog.log.opening.recovery import RecoveryReport
+from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.ports import Clock, Disk
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.system import PathArgument

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple
 
 from quorumlog.embedded.reading import Cursor
 from quorumlog.errors import InvalidArgument
-from quorumlog.log.batch import Batch, Kind
+from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.types import Record, V
 
 if TYPE_CHECKING:

@@ -9,9 +9,9 @@ from quorumlog.embedded.directory import IN_MEMORY
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.options import Options, coder_of, key_ring, retention_of
 from quorumlog.errors import StorageError
-from quorumlog.log.compression import DEFAULT_LEVEL
 from quorumlog.log.config import DEFAULT_SEGMENT_BYTES, FSYNC_ALWAYS, LogConfig
-from quorumlog.log.paths import KEY_INDEX_NAME
+from quorumlog.log.format.compression import DEFAULT_LEVEL
+from quorumlog.log.segments.paths import KEY_INDEX_NAME
 from quorumlog.ports import Disk
 from quorumlog.runtime.system import (
     PathArgument,
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from quorumlog.codec import Codec
     from quorumlog.log.cleaning.compaction_plan import Compaction
     from quorumlog.log.key_index.store import KeyStore
-    from quorumlog.log.key_ring import KeyRing
+    from quorumlog.log.segments.key_ring import KeyRing
     from quorumlog.protocol.retention import Retention
 
 

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError
-from quorumlog.log.compression import CODECS, DEFAULT_LEVEL, MAX_LEVEL
 from quorumlog.log.config import check_number, check_whole
+from quorumlog.log.format.compression import CODECS, DEFAULT_LEVEL, MAX_LEVEL
 from quorumlog.log.pacer import MIN_BYTES_S
 from quorumlog.runtime.system import PathArgument
 from quorumlog.scalars import argument, convert_fields
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from quorumlog.embedded.coder import Coder
     from quorumlog.log.backup.key_files import KeyFiles
     from quorumlog.log.cleaning.compaction_plan import Compaction
-    from quorumlog.log.key_ring import KeyRing
+    from quorumlog.log.segments.key_ring import KeyRing
     from quorumlog.protocol.retention import Retention
 
 
@@ -98,7 +98,7 @@ def key_ring(keys: "KeyRing | PathArgument | None") -> "KeyRing | None":
     """The key ring. If ``keys`` is a path, it is loaded from that file. Raises ConfigError."""
     if keys is None:
         return None
-    from quorumlog.log.key_ring import KeyRing
+    from quorumlog.log.segments.key_ring import KeyRing
 
     if isinstance(keys, str | os.PathLike):
         return KeyRing.load(keys)

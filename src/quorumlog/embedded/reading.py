@@ -5,9 +5,9 @@ from datetime import datetime
 from typing import Final, Protocol, TypeVar
 
 from quorumlog.errors import IndexOutOfRange, InvalidArgument, OffsetOutOfRange
-from quorumlog.log.batch import Batch, Kind
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.records import decode_records
+from quorumlog.log.format.batch import Batch, Kind
+from quorumlog.log.format.records import decode_records
 from quorumlog.scalars import argument, whole
 from quorumlog.types import PAGE_BYTES, Index, Offset, Record, Start, VersionedRecord
 
@@ -22,7 +22,7 @@ _BACKWARD_BYTES: Final = 256 * 1024
 
 
 class Source(Protocol):
-    """The methods of a log that reading needs, see :class:`quorumlog.log.readable.ReadableLog`."""
+    """The methods of ``ReadableLog`` that reading needs."""
 
     @property
     def start_offset(self) -> Offset: ...

@@ -10,9 +10,9 @@ from quorumlog.embedded.keyed import KeyedLog
 from quorumlog.embedded.reading import take_page
 from quorumlog.embedded.watches import Watch, Watches
 from quorumlog.errors import Closed, IndexOutOfRange, OffsetOutOfRange, TimedOut
-from quorumlog.log.batch import Kind
-from quorumlog.log.compression import first_batches
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.format.batch import Kind
+from quorumlog.log.format.compression import first_batches
 from quorumlog.log.key_index.reading import EncodedRecords
 from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.log.log import Log

@@ -6,9 +6,9 @@ from itertools import islice
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import InvalidArgument
-from quorumlog.log.batch import CODEC_NONE, MAX_RECORDS_PER_BATCH, Draft
-from quorumlog.log.compression import CODECS, DEFAULT_LEVEL, require_codec, shrink
-from quorumlog.log.records import encode_parts
+from quorumlog.log.format.batch import CODEC_NONE, MAX_RECORDS_PER_BATCH, Draft
+from quorumlog.log.format.compression import CODECS, DEFAULT_LEVEL, require_codec, shrink
+from quorumlog.log.format.records import encode_parts
 from quorumlog.types import MAX_BATCH_BYTES, RecordLike
 
 _CHUNK = 64

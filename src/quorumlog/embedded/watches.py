@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from threading import RLock
 
-from quorumlog.log.batch import Batch
+from quorumlog.log.format.batch import Batch
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
 from quorumlog.log.log import Log
 

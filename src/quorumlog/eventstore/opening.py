@@ -18,7 +18,7 @@ from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.store import EventStore
 from quorumlog.eventstore.subject_keys import SubjectKeys, key_file_path
 from quorumlog.eventstore.subjects import opened_keys
-from quorumlog.log.paths import AGGREGATES_NAME
+from quorumlog.log.segments.paths import AGGREGATES_NAME
 from quorumlog.runtime.system import PathArgument, real_path, refuse_address
 
 

@@ -12,10 +12,10 @@ from typing import Any, Final
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import CODEC, SCHEMA, SUBJECT, TYPE, Event
 from quorumlog.eventstore.translation import events_of, stream_prefix
+from quorumlog.log.format.records import parse_record
 from quorumlog.log.key_index.reading import EncodedRecord, EncodedRecords, decoded
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.versions import RECORD_ID
-from quorumlog.log.records import parse_record
 from quorumlog.types import VersionedRecord
 
 _ID_HEAD: Final = b"\x1a\x20\x0a\x0c" + RECORD_ID.encode() + b"\x12\x10"

@@ -6,7 +6,7 @@ from importlib.util import find_spec
 from typing import Final
 
 from quorumlog.errors import ConfigError, InvalidArgument
-from quorumlog.files.csv_rows import read_csv
+from quorumlog.files.csv.reader import read_csv
 from quorumlog.files.json_lines import read_json_records, read_json_rows
 from quorumlog.files.rows import Block, Notify, ReadOptions
 from quorumlog.files.source import Source
@@ -75,7 +75,7 @@ def read(source: Source, format: str, options: ReadOptions, notify: Notify) -> I
         return read_csv(source, options, notify)
     require_parquet()
     # Imported here, because pyarrow is optional.
-    from quorumlog.files.parquet_rows import read_parquet
+    from quorumlog.files.parquet.reader import read_parquet
 
     return read_parquet(source, options, notify)
 

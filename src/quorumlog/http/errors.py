@@ -6,7 +6,7 @@ from http import HTTPStatus
 from typing import Final
 
 import quorumlog.errors as errors
-from quorumlog.client.documents import error_document
+from quorumlog.client.reports.documents import error_document
 from quorumlog.net.http_server.messages import Refusal, Response
 from quorumlog.protocol.wire_errors import clip, metadata_of, on_wire
 

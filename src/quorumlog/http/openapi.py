@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 import quorumlog
-from quorumlog.client.documents import Document
+from quorumlog.client.reports.documents import Document
 from quorumlog.http import schemas
 from quorumlog.http.events import EVENT_STREAM
 from quorumlog.http.parameters import RAW, Parameter

@@ -16,9 +16,9 @@ from quorumlog.http.cursors import ReadCursor
 from quorumlog.http.limits import MAX_READ_PARTITIONS
 from quorumlog.http.parameters import TOPIC, BeforeEnd
 from quorumlog.http.route import Call
-from quorumlog.log.batch import CODEC_NONE
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.records import decode_records
+from quorumlog.log.format.batch import CODEC_NONE
+from quorumlog.log.format.records import decode_records
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.types import MAX_BATCH_BYTES, Start
 

@@ -9,8 +9,8 @@ from typing import Any, Final, TypeVar, cast
 from urllib.parse import unquote_to_bytes
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.documents import BytesMember, Document, as_base64, text_or_base64
 from quorumlog.client.paged_calls import PagedCalls, TopicLayout
+from quorumlog.client.reports.documents import BytesMember, Document, as_base64, text_or_base64
 from quorumlog.http.events import Events
 from quorumlog.http.limits import MAX_MEMBERS_BYTES, Quotas
 from quorumlog.http.parameters import ENCODING, MAX_VALUE_BYTES, Given, Parameter

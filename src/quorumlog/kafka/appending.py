@@ -17,7 +17,7 @@ from quorumlog.errors import DiskFull, NotLeader, Overloaded, QuorumlogError, Un
 from quorumlog.kafka.errors import Refusal, code_of
 from quorumlog.kafka.refused_batches import BatchNumber, RefusedBatches, Sender
 from quorumlog.kafka.wire.codes import Code
-from quorumlog.log.batch import Draft
+from quorumlog.log.format.batch import Draft
 from quorumlog.protocol.topic_id import ANY_TOPIC
 
 _POLL_S: Final = 0.02

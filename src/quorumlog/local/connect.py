@@ -111,19 +111,19 @@ def place_at(address: Address) -> "list[str] | Connector":
     """Return the servers of a cluster, or the transport to a node without a network."""
     if isinstance(address, MemoryAddress):
         with _without_collections():
-            from quorumlog.local.memory import memory_connector
+            from quorumlog.local.in_process.memory import memory_connector
         return _with_backup(memory_connector(address.name))
     if isinstance(address, DirectoryAddress) and address.exclusive:
         with _without_collections():
-            from quorumlog.local.exclusive import exclusive_connector
+            from quorumlog.local.in_process.exclusive import exclusive_connector
         return _with_backup(exclusive_connector(address))
     if isinstance(address, DirectoryAddress):
         require_posix("a directory after file:")
-        from quorumlog.client.early_start import early_start
+        from quorumlog.client.directory.early_start import early_start
 
         with early_start(address):
             import_module("quorumlog.client.client")
-            from quorumlog.client.directory import directory_connector
+            from quorumlog.client.directory.connector import directory_connector
         return directory_connector(address, _back_up)
     return address
 
@@ -135,7 +135,7 @@ def _with_backup(connector: "LocalConnector") -> "LocalConnector":
 
 async def _back_up(client: "AsyncClient", path: PathArgument, keys: PathArgument | None) -> None:
     # Here, because the client of a shared directory needs the storage engine only for this.
-    from quorumlog.node.backup.cluster.to_directory import back_up_to_directory
+    from quorumlog.backups.cluster.to_directory import back_up_to_directory
 
     await back_up_to_directory(client, path, keys)
 

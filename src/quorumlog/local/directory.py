@@ -17,15 +17,15 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from quorumlog.api.methods import Method
+from quorumlog.api.serving.methods import Method
 from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
 from quorumlog.errors import LogLocked, Unavailable
-from quorumlog.local.file_systems import without_sockets
-from quorumlog.local.node import LocalNode
-from quorumlog.local.own_files import InheritingDisk
+from quorumlog.local.files.file_systems import without_sockets
+from quorumlog.local.files.own_files import InheritingDisk
+from quorumlog.local.files.watch import DirectoryWatch
+from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
-from quorumlog.local.watch import DirectoryWatch
 from quorumlog.net import local_calls as calls
 from quorumlog.node.config import NodeConfig, load_config
 from quorumlog.node.core import Machine, Workers, new_threads, tune_garbage_collector
@@ -132,7 +132,7 @@ async def _serve_all(config: NodeConfig, first: socket.socket | None, files: Sta
 
 
 async def _serve_reader(config: NodeConfig, first: socket.socket | None) -> None:
-    from quorumlog.local.unchanged import UnchangedDirectory
+    from quorumlog.local.files.unchanged import UnchangedDirectory
 
     with closing(UnchangedDirectory(config.data_dir)) as directory:
 

@@ -1,8 +1,8 @@
 """The process that serves a directory for as long as it has clients (decision 0043).
 
-``client/node_process.py`` starts it with the directory and its mode as arguments, and with a
-connection as its input. It takes the lock before it imports the node, so a process that comes
-second ends quickly.
+``client/directory/node_process.py`` starts it with the directory and its mode as arguments, and
+with a connection as its input. It takes the lock before it imports the node, so a process that
+comes second ends quickly.
 """
 
 import faulthandler
@@ -18,8 +18,8 @@ from importlib import import_module
 from typing import Final
 
 from quorumlog.errors import QuorumlogError, UnusableDirectory
-from quorumlog.local.file_systems import check_file_system, check_lock
-from quorumlog.local.own_files import InheritingDisk, access_of, check_directory_is_ours
+from quorumlog.local.files.file_systems import check_file_system, check_lock
+from quorumlog.local.files.own_files import InheritingDisk, access_of, check_directory_is_ours
 from quorumlog.local.owner import become_owner
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.surroundings import raise_limits, stamp_of_files
@@ -88,8 +88,8 @@ def _detach_and_serve(path: str, first: socket.socket, *, writes: bool, is_early
 
 
 def _import_and_wait(first: socket.socket) -> bool:
-    """Import the node before the first call (``client/early_start.py``). Return whether that call
-    has come. After an error the client starts another process, which reports it."""
+    """Import the node before the first call (``client/directory/early_start.py``). Return whether
+    that call has come. After an error the client starts another process, which reports it."""
     try:
         files = stamp_of_files()
         import_module("quorumlog.local.directory")

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from quorumlog.api.methods import Method
+from quorumlog.api.serving.methods import Method
 from quorumlog.broker.access.call_rules import rule_of
 from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.errors import (
@@ -15,7 +15,7 @@ from quorumlog.errors import (
     ProtocolError,
     QuorumlogError,
 )
-from quorumlog.local.watch import DirectoryWatch
+from quorumlog.local.files.watch import DirectoryWatch
 from quorumlog.net import local_calls as calls
 from quorumlog.net.local_calls import Link, Messages
 from quorumlog.runtime.logger import error_text, get_logger

@@ -12,9 +12,9 @@ from quorumlog.broker.broker import Broker
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.broker.peer_calls import PeerCalls
+from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
 from quorumlog.broker.reconcilers.key_indexes import KeyStores
-from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
-from quorumlog.broker.reconcilers.retention import RetentionConfig
+from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
 from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.log.config import LogConfig
@@ -32,7 +32,7 @@ from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.system import SystemDisk, ThreadWorker, has_free_descriptor
 
 if TYPE_CHECKING:
-    from quorumlog.log.key_ring import KeyRing
+    from quorumlog.log.segments.key_ring import KeyRing
 
 _log = get_logger(__name__)
 
@@ -198,8 +198,8 @@ def load_keys(config: NodeConfig) -> "KeyRing | None":
     """This blocks. Raises ConfigError."""
     if not config.keys:
         return None
-    from quorumlog.log.cipher import check_library
-    from quorumlog.log.key_ring import KeyRing
+    from quorumlog.log.segments.cipher import check_library
+    from quorumlog.log.segments.key_ring import KeyRing
 
     keys = KeyRing.load(config.keys)
     check_library()

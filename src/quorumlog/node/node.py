@@ -18,8 +18,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 import quorumlog
-from quorumlog.api.peer_calls import GrpcPeerCalls
-from quorumlog.api.peers import GrpcPeers
+from quorumlog.api.peers.calls import GrpcPeerCalls
+from quorumlog.api.peers.streams import GrpcPeers
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.audit import AuditLog
 from quorumlog.broker.access.callers import Credentials
@@ -39,15 +39,11 @@ from quorumlog.errors import (
     StorageError,
     TimedOut,
 )
-from quorumlog.log.paths import parent_of
+from quorumlog.log.segments.paths import parent_of
 from quorumlog.net.http_server.messages import HttpLimits
 from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.net.tls.certificates import NodeCertificates, outgoing
 from quorumlog.node import all_parts  # noqa: F401
-from quorumlog.node.access import Access
-from quorumlog.node.announcement import announce, check_own_address, loss_tags
-from quorumlog.node.bootstrap import LEVEL_TAG, Bootstrap
-from quorumlog.node.clear_text import warn_if_exposed
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import (
     Machine,
@@ -58,16 +54,20 @@ from quorumlog.node.core import (
     new_threads,
     replication_config,
 )
-from quorumlog.node.gossip_settings import gossip_advertise, gossip_config, load_gossip_keys
-from quorumlog.node.http_access import HttpAccess
-from quorumlog.node.http_port import HttpPaths, address_of, bind_http, console_url, http_tag
 from quorumlog.node.identity import Seat
-from quorumlog.node.kafka_port import bind_kafka, kafka_advertise
+from quorumlog.node.joining.announcement import announce, check_own_address, loss_tags
+from quorumlog.node.joining.bootstrap import LEVEL_TAG, Bootstrap
+from quorumlog.node.joining.gossip_settings import gossip_advertise, gossip_config, load_gossip_keys
+from quorumlog.node.joining.long_tags import LongTags, split_tags
+from quorumlog.node.joining.peer_port import NodePeerPort
 from quorumlog.node.lifecycle import Lifecycle
-from quorumlog.node.long_tags import LongTags, split_tags
 from quorumlog.node.metrics.node_metrics import NodeMetrics
-from quorumlog.node.peer_port import NodePeerPort
-from quorumlog.node.server import Health, bind_server, load_certificates
+from quorumlog.node.ports.access import Access
+from quorumlog.node.ports.clear_text import warn_if_exposed
+from quorumlog.node.ports.http_access import HttpAccess
+from quorumlog.node.ports.http_port import HttpPaths, address_of, bind_http, console_url, http_tag
+from quorumlog.node.ports.kafka_port import bind_kafka, kafka_advertise
+from quorumlog.node.ports.server import Health, bind_server, load_certificates
 from quorumlog.node.storage import DataDirectory, hold_directory, unusable
 from quorumlog.node.workers.directories import has_workers
 from quorumlog.ports import Disk, Member, Worker
@@ -90,7 +90,7 @@ from quorumlog.types import METADATA_GROUP, NodeId
 if TYPE_CHECKING:
     from quorumlog.client.transport import Connector
     from quorumlog.http.gateway import Gateway
-    from quorumlog.node.own_clients import OwnClients
+    from quorumlog.node.ports.own_clients import OwnClients
 
 _log = get_logger(__name__)
 
@@ -361,7 +361,7 @@ class Node(KeepsFormerNames):
         return self._certificates.server_context(ssl.CERT_OPTIONAL)
 
     def _own_clients(self) -> "OwnClients":
-        from quorumlog.node.own_clients import OwnClients
+        from quorumlog.node.ports.own_clients import OwnClients
 
         return OwnClients(self.address, self._server.services.methods, self._connector_for)
 

@@ -15,9 +15,9 @@ from dataclasses import replace
 from typing import Self
 
 from quorumlog.errors import DiskFull, LogLocked, OwnedByNode, UnusableDirectory
-from quorumlog.log.disk_errors import is_full
 from quorumlog.log.ownership import check_not_owned
-from quorumlog.log.paths import first_indexes_of, parent_of
+from quorumlog.log.segments.disk_errors import is_full
+from quorumlog.log.segments.paths import first_indexes_of, parent_of
 from quorumlog.node.identity import Identity, IdentityFile, random_id
 from quorumlog.ports import Disk
 from quorumlog.protocol.shared_directory import IDENTITY_NAME

@@ -8,7 +8,7 @@ from typing import Final
 
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
-from quorumlog.node.server import Health
+from quorumlog.node.ports.server import Health
 from quorumlog.runtime.logger import get_logger
 
 _INTERVAL_S: Final = 0.25

@@ -14,7 +14,7 @@ import msgpack
 from quorumlog.codec import Codec, encoded
 from quorumlog.coordination import arguments
 from quorumlog.errors import InvalidArgument, RecordTooLarge
-from quorumlog.log.records import encode_record
+from quorumlog.log.format.records import encode_record
 from quorumlog.outbox.with_cursor import Connection, Cursor, CursorStatements, unsupported
 from quorumlog.protocol.names import check_topic_name
 from quorumlog.protocol.table_limits import MAX_COMMAND_BYTES

@@ -25,7 +25,7 @@ from typing import Final, Self
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument, ProtocolError
-from quorumlog.log.batch import Draft, Kind
+from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.replicated.machine import MAX_COMMAND_BYTES
 from quorumlog.types import Buffer, Index
 

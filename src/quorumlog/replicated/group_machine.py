@@ -9,7 +9,7 @@ from itertools import chain, count
 from typing import Final
 
 from quorumlog.errors import ConfigError, Corrupt, InvalidArgument, InvariantViolation, Refused
-from quorumlog.log.batch import Batch, BatchHeader, Kind
+from quorumlog.log.format.batch import Batch, BatchHeader, Kind
 from quorumlog.replicated.command import TrimCommand, UserCommand, decode_command
 from quorumlog.replicated.machine import MAX_RESULT_BYTES, Command, Machine
 from quorumlog.replicated.messages import Outcome, Verdict

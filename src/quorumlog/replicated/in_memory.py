@@ -5,7 +5,7 @@ from typing import Self
 
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.errors import Closed, OutcomeUnknown, Unavailable
-from quorumlog.log.batch import Draft, Kind
+from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.replicated.command import UserCommand
 from quorumlog.replicated.group_machine import GroupMachine
 from quorumlog.replicated.machine import DEFAULT_TIMEOUT_S, Machine

@@ -20,7 +20,7 @@ from quorumlog.errors import (
     StorageError,
     Unavailable,
 )
-from quorumlog.log.batch import Draft, Kind
+from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.replicated.command import UserCommand, decode_command
 from quorumlog.replicated.group_machine import GroupMachine
 from quorumlog.replicated.machine import DEFAULT_TIMEOUT_S

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final
 
 from quorumlog.errors import InvalidArgument, NotLeader, QuorumlogError, Unavailable
-from quorumlog.node.bootstrap import Calls
+from quorumlog.node.joining.bootstrap import Calls
 from quorumlog.ports import Member, MemberState
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replicated.config import name_of

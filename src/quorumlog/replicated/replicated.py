@@ -10,9 +10,9 @@ from math import inf
 from types import TracebackType
 from typing import Final, Self
 
-from quorumlog.api.peer_calls import GrpcPeerCalls
-from quorumlog.api.peers import GrpcPeers
-from quorumlog.broker.reconcilers.reachability import Peer, Reachability
+from quorumlog.api.peers.calls import GrpcPeerCalls
+from quorumlog.api.peers.streams import GrpcPeers
+from quorumlog.broker.reconcilers.members.reachability import Peer, Reachability
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.errors import ConfigError, NodeRemoved, QuorumlogError, TimedOut, Unavailable
 from quorumlog.net.addresses import parse_address
@@ -20,10 +20,10 @@ from quorumlog.net.channels import check_grpc, listen_at
 from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.net.tls.certificates import NodeCertificates, outgoing
 from quorumlog.net.tls.settings import Tls, check_mode
-from quorumlog.node.bootstrap import Bootstrap
-from quorumlog.node.clear_text import warn_if_exposed
 from quorumlog.node.identity import Seat
+from quorumlog.node.joining.bootstrap import Bootstrap
 from quorumlog.node.lifecycle import Lifecycle
+from quorumlog.node.ports.clear_text import warn_if_exposed
 from quorumlog.node.storage import DataDirectory, hold_directory, unusable
 from quorumlog.replicated.command import trim_draft
 from quorumlog.replicated.config import ReplicatedConfig, check_peers, id_prefix, name_of

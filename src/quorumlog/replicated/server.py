@@ -5,12 +5,12 @@ from dataclasses import replace
 
 import grpc
 
-from quorumlog.api.grpc_handlers import GrpcHandlers
-from quorumlog.api.methods import MethodTable
-from quorumlog.api.peer_service import PEER, PeerPort, PeerService
-from quorumlog.api.peers import GrpcPeers
+from quorumlog.api.peers.service import PEER, PeerPort, PeerService
+from quorumlog.api.peers.streams import GrpcPeers
+from quorumlog.api.serving.grpc_handlers import GrpcHandlers
+from quorumlog.api.serving.methods import MethodTable
 from quorumlog.broker.peer_calls import Introduction
-from quorumlog.broker.reconcilers.reachability import Reachability
+from quorumlog.broker.reconcilers.members.reachability import Reachability
 from quorumlog.broker.reports.led_groups import LedGroup
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.reports.replica_states import NodeReport
@@ -18,14 +18,14 @@ from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.status.backlogs import Backlog, Position
 from quorumlog.errors import IdentityError, Unavailable, WrongCluster
 from quorumlog.net.channels import Endpoint
-from quorumlog.node.bootstrap import Bootstrap
+from quorumlog.node.joining.bootstrap import Bootstrap
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
 from quorumlog.replicated.config import name_of
 from quorumlog.types import GroupId, NodeId
 
 
 class GroupPeerPort:
-    """Implements :class:`quorumlog.api.peer_service.PeerPort`."""
+    """Implements :class:`quorumlog.api.peers.service.PeerPort`."""
 
     def __init__(
         self,

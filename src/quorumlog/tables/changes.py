@@ -1,6 +1,6 @@
 """The rows of one batch, while the leader decides on them and until they are committed."""
 
-from quorumlog.log.batch import Draft
+from quorumlog.log.format.batch import Draft
 from quorumlog.tables.rows import Row, encode_row
 from quorumlog.tables.state import TableState
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorumlog.errors import InvalidArgument, RevisionCompacted
-from quorumlog.log.batch import Batch
+from quorumlog.log.format.batch import Batch
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.tables.ports import TableLog
 from quorumlog.tables.replica import CHUNK_BYTES

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any, Final, Protocol
 
-from quorumlog.log.batch import Batch, Draft
+from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.protocol._pb import table_pb2 as pb
 
 LONGEST_WAIT_S: Final = 24 * 3600.0

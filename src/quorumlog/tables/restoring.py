@@ -9,7 +9,7 @@ use. The log gets a row that says so, and gaps up to that number (docs/decisions
 from typing import Final, NamedTuple
 
 from quorumlog.errors import InvalidArgument, ProtocolError
-from quorumlog.log.batch import MAX_GAP, Draft, Kind, gap_batch
+from quorumlog.log.format.batch import MAX_GAP, Draft, Kind, gap_batch
 from quorumlog.log.log import Log
 from quorumlog.tables.rows import RESTORED, Row, StoredRow, decode_rows, encode_row
 from quorumlog.types import Term

@@ -24,9 +24,9 @@ from typing import Final, NamedTuple, TypeGuard
 from google.protobuf.message import DecodeError
 
 from quorumlog.errors import ProtocolError
-from quorumlog.log.batch import Batch, Kind
-from quorumlog.log.readable import ReadableLog
-from quorumlog.log.records import decode_records, encode_record
+from quorumlog.log.format.batch import Batch, Kind
+from quorumlog.log.format.records import decode_records, encode_record
+from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.types import MAX_BATCH_BYTES, RecordData
 

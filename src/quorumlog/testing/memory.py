@@ -7,10 +7,10 @@ from typing import Any, Final, Self
 from quorumlog.client.blocking.client import Client
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import Closed, ConfigError, WrongContext
-from quorumlog.local.memory import SETTINGS, MemoryKeyStores
-from quorumlog.node.access import own_token
+from quorumlog.local.in_process.memory import SETTINGS, MemoryKeyStores
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
+from quorumlog.node.ports.access import own_token
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.runtime.memory_disk import MemoryDisk
 

@@ -56,7 +56,7 @@ class ClusterNode:
     @property
     def token(self) -> str:
         """A token that allows everything if ``auth_mode`` is ``tokens``, otherwise ``""``."""
-        from quorumlog.node.access import own_token
+        from quorumlog.node.ports.access import own_token
 
         return own_token(self._config)
 

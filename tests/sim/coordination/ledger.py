@@ -11,7 +11,7 @@ from typing import Final
 
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.models import Change, Entry
-from quorumlog.log.batch import Batch
+from quorumlog.log.format.batch import Batch
 from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.tables.commands import TOKENS_PER_TABLE
 from quorumlog.tables.rows import FENCE, LEASE, OWN, PARTS, StoredRow, decode_rows

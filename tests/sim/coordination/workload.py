@@ -10,7 +10,7 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from quorumlog.errors import InvalidArgument, QuorumlogError
-from quorumlog.log.batch import Batch, Kind
+from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.tables.replica import TableReplica
 from quorumlog.types import GroupId
 from sim.clock import SimClock

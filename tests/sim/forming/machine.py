@@ -13,14 +13,14 @@ from typing import Any, Final
 
 import grpc
 
-from quorumlog.api.methods import MethodTable
-from quorumlog.api.peer_service import PEER, PeerService
-from quorumlog.api.peers import GrpcPeers
+from quorumlog.api.peers.service import PEER, PeerService
+from quorumlog.api.peers.streams import GrpcPeers
+from quorumlog.api.serving.methods import MethodTable
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.errors import IdentityError, LogLocked, QuorumlogError, Unavailable, WrongCluster
-from quorumlog.node.announcement import announce
-from quorumlog.node.bootstrap import Bootstrap
 from quorumlog.node.identity import Identity, Seat
+from quorumlog.node.joining.announcement import announce
+from quorumlog.node.joining.bootstrap import Bootstrap
 from quorumlog.node.storage import DataDirectory
 from quorumlog.ports import Member, Membership, MemberState
 from quorumlog.protocol._pb import peer_pb2

@@ -9,9 +9,9 @@ from unittest.mock import patch
 
 from quorumlog.discovery.seeds import SeedFinder
 from quorumlog.errors import QuorumlogError
-from quorumlog.node import announcement
-from quorumlog.node.bootstrap import Accepted, Bootstrap, NoSeeds
 from quorumlog.node.identity import Identity, IdentityFile, Proposal, Seat
+from quorumlog.node.joining import announcement
+from quorumlog.node.joining.bootstrap import Accepted, Bootstrap, NoSeeds
 from quorumlog.protocol._pb import peer_pb2
 from sim.forming.scenario import Scenario
 from sim.mutant import Mutant

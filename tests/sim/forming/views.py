@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
-from quorumlog.node.bootstrap import Seeds
+from quorumlog.node.joining.bootstrap import Seeds
 from quorumlog.ports import Member, Membership, MemberState
 from sim.loop import SimLoop
 from sim.process import Process

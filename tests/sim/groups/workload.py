@@ -13,8 +13,8 @@ from unittest.mock import patch
 from quorumlog.broker.groups import queue_state
 from quorumlog.client.groups import joining
 from quorumlog.errors import Unavailable
-from quorumlog.log.batch import Kind
-from quorumlog.log.records import decode_records
+from quorumlog.log.format.batch import Kind
+from quorumlog.log.format.records import decode_records
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol.names import dead_letter_topic
 from sim.clock import SimClock

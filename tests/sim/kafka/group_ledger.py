@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.kafka.wire.codes import Code
-from quorumlog.log.batch import Batch
+from quorumlog.log.format.batch import Batch
 from quorumlog.protocol import group_keys as keys
 from quorumlog.tables.rows import decode_rows
 from sim.history import GroupHistory, Violation

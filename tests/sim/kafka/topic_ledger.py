@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from quorumlog.kafka.wire.codes import Code
-from quorumlog.log.batch import Kind
-from quorumlog.log.records import decode_records
+from quorumlog.log.format.batch import Kind
+from quorumlog.log.format.records import decode_records
 from sim.history import GroupHistory, Violation
 from sim.topic_recreation import TopicsOfName
 

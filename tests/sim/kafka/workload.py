@@ -20,7 +20,7 @@ from functools import partial
 from typing import Any, Final
 from unittest.mock import patch
 
-from quorumlog.broker.reconcilers import compaction
+from quorumlog.broker.reconcilers.cleaning import compaction
 from quorumlog.broker.reconcilers.open_partitions import OpenPartition
 from quorumlog.errors import QuorumlogError, TopicExists
 from quorumlog.kafka.groups import coordinator

@@ -1,6 +1,6 @@
 """Checks the properties of figure 3 of the Raft paper after every step."""
 
-from quorumlog.log.batch import Batch
+from quorumlog.log.format.batch import Batch
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import (
     AppendRequest,

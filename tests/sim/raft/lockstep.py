@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable
 
 from quorumlog.errors import NotLeader, Overloaded, Unavailable
-from quorumlog.log.batch import Draft
+from quorumlog.log.format.batch import Draft
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import Message, TimeoutNow, VoteRequest, VoteResponse

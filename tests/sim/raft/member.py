@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from quorumlog.log.batch import Batch, Kind
+from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.hard_state import HardState
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.log_port import Rng

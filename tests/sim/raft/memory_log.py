@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from quorumlog.errors import InvariantViolation
-from quorumlog.log.batch import Batch, Draft, Kind
+from quorumlog.log.format.batch import Batch, Draft, Kind
 from quorumlog.types import Index, Offset, Term
 
 

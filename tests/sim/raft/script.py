@@ -37,7 +37,7 @@ from pathlib import Path
 from random import Random
 
 from quorumlog.errors import QuorumlogError
-from quorumlog.log.batch import Draft
+from quorumlog.log.format.batch import Draft
 from quorumlog.log.hard_state import HardState
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.members import Members

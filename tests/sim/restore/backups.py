@@ -8,8 +8,8 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Final
 
+from quorumlog.backups.copying import copy_node
 from quorumlog.errors import Corrupt, UnusableDirectory
-from quorumlog.node.backup.copying import copy_node
 from quorumlog.node.identity import Identity, IdentityFile
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
 from quorumlog.types import NodeId

@@ -5,10 +5,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import takewhile
 
-from quorumlog.log.batch import Batch, Kind
+from quorumlog.backups.cluster.catalogs import batch_without_catalog
 from quorumlog.log.config import LogConfig
+from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.log import Log
-from quorumlog.node.backup.cluster.catalogs import batch_without_catalog
 from quorumlog.ports import Clock
 from quorumlog.tables.rows import Row, decode_rows
 from quorumlog.types import GroupId

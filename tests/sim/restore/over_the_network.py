@@ -10,22 +10,22 @@ from dataclasses import replace
 from typing import Any, Final
 from unittest.mock import patch
 
+from quorumlog.backups.cluster import log_copy, new_objects, object_copy, packs, taking
+from quorumlog.backups.cluster.archive import Archive
+from quorumlog.backups.cluster.calls import ClusterCalls, is_transient
+from quorumlog.backups.cluster.catalogs import batch_without_catalog
+from quorumlog.backups.cluster.damage import DamageSearch
+from quorumlog.backups.cluster.manifest import Manifest
+from quorumlog.backups.cluster.partition import PartitionAtPoint
+from quorumlog.backups.cluster.plan import Plan
+from quorumlog.backups.cluster.point import Point
+from quorumlog.backups.cluster.restoring import restore_cluster
+from quorumlog.backups.cluster.topic import _without_producer, restore_topic
+from quorumlog.backups.restore import RestoredNode
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import Corrupt, QuorumlogError, TopicExists, Unavailable
 from quorumlog.log.backup.destination import Destination
-from quorumlog.log.batch import Batch, Draft, Kind, iterate_batches
-from quorumlog.node.backup.cluster import log_copy, new_objects, object_copy, packs, taking
-from quorumlog.node.backup.cluster.archive import Archive
-from quorumlog.node.backup.cluster.calls import ClusterCalls, is_transient
-from quorumlog.node.backup.cluster.catalogs import batch_without_catalog
-from quorumlog.node.backup.cluster.damage import DamageSearch
-from quorumlog.node.backup.cluster.manifest import Manifest
-from quorumlog.node.backup.cluster.partition import PartitionAtPoint
-from quorumlog.node.backup.cluster.plan import Plan
-from quorumlog.node.backup.cluster.point import Point
-from quorumlog.node.backup.cluster.restoring import restore_cluster
-from quorumlog.node.backup.cluster.topic import _without_producer, restore_topic
-from quorumlog.node.backup.restore import RestoredNode
+from quorumlog.log.format.batch import Batch, Draft, Kind, iterate_batches
 from quorumlog.ports import StoredObject
 from quorumlog.replication.core.members import Members
 from quorumlog.types import GroupId

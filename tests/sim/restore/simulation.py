@@ -21,9 +21,9 @@ from dataclasses import replace
 from typing import Any, Final
 from unittest.mock import patch
 
+from quorumlog.backups.restore import RestoredNode, restore
 from quorumlog.errors import QuorumlogError, UnusableDirectory
 from quorumlog.log.state_snapshot import load_newest
-from quorumlog.node.backup.restore import RestoredNode, restore
 from quorumlog.node.storage import DataDirectory
 from quorumlog.types import METADATA_GROUP
 from sim import clock as clocks

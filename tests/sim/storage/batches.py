@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 
-from quorumlog.log.batch import Batch, Draft, Kind
 from quorumlog.log.config import LogConfig
+from quorumlog.log.format.batch import Batch, Draft, Kind
+from quorumlog.log.format.records import encode_body
 from quorumlog.log.log import Log
-from quorumlog.log.records import encode_body
 from quorumlog.ports import Disk
 from quorumlog.types import RecordData
 

@@ -10,7 +10,7 @@ from random import Random
 from unittest.mock import patch
 
 from quorumlog.errors import Corrupt, DiskFull
-from quorumlog.log import writer
+from quorumlog.log.writing import writer
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import append, content, open_log
 from sim.storage.interruptions import calls_of, io_error, power_cut

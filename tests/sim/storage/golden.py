@@ -11,14 +11,14 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from quorumlog.log.batch import CODEC_ZSTD, Draft, Kind
-from quorumlog.log.compression import compress
 from quorumlog.log.config import LogConfig
+from quorumlog.log.format.batch import CODEC_ZSTD, Draft, Kind
+from quorumlog.log.format.compression import compress
+from quorumlog.log.format.records import decode_records, encode_body
 from quorumlog.log.hard_state import HardState, HardStateFile
-from quorumlog.log.install import DRAFT_NAME, commit_install
-from quorumlog.log.key_ring import KeyRing
 from quorumlog.log.log import Log
-from quorumlog.log.records import decode_records, encode_body
+from quorumlog.log.opening.install import DRAFT_NAME, commit_install
+from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.state_snapshot import (
     LogOrigin,
     StateSnapshot,

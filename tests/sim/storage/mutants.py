@@ -8,14 +8,17 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from quorumlog.errors import Corrupt
-from quorumlog.log import index_files, reader, recovery, segment_maintenance
-from quorumlog.log.compacted_file import CompactedFile
-from quorumlog.log.paths import index_path_of
-from quorumlog.log.scan import end_of_data
-from quorumlog.log.segment import DATA_START
-from quorumlog.log.slots import SlotPair
-from quorumlog.log.sparse_index import Seal
-from quorumlog.log.writer import SegmentWriter
+from quorumlog.log.opening import recovery
+from quorumlog.log.reading import reader
+from quorumlog.log.segments import index_files
+from quorumlog.log.segments.paths import index_path_of
+from quorumlog.log.segments.scan import end_of_data
+from quorumlog.log.segments.segment import DATA_START
+from quorumlog.log.segments.slots import SlotPair
+from quorumlog.log.segments.sparse_index import Seal
+from quorumlog.log.writing import segment_maintenance
+from quorumlog.log.writing.compacted_file import CompactedFile
+from quorumlog.log.writing.writer import SegmentWriter
 from sim.storage import interruptions
 from sim.storage.checks import (
     compaction_cuts,

@@ -4,8 +4,8 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from quorumlog.errors import DiskFull, StorageError
-from quorumlog.log.batch import Batch, decode_header
 from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
+from quorumlog.log.format.batch import Batch, decode_header
 from quorumlog.log.log import Log
 from sim.disk import SimDisk
 from sim.storage.batches import SMALL, FixedClock, append, content, open_complete, open_log, plain

@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 import grpc
 
-from quorumlog.api.peers import GrpcPeers
+from quorumlog.api.peers.streams import GrpcPeers
 from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.types import NodeId
 from sim.process import PROCESS, Process

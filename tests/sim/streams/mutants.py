@@ -5,7 +5,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.api.peer_link import PeerLink
+from quorumlog.api.peers.link import PeerLink
 from quorumlog.errors import Unavailable
 from quorumlog.net.tcp_streams.connection import TcpConnection
 from quorumlog.net.tcp_streams.framing import PREFIX_BYTES, MessageDecoder

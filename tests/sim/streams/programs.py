@@ -10,8 +10,8 @@ from typing import Any, Final
 import grpc
 from google.protobuf.wrappers_pb2 import BytesValue
 
-from quorumlog.api.grpc_handlers import abort
-from quorumlog.api.peer_link import PeerLink
+from quorumlog.api.peers.link import PeerLink
+from quorumlog.api.serving.grpc_handlers import abort
 from quorumlog.client.grpc_transport import GrpcConnection
 from quorumlog.errors import NotLeader, QuorumlogError, Unavailable
 from quorumlog.runtime.tasks import Tasks

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 from unittest.mock import patch
 
-from quorumlog.api import peer_link
-from quorumlog.api.frames import HEAD_SIZE
+from quorumlog.api.peers import link as peer_link
+from quorumlog.api.peers.frames import HEAD_SIZE
 from quorumlog.net.tcp_streams import connection
 from sim.campaign import SeedFailed
 from sim.history import Violation

@@ -27,7 +27,7 @@ from quorumlog.errors import (
     Unavailable,
     UnsafeChange,
 )
-from quorumlog.log.batch import Kind, iterate_batches
+from quorumlog.log.format.batch import Kind, iterate_batches
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.protocol.topic_config import COMPACT, SCAVENGE, UNSET, TopicConfig
 from quorumlog.protocol.topic_id import TopicId

@@ -11,10 +11,10 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.compaction_state import NOT_COMPACTED, CompactionState
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.errors import Closed, Corrupt, IndexOutOfRange, LogFenced, NotFound, NotLeader
-from quorumlog.log.batch import join_batches
 from quorumlog.log.config import LogConfig
 from quorumlog.log.following.follower import FollowedLog
-from quorumlog.log.readable import ReadableLog
+from quorumlog.log.format.batch import join_batches
+from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, load_newest
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.host import GroupHost

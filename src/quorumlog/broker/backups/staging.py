@@ -26,10 +26,10 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.backup.log_building import extend_log
-from quorumlog.log.batch import Batch
 from quorumlog.log.config import LogConfig
-from quorumlog.log.disk_errors import is_full
+from quorumlog.log.format.batch import Batch
 from quorumlog.log.hard_state import HardState, HardStateFile
+from quorumlog.log.segments.disk_errors import is_full
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, save_snapshot
 from quorumlog.protocol.names import STAGED
 from quorumlog.protocol.topic_config import TopicConfig

@@ -11,9 +11,9 @@ from quorumlog.broker.groups.ports import Topics
 from quorumlog.broker.groups.queue_state import Lane
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError, Unavailable
 from quorumlog.log._pb.record_pb2 import Record
-from quorumlog.log.batch import Batch, Kind, iterate_batches
-from quorumlog.log.compression import first_batches
-from quorumlog.log.records import parse_message
+from quorumlog.log.format.batch import Batch, Kind, iterate_batches
+from quorumlog.log.format.compression import first_batches
+from quorumlog.log.format.records import parse_message
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol.group_keys import Source, number_of
 from quorumlog.protocol.pending_jobs import IS_SCHEDULED, Content, Pending

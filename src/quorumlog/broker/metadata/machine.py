@@ -5,7 +5,7 @@ from collections.abc import Callable
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import Corrupt
-from quorumlog.log.batch import Batch, BatchHeader, Draft, Kind
+from quorumlog.log.format.batch import Batch, BatchHeader, Draft, Kind
 from quorumlog.replication.state_machine import LogStart
 from quorumlog.types import Index, Offset
 

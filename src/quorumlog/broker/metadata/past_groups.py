@@ -12,7 +12,7 @@ considered old, which is safe. Commands that replace them create groups with the
 from quorumlog.broker.metadata.commands import parse_command
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import InvalidArgument, StorageError
-from quorumlog.log.batch import Kind
+from quorumlog.log.format.batch import Kind
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.types import METADATA_GROUP, GroupId

@@ -14,7 +14,7 @@ from quorumlog.broker.metadata.placement import Racks
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.errors import NotLeader, OutcomeUnknown, Unavailable
-from quorumlog.log.batch import Draft, Kind
+from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.protocol.releases import Level
 from quorumlog.replication.replica import Replica
 from quorumlog.types import NodeId

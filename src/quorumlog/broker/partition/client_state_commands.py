@@ -18,7 +18,7 @@ from typing import Final
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.client_state import ClientState
 from quorumlog.errors import ProtocolError
-from quorumlog.log.batch import Draft, Kind
+from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.types import Buffer, Offset
 
 _MAGIC: Final = b"QLC\x01"

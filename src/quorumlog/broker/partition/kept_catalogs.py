@@ -13,7 +13,7 @@ from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.storage import ObjectStorage
 from quorumlog.errors import QuorumlogError
-from quorumlog.log.batch import Kind
+from quorumlog.log.format.batch import Kind
 from quorumlog.log.state_snapshot import load_newest
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger

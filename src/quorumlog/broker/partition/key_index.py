@@ -10,7 +10,7 @@ from quorumlog.broker.partition.key_pages import KeyPages, KnownPage
 from quorumlog.broker.partition.uploaded import UploadedRecords
 from quorumlog.broker.tiering.reader import BucketReader
 from quorumlog.errors import NotLeader, QuorumlogError, StorageError, Unavailable
-from quorumlog.log.batch import Batch, Draft
+from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, PreparedBatch
 from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.index import KeyIndex

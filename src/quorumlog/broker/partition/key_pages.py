@@ -9,7 +9,7 @@ from collections import OrderedDict
 from collections.abc import Hashable
 from typing import Final
 
-from quorumlog.log.fast_dataclass import fast_dataclass
+from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.key_index.reading import EncodedRecord
 
 MAX_BYTES: Final = 4 * 1024 * 1024

@@ -20,7 +20,7 @@ from quorumlog.errors import (
     RecordIdReused,
     WrongExpectedOffset,
 )
-from quorumlog.log.batch import Draft, Kind
+from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.key_index.appends import IndexBehind, KnownRecordId
 from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.key_index.joining import NotIndependent, joined, shares_of

@@ -29,8 +29,8 @@ from quorumlog.errors import (
     OutcomeUnknown,
     StaleFencingToken,
 )
-from quorumlog.log.batch import Draft
-from quorumlog.log.fast_dataclass import fast_dataclass
+from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.tasks import shielded

@@ -22,7 +22,7 @@ from quorumlog.broker.partition.traffic import Traffic
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.values import ProduceAck
 from quorumlog.errors import InvariantViolation, ProtocolError
-from quorumlog.log.batch import Batch, BatchHeader, Draft, Kind
+from quorumlog.log.format.batch import Batch, BatchHeader, Draft, Kind
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.protocol.leader_epochs import LeaderEpochs
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart

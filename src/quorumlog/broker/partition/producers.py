@@ -32,8 +32,8 @@ from quorumlog.errors import (
     ProducerForgotten,
     SequenceError,
 )
-from quorumlog.log.batch import BatchHeader, Kind
-from quorumlog.log.fast_dataclass import fast_dataclass
+from quorumlog.log.format.batch import BatchHeader, Kind
+from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.types import Index
 
 KAFKA_SEQUENCES: Final = 1 << 31

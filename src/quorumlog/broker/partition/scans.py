@@ -5,10 +5,10 @@ from collections.abc import Callable
 from typing import Final
 
 from quorumlog.errors import Closed, NotLeader
-from quorumlog.log.batch import Batch, iterate_batches, join_batches
-from quorumlog.log.compression import first_batches
 from quorumlog.log.filtering.matching import matching
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.format.batch import Batch, iterate_batches, join_batches
+from quorumlog.log.format.compression import first_batches
 from quorumlog.log.log import Log
 from quorumlog.ports import Worker
 

@@ -3,7 +3,7 @@
 from typing import Protocol
 
 from quorumlog.errors import QuorumlogError
-from quorumlog.log.batch import Batch, BatchHeader
+from quorumlog.log.format.batch import Batch, BatchHeader
 from quorumlog.log.key_index.selectors import SelectorIndex
 
 

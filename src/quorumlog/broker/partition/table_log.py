@@ -8,7 +8,7 @@ from quorumlog.broker.partition.client_state import seal_checkpoint
 from quorumlog.broker.partition.client_state_commands import SetCheckpoint, client_state_draft
 from quorumlog.broker.partition.leader import LedPartition
 from quorumlog.errors import Corrupt, NotLeader
-from quorumlog.log.batch import Batch, Draft
+from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.runtime.tasks import shielded
 from quorumlog.tables.rows import committed_batches
 from quorumlog.types import GroupId, Offset

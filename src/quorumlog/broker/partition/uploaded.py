@@ -15,8 +15,8 @@ from quorumlog.errors import (
     Unavailable,
     WrongKey,
 )
-from quorumlog.log.batch import Batch
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.format.batch import Batch
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.tasks import together
 from quorumlog.types import PAGE_BYTES, Offset

@@ -13,7 +13,7 @@ from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.past_groups import first_new_group
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.reconcilers.first_elections import ROUND_SIZE, FirstElections
+from quorumlog.broker.reconcilers.leaders.first_elections import ROUND_SIZE, FirstElections
 from quorumlog.errors import (
     Corrupt,
     DiskFull,

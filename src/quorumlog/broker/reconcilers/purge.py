@@ -5,8 +5,8 @@ from collections.abc import Awaitable, Callable
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.deleted import DeletedTopic, is_staged
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.bucket_identity import BucketIdentity
-from quorumlog.broker.reconcilers.lone_clock import LoneClock
+from quorumlog.broker.reconcilers.buckets.identity import BucketIdentity
+from quorumlog.broker.reconcilers.cleaning.lone_clock import LoneClock
 from quorumlog.broker.tiering.registry import Registry
 from quorumlog.broker.tiering.storage import ObjectStorage
 from quorumlog.errors import ConfigError, StorageError, Unavailable

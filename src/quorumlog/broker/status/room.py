@@ -13,7 +13,7 @@ from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.status.safety import names_of
-from quorumlog.log.segment import DATA_START
+from quorumlog.log.segments.segment import DATA_START
 from quorumlog.ports import Space
 from quorumlog.protocol.workers import machine_of
 from quorumlog.types import GroupId, NodeId

@@ -7,7 +7,7 @@ node that is up, a replica may be fenced or closed, and during a reassignment th
 those in the metadata. If the leader's view is unknown, gossip's view of the live nodes is used.
 
 A change that passes the check is safe even if a node fails afterwards: the members of a group
-change only if a majority answers (:mod:`quorumlog.broker.reconcilers.reassignment`).
+change only if a majority answers (:mod:`quorumlog.broker.reconcilers.placement.reassignment`).
 """
 
 from collections.abc import Collection, Iterable, Sequence

@@ -24,7 +24,7 @@ CLOSED_S: Final = 5.0
 UNREACHABLE_S: Final = 20.0
 """A silent node is logged after this time. A node that has just started is in gossip before it
 sends messages, and an unreachable node is reported earlier by
-:mod:`quorumlog.broker.reconcilers.reachability`."""
+:mod:`quorumlog.broker.reconcilers.members.reachability`."""
 
 REPEAT_S: Final = 600.0
 """A condition that lasts is logged again after this time."""

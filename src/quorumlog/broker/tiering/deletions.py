@@ -7,12 +7,12 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from quorumlog.errors import StorageError
-from quorumlog.log.batch import Batch, Kind
 from quorumlog.log.cleaning.compaction_plan import Order
 from quorumlog.log.cleaning.key_map import KeyMap, NewestBatches
 from quorumlog.log.cleaning.record_filter import FilterRules, filter_batch, with_gaps
+from quorumlog.log.format.batch import Batch, Kind
+from quorumlog.log.format.records import iterate_keyed
 from quorumlog.log.key_index.truncation import truncation_of
-from quorumlog.log.records import iterate_keyed
 from quorumlog.types import Index, Offset
 
 _MAP_BYTES: Final = 4 * 1024 * 1024

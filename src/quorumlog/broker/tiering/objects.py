@@ -6,7 +6,7 @@ An object begins with a head:
 offset  size  field     meaning
 ======  ====  ========  ========================================================================
 0       4     magic     ``QLO``, 1
-4       140   header    as that of a segment (:mod:`quorumlog.log.segment_header`): names the key
+4       140   header    as that of a segment (``log/segments/segment_header.py``): names the key
 144     n     extents   68 bytes each, with the fields of :class:`Extent`
 144+n   4     crc       CRC-32C of all bytes before it
 ======  ====  ========  ========================================================================
@@ -24,14 +24,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import CodecUnavailable, Corrupt, InvalidBatch, StorageError
-from quorumlog.log.batch import HEADER_SIZE, Batch, Kind, join_batches
-from quorumlog.log.cipher import SegmentCipher
 from quorumlog.log.filtering.matching import NO_TIMES, Bounds, bounds_of
-from quorumlog.log.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
+from quorumlog.log.format.batch import HEADER_SIZE, Batch, Kind, join_batches
+from quorumlog.log.segments.cipher import SegmentCipher
+from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
 from quorumlog.types import Buffer, Index, Offset, Term
 
 if TYPE_CHECKING:
-    from quorumlog.log.key_ring import KeyRing
+    from quorumlog.log.segments.key_ring import KeyRing
 
 _MAGIC: Final = b"QLO\x01"
 _EXTENT: Final = struct.Struct("<QQQqqqQIII")

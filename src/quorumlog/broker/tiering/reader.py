@@ -24,8 +24,8 @@ from quorumlog.broker.tiering.objects import (
 )
 from quorumlog.broker.tiering.storage import ObjectStorage
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError, StorageError
-from quorumlog.log.batch import Batch, gap_batch, iterate_batches
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.format.batch import Batch, gap_batch, iterate_batches
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import Index, Offset, Term
 

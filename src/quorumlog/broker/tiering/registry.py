@@ -14,7 +14,7 @@ from quorumlog.errors import ConfigError
 from quorumlog.types import GroupId, NodeId
 
 if TYPE_CHECKING:
-    from quorumlog.log.key_ring import KeyRing
+    from quorumlog.log.segments.key_ring import KeyRing
 
 TOKEN_TAG: Final = "bucket"
 """The tag of gossip with ``TieringConfig.token``."""

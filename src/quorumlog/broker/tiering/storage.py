@@ -12,7 +12,7 @@ from quorumlog.runtime.tasks import for_each
 from quorumlog.types import GroupId
 
 if TYPE_CHECKING:
-    from quorumlog.log.key_ring import KeyRing
+    from quorumlog.log.segments.key_ring import KeyRing
 
 _log = get_logger(__name__)
 

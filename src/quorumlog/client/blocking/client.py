@@ -12,7 +12,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, overload
 from weakref import WeakSet
 
-from quorumlog.client.admin import Config
+from quorumlog.client.admin.cluster import Config
+from quorumlog.client.admin.quotas import ClientsInfo, QuotaInfo
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.defaults import (
@@ -39,11 +40,10 @@ from quorumlog.client.models import (
     TopicInfo,
 )
 from quorumlog.client.parts import part
-from quorumlog.client.quotas import ClientsInfo, QuotaInfo
 from quorumlog.client.transport import AddressedConnector, Connector
 from quorumlog.codec import Codec
 from quorumlog.coordination.blocking.coordinator import Coordinator
-from quorumlog.log.compression import DEFAULT_LEVEL
+from quorumlog.log.format.compression import DEFAULT_LEVEL
 from quorumlog.runtime.affinity import at_fork, check_running
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.runtime.system import PathArgument
@@ -58,6 +58,7 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
+    from quorumlog.client.admin.permissions import SyncPermissions
     from quorumlog.client.blocking.consumer import SyncConsumer, SyncMultiTopicConsumer
     from quorumlog.client.blocking.group_consumer import SyncGroupConsumer
     from quorumlog.client.blocking.producer import SyncProducer
@@ -66,7 +67,6 @@ if TYPE_CHECKING:
     from quorumlog.client.blocking.topic_store import TopicEventStore
     from quorumlog.client.groups.admin import Kind, SyncGroup
     from quorumlog.client.groups.consumer import Callback
-    from quorumlog.client.permissions import SyncPermissions
     from quorumlog.client.producing.deduplication import AppendedOnce
     from quorumlog.eventstore.event_types import EventTypes
     from quorumlog.eventstore.subject_keys import SubjectKeys
@@ -128,7 +128,7 @@ class Client(Coordinator):
     @part
     def permissions(self) -> "SyncPermissions":
         """The tokens and rules of the cluster."""
-        from quorumlog.client.permissions import SyncPermissions
+        from quorumlog.client.admin.permissions import SyncPermissions
 
         return SyncPermissions(self._client.permissions, self._background)
 
@@ -189,14 +189,14 @@ class Client(Coordinator):
 
     def _topic_snapshots(self, topic: str) -> "TopicSnapshots":
         from quorumlog.client.blocking.topic_log import TopicSnapshots
-        from quorumlog.client.topic_snapshots import AsyncTopicSnapshots
+        from quorumlog.client.events.topic_snapshots import AsyncTopicSnapshots
 
         snapshots = TopicSnapshots(AsyncTopicSnapshots(self._client, topic), self._background)
         return self._background.register(snapshots, partial(self._topic_snapshots, topic))
 
     def _topic_log(self, topic: str, fencing_token: int | None) -> "TopicLog":
         from quorumlog.client.blocking.topic_log import TopicLog
-        from quorumlog.client.topic_log import AsyncTopicLog
+        from quorumlog.client.events.topic_log import AsyncTopicLog
 
         log = TopicLog(AsyncTopicLog(self._client, topic, fencing_token), self._background)
         return self._background.register(log, partial(self._topic_log, topic, fencing_token))

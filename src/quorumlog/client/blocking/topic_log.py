@@ -6,8 +6,8 @@ from contextlib import suppress
 from typing import Self
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.topic_log import AsyncTopicLog, TopicReader
-from quorumlog.client.topic_snapshots import AsyncTopicSnapshots
+from quorumlog.client.events.topic_log import AsyncTopicLog, TopicReader
+from quorumlog.client.events.topic_snapshots import AsyncTopicSnapshots
 from quorumlog.errors import Closed, WrongContext
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.selectors import Selector

@@ -10,10 +10,10 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
 from quorumlog.errors import ProtocolError, UndecodableValue
-from quorumlog.log.batch import SPARSE, Batch, Kind, iterate_batches
+from quorumlog.log.format.batch import SPARSE, Batch, Kind, iterate_batches
+from quorumlog.log.format.record_columns import RecordColumns
+from quorumlog.log.format.records import parse_records
 from quorumlog.log.key_index.reading import decode_versioned
-from quorumlog.log.record_columns import RecordColumns
-from quorumlog.log.records import parse_records
 from quorumlog.types import V, VersionedRecord, given_time_ms, timed_class, with_event_time
 
 

@@ -11,10 +11,10 @@ from quorumlog.client.models import OffsetRange
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
-from quorumlog.log.batch import Batch
-from quorumlog.log.compression import first_batches
 from quorumlog.log.filtering.matching import filtered_response
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.format.batch import Batch
+from quorumlog.log.format.compression import first_batches
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.types import Start

@@ -22,7 +22,7 @@ from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
 from quorumlog.client.keyed import EVENT_PARTITION
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError
-from quorumlog.log.batch import Batch, Kind, iterate_batches
+from quorumlog.log.format.batch import Batch, Kind, iterate_batches
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
 from quorumlog.protocol._pb import quorumlog_pb2 as pb

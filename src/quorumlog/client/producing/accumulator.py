@@ -12,9 +12,9 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.client.models import RecordMetadata, RunMetadata
 from quorumlog.client.producing.callbacks import Calls, OnDelivery
 from quorumlog.errors import QuorumlogError
-from quorumlog.log.batch import CODEC_NONE, MAX_RECORDS_PER_BATCH
-from quorumlog.log.compression import decompress, shrink
-from quorumlog.log.records import position_of_record
+from quorumlog.log.format.batch import CODEC_NONE, MAX_RECORDS_PER_BATCH
+from quorumlog.log.format.compression import decompress, shrink
+from quorumlog.log.format.records import position_of_record
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 
 Receiver: TypeAlias = "asyncio.Future[RecordMetadata] | OnDelivery"

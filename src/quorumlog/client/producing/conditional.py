@@ -25,8 +25,8 @@ from quorumlog.errors import (
     Unavailable,
     WrongExpectedOffset,
 )
-from quorumlog.log.batch import Draft
-from quorumlog.log.records import encode_parts
+from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.records import encode_parts
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId

@@ -12,7 +12,7 @@ from quorumlog.client.producing.encoding import encode_within_limit
 from quorumlog.client.tables import ClusterTable, TableCalls
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import ComparisonFailed, InvalidArgument, NotFound, RecordTooLarge
-from quorumlog.log.records import encode_record, record_data
+from quorumlog.log.format.records import encode_record, record_data
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.names import IDS_TABLE, MAX_NAME_CHARACTERS, check_topic_name
 from quorumlog.protocol.table_limits import MAX_COMMAND_BYTES, MAX_OPERATIONS, MAX_TTL_MS

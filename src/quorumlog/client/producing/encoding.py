@@ -12,8 +12,8 @@ from typing import TypeVar, cast
 from quorumlog.client.routing.routes import Routes
 from quorumlog.codec import Codec, encoded_item
 from quorumlog.errors import InvalidArgument, RecordTooLarge
-from quorumlog.log.batch import MAX_RECORDS_PER_BATCH
-from quorumlog.log.records import encode_parts, record_data
+from quorumlog.log.format.batch import MAX_RECORDS_PER_BATCH
+from quorumlog.log.format.records import encode_parts, record_data
 from quorumlog.scalars import as_bytes
 from quorumlog.types import MAX_RECORD_BYTES, RecordData, RecordLike, V
 from quorumlog.types import ValueItem as ValueItem

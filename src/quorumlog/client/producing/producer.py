@@ -43,8 +43,8 @@ from quorumlog.errors import (
     QuorumlogError,
     RecordTooLarge,
 )
-from quorumlog.log.compression import CODECS, DEFAULT_LEVEL, check_level, require_codec
-from quorumlog.log.records import encode_fields
+from quorumlog.log.format.compression import CODECS, DEFAULT_LEVEL, check_level, require_codec
+from quorumlog.log.format.records import encode_fields
 from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id
 from quorumlog.runtime.affinity import forks
 from quorumlog.runtime.checks import whole_number

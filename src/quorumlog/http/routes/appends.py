@@ -5,8 +5,8 @@ import hashlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from quorumlog.client.documents import Document, last_offsets_document
 from quorumlog.client.models import RunMetadata
+from quorumlog.client.reports.documents import Document, last_offsets_document
 from quorumlog.errors import (
     InvalidArgument,
     OutcomeUnknown,
@@ -29,8 +29,8 @@ from quorumlog.http.parameters import (
 from quorumlog.http.responses import BINARY, JSON
 from quorumlog.http.route import Call, route
 from quorumlog.http.schemas import INTEGER, STRING, array_of, map_of, nullable, object_of
-from quorumlog.log.record_cut import MAX_TIME_BYTES
-from quorumlog.log.records import content_size
+from quorumlog.log.format.record_cut import MAX_TIME_BYTES
+from quorumlog.log.format.records import content_size
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 from quorumlog.types import RecordData

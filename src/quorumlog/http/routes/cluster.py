@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from quorumlog.client.documents import members_document
 from quorumlog.client.models import BalanceInfo, ClusterInfo, GossipMemberInfo, NodeInfo
+from quorumlog.client.reports.documents import members_document
 from quorumlog.errors import InvalidArgument
 from quorumlog.http.json_input import documents
 from quorumlog.http.openapi import body_schema

@@ -3,9 +3,9 @@
 from contextlib import aclosing
 from typing import Final
 
-from quorumlog.client import documents
 from quorumlog.client.groups.admin import groups_among
 from quorumlog.client.groups.models import GroupInfo, Reset
+from quorumlog.client.reports import documents
 from quorumlog.http.parameters import (
     FORM,
     LIMIT,

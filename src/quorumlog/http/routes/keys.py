@@ -3,8 +3,8 @@
 from operator import itemgetter
 from typing import Final
 
-from quorumlog.client.documents import record_document
 from quorumlog.client.models import in_partition
+from quorumlog.client.reports.documents import record_document
 from quorumlog.http import schemas
 from quorumlog.http.cursors import KEY_CURSOR, KeyCursor
 from quorumlog.http.parameters import (

@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from quorumlog.client.quotas import ClientsInfo, QuotaInfo
+from quorumlog.client.admin.quotas import ClientsInfo, QuotaInfo
 from quorumlog.http.parameters import TEXT, Parameter, integer, optional, required, with_default
 from quorumlog.http.route import Call, route
 from quorumlog.http.schemas import DELETED, STRING, object_of, schema_of

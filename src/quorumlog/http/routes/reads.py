@@ -6,8 +6,8 @@ from contextlib import aclosing
 from operator import itemgetter
 from typing import Final, NoReturn
 
-from quorumlog.client.documents import Document, record_document
 from quorumlog.client.models import ConsumedRecord
+from quorumlog.client.reports.documents import Document, record_document
 from quorumlog.errors import InvalidArgument, NotFound, OffsetOutOfRange
 from quorumlog.http import events
 from quorumlog.http.cursors import READ_CURSOR

@@ -5,7 +5,7 @@ from contextlib import aclosing
 from operator import itemgetter
 from typing import Final, NoReturn
 
-from quorumlog.client.documents import change_document, entry_document
+from quorumlog.client.reports.documents import change_document, entry_document
 from quorumlog.coordination import AsyncTable, Change, Holder
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.errors import NotFound, TopicRecreated, UnknownTopic

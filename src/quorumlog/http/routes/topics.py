@@ -5,11 +5,11 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from quorumlog.broker.metadata.model import MAX_PARTITIONS_PER_TOPIC
-from quorumlog.client.documents import Document
-from quorumlog.client.exact_offsets import with_exact_offsets
 from quorumlog.client.models import RatesInfo, TopicInfo, rates_info, topic_info
-from quorumlog.client.topic_consumers import TopicConsumers, consumers_of
-from quorumlog.client.topic_deletion import TopicDeletion
+from quorumlog.client.reports.documents import Document
+from quorumlog.client.reports.exact_offsets import with_exact_offsets
+from quorumlog.client.reports.topic_consumers import TopicConsumers, consumers_of
+from quorumlog.client.reports.topic_deletion import TopicDeletion
 from quorumlog.errors import InvalidArgument
 from quorumlog.http.limits import MAX_READ_PARTITIONS
 from quorumlog.http.parameters import FLAG, NAME, TEXT, TOPIC, Kind, flag, integer, optional

@@ -18,8 +18,8 @@ from quorumlog.kafka.batches.errors import OldFormat as OldFormat
 from quorumlog.kafka.batches.errors import Transactional as Transactional
 from quorumlog.kafka.batches.layout import Encodings, read_varint, varint, zigzag
 from quorumlog.kafka.batches.work import HEADER, RECORD, SLICE, Work
-from quorumlog.log.batch import MAX_RECORDS_PER_BATCH, Draft
-from quorumlog.log.record_cut import MAX_TIME_BYTES
+from quorumlog.log.format.batch import MAX_RECORDS_PER_BATCH, Draft
+from quorumlog.log.format.record_cut import MAX_TIME_BYTES
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 
 # The bytes before the content of the protobuf fields 1, 2 and 3, by the length of the content.

@@ -17,9 +17,9 @@ from quorumlog.kafka.batches import layout
 from quorumlog.kafka.batches.layout import Encodings, read_varint, varint, zigzag
 from quorumlog.kafka.batches.work import BATCH, HEADER, RECORD, SLICE, Work
 from quorumlog.log._pb.record_pb2 import Record
-from quorumlog.log.batch import BatchHeader, Kind, iterate_batches
-from quorumlog.log.record_cut import KEY_TAG, RECORD_TAG, VALUE_TAG, Unusual, cut_time
-from quorumlog.log.records import parse_body, plain_body, time_of
+from quorumlog.log.format.batch import BatchHeader, Kind, iterate_batches
+from quorumlog.log.format.record_cut import KEY_TAG, RECORD_TAG, VALUE_TAG, Unusual, cut_time
+from quorumlog.log.format.records import parse_body, plain_body, time_of
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 from quorumlog.types import Buffer
 

@@ -18,9 +18,9 @@ from quorumlog.kafka.wire.messages.list_offsets import (
     ListOffsetsResponse,
     ListOffsetsTopicResponse,
 )
-from quorumlog.log.batch import Kind, iterate_batches
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.records import decode_records
+from quorumlog.log.format.batch import Kind, iterate_batches
+from quorumlog.log.format.records import decode_records
 from quorumlog.permissions.rules import DESCRIBE
 from quorumlog.types import Record
 

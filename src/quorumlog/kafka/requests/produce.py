@@ -27,7 +27,7 @@ from quorumlog.kafka.wire.messages.produce import (
     ProduceResponse,
     TopicProduceResponse,
 )
-from quorumlog.log.batch import Draft
+from quorumlog.log.format.batch import Draft
 from quorumlog.permissions.rules import WRITE
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS
 

@@ -1,7 +1,7 @@
 """The alert rules of ``monitoring/alerts.yml`` that a node can apply to its own metrics.
 
 ``tests/metrics/test_conditions.py`` gives both the same series. The rules about the whole cluster
-are in ``client/problems.py``.
+are in ``client/admin/problems.py``.
 """
 
 import shlex

@@ -30,7 +30,7 @@ from quorumlog.runtime.time_slices import TimeSlices
 from quorumlog.types import METADATA_GROUP, NodeId
 
 if TYPE_CHECKING:
-    from quorumlog.api.peers import GrpcPeers
+    from quorumlog.api.peers.streams import GrpcPeers
     from quorumlog.discovery.gossip import Gossip
     from quorumlog.net.http_server.server import HttpServer
     from quorumlog.net.tls.certificates import NodeCertificates

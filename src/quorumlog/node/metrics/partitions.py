@@ -11,7 +11,7 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.traffic import Traffic
 from quorumlog.broker.partition.uploaded import catalog_of, start_of
-from quorumlog.broker.reconcilers.erasure import ErasureStatus
+from quorumlog.broker.reconcilers.buckets.erasure import ErasureStatus
 from quorumlog.broker.reports.replica_states import ReplicaState, seen_by_leader
 from quorumlog.broker.tables import NodeTables
 from quorumlog.node.metrics import families as f

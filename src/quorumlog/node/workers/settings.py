@@ -7,7 +7,7 @@ from typing import Any, Final
 from quorumlog.errors import ConfigError
 from quorumlog.net.addresses import is_wildcard, parse_address
 from quorumlog.node.config import HTTP_AUTO, HTTP_OFF, NodeConfig
-from quorumlog.node.http_port import DEFAULT_PORT
+from quorumlog.node.ports.http_port import DEFAULT_PORT
 from quorumlog.node.workers.directories import directory_of
 from quorumlog.protocol.workers import SEPARATOR
 

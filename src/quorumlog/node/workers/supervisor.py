@@ -30,7 +30,7 @@ from quorumlog.node.main import (
     stop_event,
     with_http,
 )
-from quorumlog.node.server import Health
+from quorumlog.node.ports.server import Health
 from quorumlog.node.systemd import report_to_systemd, watchdog_s
 from quorumlog.node.workers.directories import WORKERS, directory_of, further_workers_in
 from quorumlog.node.workers.messages import REPORT_INTERVAL_S, Assignment, Others, Report, line_of

@@ -27,7 +27,7 @@ from quorumlog.node.main import (
 )
 from quorumlog.node.metrics.workers import merged
 from quorumlog.node.node import Node
-from quorumlog.node.server import Health
+from quorumlog.node.ports.server import Health
 from quorumlog.node.storage import DataDirectory, hold_directory
 from quorumlog.node.workers.messages import REPORT_INTERVAL_S, Assignment, Others, Report, line_of
 from quorumlog.ports import Disk

@@ -1,0 +1,1 @@
+"""The parts of the service Admin that report on the cluster."""

@@ -1,0 +1,1 @@
+"""Traffic between nodes: the streams of replication, and single calls."""

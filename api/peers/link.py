@@ -1,0 +1,190 @@
+"""The stream to one other node, and the queue of messages for it."""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import Protocol
+
+from quorumlog.api.peers.frames import HEAD_SIZE, frame_head, split_frame
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import Wakeup
+from quorumlog.types import Buffer, GroupId, NodeId
+
+_log = get_logger(__name__)
+
+MAX_QUEUE_BYTES = 64 * 1024 * 1024
+"""Maximum size of the queue of a peer. Further messages are dropped, and Raft sends them again."""
+
+MAX_FRAME_BYTES = 1024 * 1024
+"""A frame gets no further messages when it has this size. A single message may be larger."""
+
+_SMALL_BYTES = 16 * 1024
+"""A larger message gains nothing by leaving before the end of the turn."""
+
+PAUSE_SHARE = 0.25
+"""Before a frame that is not full, a stream on gRPC pauses for this share of the present delay of
+messages."""
+
+MAX_PAUSE_S = 0.1
+"""The longest such pause.
+
+A process reads one frame from gRPC in each turn of its event loop. If it has too little CPU time,
+it has few turns, and small frames pile up in gRPC for seconds. All of its information is then
+outdated. With a pause, the messages that are queued meanwhile share a frame. From TCP, a process
+reads all that has arrived."""
+
+MessageHandler = Callable[[NodeId, GroupId, memoryview], None]
+
+
+class FrameStream(Protocol):
+    @property
+    def uses_tcp(self) -> bool: ...
+
+    async def send(self, frame: bytes, /) -> None: ...
+
+    def send_now(self, frame: bytes, /) -> bool:
+        """Send ``frame`` if that is possible without waiting. Returns whether it was."""
+        ...
+
+    async def deliver(self, handler: Callable[[bytes], None]) -> None:
+        """Call ``handler`` with each frame until the stream ends."""
+        ...
+
+
+class PeerLink:
+    def __init__(self, peer: NodeId, timeout_slack_s: Callable[[], float] = lambda: 0.0) -> None:
+        """``timeout_slack_s`` returns how much longer than normal messages take at present."""
+        self.peer = peer
+        self._timeout_slack_s = timeout_slack_s
+        self.process_id = ""
+        """The id of the process at the other end of the stream; empty without a stream."""
+        self.address: str | None = None
+        """The address that this node has connected to; None if the other node opened the stream."""
+        self.last_received_s = 0.0
+        self.dropped = 0
+        self._queue: deque[tuple[GroupId, Buffer]] = deque()
+        self._queued_bytes = 0
+        self._wakeup = Wakeup()
+        self._idle_stream: FrameStream | None = None
+        """The stream, while the task that writes to it waits and has not been woken."""
+        self._awaits_frame = False
+        """A message has left at once, and no frame has arrived since."""
+        self._stream: asyncio.Task[None] | None = None
+
+    @property
+    def connected(self) -> bool:
+        return self._stream is not None
+
+    def send(self, group: GroupId, payload: Buffer) -> None:
+        if self._stream is None:
+            return
+        # One message leaves at once after each frame that was received, or sent by the task. So a
+        # request and its response wake no task, and the other messages of a turn share a frame.
+        idle = self._idle_stream
+        if (
+            idle is not None
+            and not self._awaits_frame
+            and len(payload) <= _SMALL_BYTES
+            and idle.send_now(frame_head(group, payload) + payload)
+        ):
+            self._awaits_frame = True
+            return
+        self._idle_stream = None
+        self._wakeup.notify()
+        if self._queued_bytes + len(payload) > MAX_QUEUE_BYTES:
+            self.dropped += 1
+            return
+        self._queue.append((group, payload))
+        self._queued_bytes += HEAD_SIZE + len(payload)
+
+    def disconnect(self) -> None:
+        if self._stream is not None:
+            self._stream.cancel()
+
+    async def run(self, process_id: str, frames: FrameStream, handler: MessageHandler) -> None:
+        """Send and receive messages until the stream breaks. A newer stream replaces an older
+        one."""
+        while (previous := self._stream) is not None:
+            # Two calls can wait here for the same stream. The second one then also replaces the
+            # stream of the first.
+            previous.cancel()
+            await asyncio.wait([previous])
+            if self._stream is previous:
+                self._forget_stream()
+        self.process_id = process_id
+        stream = asyncio.create_task(self._carry(frames, handler))
+        self._stream = stream
+        _log.info("peer_connected", peer=self.peer)
+        try:
+            # Not `await stream`: then a cancellation of the stream would look like one of this
+            # task.
+            await asyncio.wait([stream])
+            if not stream.cancelled():
+                stream.result()
+        finally:
+            stream.cancel()
+            if self._stream is stream:
+                self._forget_stream()
+            _log.info("peer_disconnected", peer=self.peer, dropped=self.dropped)
+
+    def _forget_stream(self) -> None:
+        self._stream = None
+        self.process_id = ""
+        self._queue.clear()
+        self._queued_bytes = 0
+
+    async def _carry(self, frames: FrameStream, handler: MessageHandler) -> None:
+        """Send and receive until either direction ends: a stream needs both."""
+        tasks = [
+            asyncio.create_task(self._read(frames, handler)),
+            asyncio.create_task(self._write(frames)),
+        ]
+        try:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+            errors = [None if task.cancelled() else task.exception() for task in tasks]
+        for error in errors:
+            if error is not None:
+                raise error
+
+    async def _read(self, frames: FrameStream, handler: MessageHandler) -> None:
+        loop = asyncio.get_running_loop()
+
+        def received(frame: bytes) -> None:
+            self.last_received_s = loop.time()
+            self._awaits_frame = False
+            for group, payload in split_frame(frame):
+                handler(self.peer, group, payload)
+
+        await frames.deliver(received)
+
+    async def _write(self, frames: FrameStream) -> None:
+        while True:
+            while self._queue:
+                await frames.send(self._next_frame())
+                # A pause before a full frame would only delay heartbeats, and their delay would
+                # cause further pauses.
+                if frames.uses_tcp or self._queued_bytes >= MAX_FRAME_BYTES:
+                    continue
+                pause_s = min(PAUSE_SHARE * self._timeout_slack_s(), MAX_PAUSE_S)
+                if pause_s > 0:
+                    await asyncio.sleep(pause_s)
+            self._idle_stream, self._awaits_frame = frames, False
+            try:
+                await self._wakeup.wait()
+            finally:
+                self._idle_stream = None
+
+    def _next_frame(self) -> bytes:
+        parts: list[Buffer] = []
+        size_bytes = 0
+        while self._queue and size_bytes < MAX_FRAME_BYTES:
+            group, payload = self._queue.popleft()
+            parts.append(frame_head(group, payload))
+            parts.append(payload)
+            size_bytes += HEAD_SIZE + len(payload)
+        self._queued_bytes -= size_bytes
+        return b"".join(parts)

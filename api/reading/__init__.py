@@ -1,0 +1,1 @@
+"""The streams on which consumers get records."""

@@ -1,0 +1,218 @@
+"""Reads partitions for the subscriptions of all Tail calls of a node.
+
+Each subscription begins with a reading of its own. Readings that follow a partition become one when
+they are at the same offset, so a commit costs one read, and then only a message for each client.
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Hashable
+from contextlib import aclosing, suppress
+from dataclasses import field
+from functools import partial
+from typing import Final, NamedTuple, Protocol
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.api.reading.fetch_message import FetchMessage
+from quorumlog.broker.broker import Broker
+from quorumlog.broker.quotas.rates import Rates
+from quorumlog.errors import QuorumlogError
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_id import TopicId
+from quorumlog.runtime.heap import keep_freed_memory
+from quorumlog.runtime.turn_cache import TurnCache
+
+PACED_CALLS: Final = 100
+PAUSE_PER_CALL_S: Final = 60e-6
+PAUSE_PER_SLOW_CALL_S: Final = 500e-6
+"""After a response to at least ``PACED_CALLS`` calls, their partition is not read for this time for
+each of them, which is two to three times what a message costs. Otherwise the node would use its
+whole core to send each commit in messages of its own. A call is slow if it cannot send within one
+turn of the event loop, as on gRPC."""
+
+
+class TailMessage(NamedTuple):
+    """An encoded ``quorumlog.v1.TailResponse``."""
+
+    encoded: bytes
+
+    @staticmethod
+    def of(deliveries: list[tuple[list[int], bytes]]) -> "TailMessage":
+        message = pb.TailResponse()
+        for numbers, response in deliveries:
+            message.deliveries.add(ids=numbers, response=response)
+        return TailMessage(message.SerializeToString())
+
+    def SerializeToString(self) -> bytes:
+        return self.encoded
+
+
+class Call(Protocol):
+    """A Tail call, as its readings see it."""
+
+    subscriptions: "dict[int, Reading]"
+    is_sending: bool
+
+    @property
+    def consume(self) -> Callable[[pb.ConsumeRequest], AsyncGenerator[FetchMessage]]:
+        """Reads as the caller."""
+        ...
+
+    def put(self, numbers: dict[int, None], encoded: bytes) -> bool:
+        """Queue a response for these subscriptions; an empty one ends them. Returns whether the
+        call has room for more."""
+        ...
+
+    async def wait_for_room(self) -> None: ...
+
+    def fail(self, bug: BaseException) -> None: ...
+
+
+@dataclass(slots=True, eq=False)
+class Reading:
+    """A task that reads a partition, and the ids of the subscriptions that get its responses."""
+
+    request: pb.ConsumeRequest
+    members: dict[Call, dict[int, None]]
+    place: Hashable = None
+    """Its key in ``TailReadings._by_place``."""
+    task: "asyncio.Task[None]" = field(init=False)
+
+
+class TailReadings:
+    def __init__(self, broker: Broker, rates: Rates) -> None:
+        self._broker = broker
+        self._rates = rates
+        self._by_place: dict[Hashable, Reading] = {}
+        """The readings that others can join, by what they read and their next offset."""
+        self._pauses: dict[Hashable, asyncio.Event] = {}
+        self._messages: TurnCache[tuple[int, ...], tuple[bytes, TailMessage]] = TurnCache()
+
+    def begin(self, call: Call, numbers: dict[int, None], request: pb.ConsumeRequest) -> None:
+        reading = Reading(request, {call: numbers})
+        call.subscriptions.update(dict.fromkeys(numbers, reading))
+        reading.task = asyncio.create_task(self._serve(reading, call))
+        reading.task.add_done_callback(partial(_pass_on_bug, reading))
+
+    def end(self, call: Call, number: int) -> "asyncio.Task[None] | None":
+        """End a subscription. Returns the task that was cancelled, if it was the last one of it."""
+        reading = call.subscriptions.pop(number)
+        del reading.members[call][number]
+        if not reading.members[call]:
+            del reading.members[call]
+        if reading.members:
+            return None
+        self._leave_place(reading)
+        reading.task.cancel()
+        return reading.task
+
+    def message_of(self, deliveries: list[tuple[list[int], bytes]]) -> TailMessage:
+        """Many clients have chosen the same ids, so they can get the same message."""
+        if len(deliveries) > 1 or not self._pauses:
+            return TailMessage.of(deliveries)
+        numbers, response = deliveries[0]
+        key = (id(response), *numbers)
+        # With `response`, so that no other object gets its id.
+        shared = self._messages.get(key)
+        return (shared or self._messages.put(key, (response, TailMessage.of(deliveries))))[1]
+
+    async def _serve(self, reading: Reading, call: Call) -> None:
+        try:
+            # The client learns an error from Consume, with which it continues.
+            with suppress(QuorumlogError):
+                await call.wait_for_room()
+                await self._read(reading, call)
+        finally:
+            self._leave_place(reading)
+        for member, numbers in reading.members.items():
+            for number in numbers:
+                del member.subscriptions[number]
+            member.put(numbers, b"")
+
+    async def _read(self, reading: Reading, first: Call) -> None:
+        request, members = reading.request, reading.members
+        request.topic_id = request.topic_id or self._broker.metadata.topic_id(request.topic)
+        source = request.topic, request.topic_id, request.partition, request.max_bytes
+        can_share = request.follow and not request.HasField("filter")
+        offset = 0
+        async with aclosing(first.consume(request)) as messages:
+            async for message in messages:
+                self._leave_place(reading)
+                if self._rates.are_set and list(members) != [first]:
+                    # Each caller's reads count against its own quotas.
+                    for member in list(members):
+                        self._separate(reading, member, offset)
+                    return
+                full = self._deliver(reading, message, offset)
+                offset = message.next_offset
+                if full and len(members) == 1:
+                    await full[0].wait_for_room()
+                    continue
+                for member in full:
+                    self._separate(reading, member, offset)
+                is_at_end = offset >= message.high_watermark
+                if len(members) >= PACED_CALLS and is_at_end:
+                    self._pause(source, list(members))
+                place = source, offset, first if self._rates.are_set else None
+                if not members or (can_share and self._join(reading, place)):
+                    return
+                if not is_at_end:
+                    await asyncio.sleep(0)  # the next read does not wait
+                elif can_share and (pause := self._pauses.get(source)) is not None:
+                    # All readings of the partition continue together, and so reach one offset.
+                    await pause.wait()
+
+    def _deliver(self, reading: Reading, message: FetchMessage, offset: int) -> list[Call]:
+        """Returns the calls that are full now. ``offset`` counts only if there are several."""
+        request, members, encoded = reading.request, reading.members, message.SerializeToString()
+        if (others := len(members) - 1) > 0 and message.batches:
+            self._broker.count_fetch(
+                request.topic,
+                request.partition,
+                TopicId(request.topic_id),
+                others * (message.next_offset - offset),
+                others * len(message.batches),
+            )
+        return [call for call, numbers in members.items() if not call.put(numbers, encoded)]
+
+    def _separate(self, reading: Reading, call: Call, offset: int) -> None:
+        """Let the subscriptions of ``call`` continue in their own reading, when it has room."""
+        request = pb.ConsumeRequest()
+        request.CopyFrom(reading.request)
+        request.start.CopyFrom(pb.Start(offset=offset))
+        self.begin(call, reading.members.pop(call), request)
+
+    def _join(self, reading: Reading, place: Hashable) -> bool:
+        """Pass the subscriptions to the reading at ``place``. Returns False if there is none."""
+        other = self._by_place.setdefault(place, reading)
+        if other is reading:
+            reading.place = place
+            return False
+        for call, numbers in reading.members.items():
+            other.members.setdefault(call, {}).update(numbers)
+            call.subscriptions.update(dict.fromkeys(numbers, other))
+        reading.members.clear()
+        return True
+
+    def _leave_place(self, reading: Reading) -> None:
+        if reading.place is not None:
+            del self._by_place[reading.place]
+            reading.place = None
+
+    def _pause(self, source: Hashable, calls: list[Call]) -> None:
+        loop = asyncio.get_running_loop()
+
+        def set_timer() -> None:
+            slow = sum(call.is_sending for call in calls)
+            duration_s = (len(calls) - slow) * PAUSE_PER_CALL_S + slow * PAUSE_PER_SLOW_CALL_S
+            loop.call_at(began_s + duration_s, lambda: self._pauses.pop(source).set())
+
+        if source not in self._pauses:
+            keep_freed_memory()
+            self._pauses[source], began_s = asyncio.Event(), loop.time()
+            loop.call_soon(set_timer)  # after the tasks of the calls
+
+
+def _pass_on_bug(reading: Reading, task: "asyncio.Task[None]") -> None:
+    if not task.cancelled() and (bug := task.exception()) is not None:
+        for call in reading.members:
+            call.fail(bug)

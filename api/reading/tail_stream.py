@@ -1,0 +1,116 @@
+"""Serves a Tail call: the subscriptions of one client, whose responses share messages."""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterable, Callable
+from typing import Final
+
+from quorumlog.api.reading.fetch_message import FetchMessage
+from quorumlog.api.reading.tail_readings import Reading, TailMessage, TailReadings
+from quorumlog.errors import InvalidArgument
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.runtime.tasks import Wakeup
+from quorumlog.types import MAX_PACKED_BYTES, MAX_SUBSCRIPTIONS
+
+MAX_UNSENT_BYTES: Final = 4 * 1024 * 1024
+"""Enough for a small response to each subscription, so that none of them has to wait."""
+
+_ID_BYTES: Final = 16
+
+Consume = Callable[[pb.ConsumeRequest], AsyncGenerator[FetchMessage]]
+
+
+class TailStream:
+    """Serves one call. ``readings`` read for its subscriptions, and pass responses to :meth:`put`.
+
+    While ``MAX_UNSENT_BYTES`` wait for the client, each subscription stops after its next response.
+    So a client that does not read takes one more response for each, as it does with Consume.
+    """
+
+    def __init__(self, readings: TailReadings, consume: Consume) -> None:
+        self.consume = consume
+        self.subscriptions: dict[int, Reading] = {}
+        self.is_sending = False
+        self._readings = readings
+        self._unsent: deque[tuple[list[int], bytes]] = deque()
+        self._unsent_bytes = 0
+        self._has_room = asyncio.Event()
+        self._wakeup = Wakeup()
+        self._error: BaseException | None = None
+
+    async def responses(
+        self, requests: AsyncIterable[pb.TailRequest]
+    ) -> AsyncGenerator[TailMessage]:
+        """Iterate over the responses until ``requests`` ends. Close the iterator to stop reading.
+
+        Raises:
+            InvalidArgument: an id is in use, or there are too many subscriptions.
+
+        Also raises what reading ``requests`` raises.
+        """
+        reader = asyncio.create_task(self._read(requests))
+        reader.add_done_callback(lambda _: self._wakeup.notify())
+        try:
+            while self._error is None and not reader.done():
+                if self._unsent:
+                    self.is_sending = True
+                    yield self._next_message()
+                    self.is_sending = False
+                else:
+                    self._has_room.set()
+                    await self._wakeup.wait()
+            if self._error is not None:
+                raise self._error
+            reader.result()
+        finally:
+            reader.cancel()
+            self._unsent.clear()  # a reading that it has begun may keep this object
+            ended = [self._readings.end(self, number) for number in list(self.subscriptions)]
+            await asyncio.wait([reader, *filter(None, ended)])
+
+    def put(self, numbers: dict[int, None], encoded: bytes) -> bool:
+        unsent = self._unsent
+        if unsent and unsent[-1][1] is encoded:
+            unsent[-1][0].extend(numbers)
+        else:
+            unsent.append((list(numbers), encoded))
+            self._unsent_bytes += len(encoded)
+            self._wakeup.notify()
+        self._unsent_bytes += len(numbers) * _ID_BYTES
+        return self._unsent_bytes < MAX_UNSENT_BYTES
+
+    async def wait_for_room(self) -> None:
+        if self._unsent_bytes >= MAX_UNSENT_BYTES:
+            self._has_room.clear()
+            await self._has_room.wait()
+
+    def fail(self, bug: BaseException) -> None:
+        self._error = self._error or bug
+        self._wakeup.notify()
+
+    async def _read(self, requests: AsyncIterable[pb.TailRequest]) -> None:
+        async for request in requests:
+            if request.HasField("consume"):
+                self._subscribe(request.id, request.consume)
+                # Even a subscription that fails has a response, which takes memory.
+                await self.wait_for_room()
+            elif request.id in self.subscriptions:
+                self._readings.end(self, request.id)
+
+    def _subscribe(self, number: int, request: pb.ConsumeRequest) -> None:
+        if number in self.subscriptions:
+            raise InvalidArgument(f"subscription {number} exists already: choose another id")
+        if len(self.subscriptions) >= MAX_SUBSCRIPTIONS:
+            raise InvalidArgument(
+                f"a stream may have {MAX_SUBSCRIPTIONS} subscriptions: open another stream"
+            )
+        self._readings.begin(self, {number: None}, request)
+
+    def _next_message(self) -> TailMessage:
+        deliveries, size_bytes = [], 0
+        while self._unsent and size_bytes < MAX_PACKED_BYTES:
+            numbers, encoded = self._unsent.popleft()
+            deliveries.append((numbers, encoded))
+            size_bytes += len(numbers) * _ID_BYTES + len(encoded)
+        self._unsent_bytes -= size_bytes
+        return self._readings.message_of(deliveries)

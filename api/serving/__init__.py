@@ -1,0 +1,1 @@
+"""What all services share: how a call arrives, is checked, and reaches its method."""

@@ -1,0 +1,131 @@
+"""Connects a gRPC server to the methods of ``methods.py``, and turns their errors into statuses.
+
+gRPC passes bytes: it would decode a request for any caller, and treat a failure as a bug.
+"""
+
+import asyncio
+from contextlib import ExitStack, closing, suppress
+from typing import Any, Final
+
+import grpc
+
+from quorumlog.api.serving.grpc_caller import CALL_DETAILS, GrpcCaller
+from quorumlog.api.serving.methods import Method, MethodTable, Receive, Send
+from quorumlog.broker.access.call_rules import rule_of
+from quorumlog.broker.access.checked_call import CheckedCall
+from quorumlog.broker.access.gate import Gate
+from quorumlog.errors import OffsetOutOfRange, QuorumlogError
+from quorumlog.net.channels import reader_of
+from quorumlog.net.rpc_status import status_of
+from quorumlog.net.tcp_streams.handshake import METADATA_KEY
+from quorumlog.net.tcp_streams.listener import StreamListener
+from quorumlog.net.tcp_streams.switching import SwitchingStream
+
+_FIRST_REQUEST_S: Final = 0.5
+
+
+class GrpcHandlers:
+    """A ``grpc.GenericRpcHandler`` for the methods that ``table`` has now."""
+
+    def __init__(
+        self,
+        table: MethodTable,
+        replication: grpc.GenericRpcHandler | None = None,
+        listener: StreamListener | None = None,
+    ) -> None:
+        """``replication`` serves the stream between nodes, which decodes its messages itself.
+        Clients can move the messages of duplex methods to the port of ``listener``."""
+        listener = listener or StreamListener()
+        self._handlers = {path: handler_of(each, listener) for path, each in table.methods.items()}
+        self._replication = replication
+        self._gate = table.gate
+
+    def service(self, details: grpc.HandlerCallDetails) -> Any:
+        CALL_DETAILS.set(details)
+        found = self._handlers.get(details.method)
+        if found is None and self._replication and (raw := self._replication.service(details)):
+            return _admitting(raw, details.method, self._gate)
+        return found
+
+
+def handler_of(method: Method, listener: StreamListener) -> Any:
+    path = method.path
+
+    async def unary(encoded: bytes, context: Any) -> Any:
+        try:
+            return await method.unary(encoded, GrpcCaller(context, path))
+        except QuorumlogError as error:
+            await abort(context, error, path)
+
+    # Not a generator: gRPC would not close it when the caller has gone.
+    async def stream(encoded: bytes, context: Any) -> None:
+        async def receive() -> bytes:
+            return encoded
+
+        try:
+            await method.stream(receive, context.write, GrpcCaller(context, path))
+        except QuorumlogError as error:
+            await abort(context, error, path)
+
+    async def duplex(unused: object, context: Any) -> None:
+        await _serve_duplex(method, context, listener)
+
+    if method.is_duplex:
+        return grpc.stream_stream_rpc_method_handler(duplex)
+    if method.is_stream:
+        return grpc.unary_stream_rpc_method_handler(stream)
+    return grpc.unary_unary_rpc_method_handler(unary)
+
+
+async def abort(context: Any, error: QuorumlogError, method: str = "") -> None:
+    """End a call of ``method`` with the status of ``error``, by raising gRPC's exception."""
+    localized = None
+    if isinstance(error, OffsetOutOfRange) and method.startswith("/log.v1."):
+        # The clients of proglog show this text.
+        localized = f"The requested offset is outside the log's range: {error.offset}"
+    await context.abort(*status_of(error, localized))
+
+
+async def _serve_duplex(method: Method, context: Any, listener: StreamListener) -> None:
+    caller, is_admitted = GrpcCaller(context, method.path), False
+
+    async def connect() -> tuple[Receive, Send]:
+        nonlocal is_admitted
+        is_admitted = True
+        if not any(key == METADATA_KEY for key, _ in context.invocation_metadata() or ()):
+            return reader_of(context), context.write
+        stream = SwitchingStream(reader_of(context), context.write, is_caller=False)
+        stack.enter_context(closing(stream))
+        needs_tls = caller.certificate() is not None
+        offer = stack.enter_context(listener.offering(stream, needs_tls=needs_tls))
+        await context.send_initial_metadata(((METADATA_KEY, offer),))
+        return stream.receive, stream.send
+
+    # The status is sent before the TCP connection ends.
+    with ExitStack() as stack:
+        try:
+            await method.stream_on(connect, caller)
+        except QuorumlogError as error:
+            if not is_admitted:
+                await _await_first_request(context)
+            await abort(context, error, method.path)
+
+
+def _admitting(handler: Any, path: str, gate: Gate) -> Any:
+    async def serve(requests: Any, context: Any) -> None:
+        try:
+            CheckedCall(gate, path, rule_of(path), GrpcCaller(context, path))
+        except QuorumlogError as error:
+            await _await_first_request(context)
+            await abort(context, error)
+        else:
+            await handler.stream_stream(requests, context)
+
+    return handler._replace(stream_stream=serve)
+
+
+async def _await_first_request(context: Any) -> None:
+    """gRPC for Python loses the status of a call that ends during the caller's first write."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_FIRST_REQUEST_S):
+            await context.read()

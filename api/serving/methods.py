@@ -1,0 +1,286 @@
+"""Serves the methods of services on bytes, for every kind of connection.
+
+Here each call is admitted, decoded, checked against the rule of its method, slowed down to its
+quotas, audited and counted. A request is decoded only after its caller was admitted.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import aclosing
+from time import perf_counter
+from typing import Any, Final
+
+from google.protobuf.descriptor import ServiceDescriptor
+from google.protobuf.message import DecodeError
+from google.protobuf.message_factory import GetMessageClass
+
+from quorumlog.api.serving.unknown_fields import decode_known
+from quorumlog.broker.access.call_rules import Callers, rule_of
+from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.access.checked_call import CANCELLED, CheckedCall, reason_of
+from quorumlog.broker.access.gate import Gate
+from quorumlog.broker.quotas.connections import Peer
+from quorumlog.broker.quotas.costs import COSTS
+from quorumlog.broker.quotas.tenants import Tenants
+from quorumlog.errors import InvalidArgument, QuorumlogError
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.metrics import RequestMetrics
+from quorumlog.runtime.rate_limit import RateLimit
+
+_LOG_INTERVAL_S: Final = 10.0
+_MAX_OPEN_REQUEST_BYTES: Final = 300 * 1024
+"""Of a method that needs no credentials. A decoded request can take forty times its size."""
+
+Receive = Callable[[], Awaitable[bytes | None]]
+"""Returns the next request, or None after the last one."""
+Send = Callable[[bytes], Awaitable[object]]
+"""Sends a response, and waits for flow control."""
+
+_Decode = Callable[[bytes], Any]
+
+_log = get_logger(__name__)
+
+
+class Method:
+    """One method of a service.
+
+    A call that fails raises a ``QuorumlogError``, which the connection sends as
+    ``wire_errors.on_wire`` returns it. Any other exception is a bug, and the outcome is unknown.
+    Each call needs its own task, which is cancelled if the caller loses a permission.
+
+    Attributes:
+        path: ``/package.Service/Name``.
+        is_stream: :meth:`stream` serves it, and not :meth:`unary`.
+        is_duplex: its stream takes any number of requests, and not exactly one.
+        handler: takes the checked request, or an iterator of them, and the caller.
+    """
+
+    def __init__(
+        self,
+        path: str,
+        handler: Callable[[Any, Caller], Any],
+        decode: _Decode,
+        gate: Gate,
+        requests: RequestMetrics,
+        *,
+        tenants: Tenants | None = None,
+        is_stream: bool,
+        is_duplex: bool,
+    ) -> None:
+        self.path = path
+        self.is_stream = is_stream
+        self.is_duplex = is_duplex
+        self.handler = handler
+        self._decode = decode
+        self._gate = gate
+        self._rule = rule_of(path)
+        self._requests = requests
+        self._tenants = tenants or Tenants(gate)
+        self._rates = self._tenants.rates
+        self._costs = COSTS.get(path)
+        self._is_for_clients = self._rule.callers in (Callers.IDENTIFIED, Callers.KNOWN)
+
+    async def unary(self, encoded: bytes, caller: Caller) -> bytes:
+        arrived_s, rule = perf_counter(), self._rule
+        peer = read = None
+        try:
+            call = CheckedCall(self._gate, self.path, rule, caller)
+            peer = self._connect(call, caller)
+            request = call.check(self._decode(encoded))
+            if self._rates.are_set:
+                read = await self._take_turn(call, caller, request, len(encoded))
+            if rule.waits:
+                response = await call.run(self.handler(request, caller))
+            elif rule.is_audited:
+                response = await call.run_audited(request, self.handler(request, caller))
+            else:
+                response = await self.handler(request, caller)
+            if rule.lists_topics:
+                response = call.with_visible_topics(response)
+        except BaseException as error:
+            self._requests.errors[self.path, reason_of(error, caller)].value += 1
+            raise
+        finally:
+            self._requests.durations[self.path].observe(perf_counter() - arrived_s)
+            if peer is not None:
+                self._tenants.connections.leave(peer)
+        answer: bytes = response.SerializeToString()
+        if read is not None:
+            self._rates.book_read(call.principal, [(read, len(answer))], is_call=True)
+        return answer
+
+    async def stream(self, receive: Receive, send: Send, caller: Caller) -> None:
+        """Return after the last response."""
+
+        async def connect() -> tuple[Receive, Send]:
+            return receive, send
+
+        await self.stream_on(connect, caller)
+
+    async def stream_on(
+        self, connect: Callable[[], Awaitable[tuple[Receive, Send]]], caller: Caller
+    ) -> None:
+        """Like :meth:`stream`. ``connect`` is called only if the caller is admitted."""
+        count = self._requests.open_streams[self.path]
+        count.value += 1
+        peer = None
+        try:
+            call = CheckedCall(self._gate, self.path, self._rule, caller)
+            peer = self._connect(call, caller)
+            await call.run(self._respond(call, connect, caller))
+        except Exception as error:
+            # Callers end streams by cancelling them. The services count the single requests.
+            if (reason := reason_of(error, caller)) != CANCELLED:
+                self._requests.errors[self.path, reason].value += 1
+            raise
+        finally:
+            count.value -= 1
+            if peer is not None:
+                self._tenants.connections.leave(peer)
+
+    def _connect(self, call: CheckedCall, caller: Caller) -> Peer | None:
+        """Count the connection of a client. Methods without a cost are those of operators, who
+        must be able to correct a limit."""
+        if not self._is_for_clients:
+            return None
+        principal = call.principal
+        if not (address := caller.connection(principal, self._gate.node_tokens)):
+            return None
+        peer = Peer("grpc", address, principal)
+        self._tenants.connect(peer, self.path, is_limited=self._costs is not None)
+        return peer
+
+    async def _take_turn(
+        self, call: CheckedCall, caller: Caller, request: Any, size_bytes: int
+    ) -> str | None:
+        """Wait for the rates. Returns the topic or table if the responses count as read from it."""
+        if self._costs is None or self._costs.cost is None:
+            return None
+        cost = self._costs.cost(request, size_bytes)
+        if cost.reads and caller.is_forwarded(call.principal, self._gate.node_tokens):
+            # The other node gets whole batches, and counts the part that it sends to its client.
+            cost = cost._replace(reads=False)
+        turn = self._rates.book(call.principal, cost, is_call=True)
+        if turn.wait_s:
+            await turn.wait_or_refuse(self._costs.hold_s)
+            call.check(request)  # the caller may have lost its permission meanwhile
+        return cost.parts[0][0] if cost.reads else None
+
+    async def _respond(
+        self,
+        call: CheckedCall,
+        connect: Callable[[], Awaitable[tuple[Receive, Send]]],
+        caller: Caller,
+    ) -> None:
+        receive, send = await connect()
+        decode, checks_itself, rates = self._decode, self._rule.checks_itself, self._rates
+        read: str | None = None
+
+        async def requests() -> AsyncIterator[Any]:
+            nonlocal read
+            while (encoded := await receive()) is not None:
+                request = decode(encoded) if checks_itself else call.check(decode(encoded))
+                # A stream that waits for records may get a quota before its next request.
+                if rates.are_set or self._rule.waits:
+                    read = await self._take_turn(call, caller, request, len(encoded))
+                yield request
+
+        if self.is_duplex:
+            argument = requests()
+        elif (only := await receive()) is not None:
+            argument = call.check(decode(only))
+            # Also without quotas, because one may be set while the stream is open.
+            read = await self._take_turn(call, caller, argument, len(only))
+        else:
+            raise InvalidArgument(f"a call of {self.path} must have a request")
+        async with aclosing(self.handler(argument, caller)) as responses:
+            async for response in responses:
+                encoded = response.SerializeToString()
+                if read is not None and rates.are_set:
+                    turn = rates.book_read(
+                        call.principal, [(read, len(encoded))], is_call=not self._rule.waits
+                    )
+                    if self._rule.waits:  # otherwise its next request waits
+                        await turn.wait()
+                await send(encoded)
+
+
+class MethodTable:
+    """
+    Attributes:
+        methods: by path.
+        undecodable: the number of requests that were malformed, or had an unknown field.
+    """
+
+    def __init__(
+        self,
+        gate: Gate | None = None,
+        requests: RequestMetrics | None = None,
+        node: str = "this node",
+        tenants: Tenants | None = None,
+    ) -> None:
+        """``node`` names this node and its release in errors."""
+        self.methods: dict[str, Method] = {}
+        self.gate = gate or Gate()
+        self.tenants = tenants or Tenants(self.gate)
+        self.requests = requests or RequestMetrics()
+        self.undecodable = 0
+        self._node = node
+        self._limit = RateLimit(_LOG_INTERVAL_S)
+
+    def add(
+        self,
+        service: ServiceDescriptor,
+        handlers: object,
+        decoders: Mapping[str, _Decode] | None = None,
+    ) -> None:
+        """Serve each method of ``service`` with the attribute of ``handlers`` that has its name.
+        ``decoders`` replace those of protobuf, by the name of the request's type."""
+        for method in service.methods:
+            path, request = f"/{service.full_name}/{method.name}", method.input_type
+            decode = (decoders or {}).get(request.name, GetMessageClass(request).FromString)
+            self.methods[path] = Method(
+                path,
+                getattr(handlers, method.name),
+                self._checked_decoder(path, decode),
+                self.gate,
+                self.requests,
+                tenants=self.tenants,
+                is_stream=method.server_streaming,
+                is_duplex=method.client_streaming,
+            )
+
+    def _checked_decoder(self, method: str, decode: _Decode) -> _Decode:
+        is_for_anyone = rule_of(method).callers in (Callers.ALL, Callers.IDENTIFIED)
+        # Others define the messages of the health service, of reflection and of `log.v1`.
+        is_ours, node = method.startswith("/quorumlog."), self._node
+
+        def decoded(encoded: bytes) -> Any:
+            try:
+                if is_for_anyone and len(encoded) > _MAX_OPEN_REQUEST_BYTES:
+                    raise InvalidArgument(
+                        f"a request of {method} must have at most {_MAX_OPEN_REQUEST_BYTES} bytes, "
+                        f"not {len(encoded)}"
+                    )
+                return decode_known(decode, encoded, node) if is_ours else decode(encoded)
+            except QuorumlogError as error:
+                self._count_refusal(method, error, len(encoded))
+                raise
+            except DecodeError as error:
+                refusal = InvalidArgument(f"the request of {method} cannot be decoded: {error}")
+                self._count_refusal(method, refusal, len(encoded))
+                raise refusal from error
+
+        return decoded
+
+    def _count_refusal(self, method: str, error: QuorumlogError, size_bytes: int) -> None:
+        """Count a request that cannot be decoded, and log at most one line every ten seconds."""
+        self.undecodable += 1
+        if self._limit.allows(asyncio.get_running_loop().time()):
+            _log.warning(
+                "request_not_decoded",
+                method=method,
+                size_bytes=size_bytes,
+                error=str(error),
+                not_logged=self._limit.take_suppressed(),
+            )

@@ -1,0 +1,1 @@
+"""The streams on which producers send records."""

@@ -1,0 +1,322 @@
+"""The batch: unit of append, checksum, replication, deduplication and fetch.
+
+A batch is a header of 80 bytes and a body. Little-endian throughout:
+
+======  ====  ==============  ==================================================================
+offset  size  field           meaning
+======  ====  ==============  ==================================================================
+0       4     magic           ``QLB`` and the format version, 1
+4       4     body_crc        CRC-32C of the body, computed by the producer
+8       4     body_length     bytes of the body as stored
+12      4     record_count    offsets the batch takes; 0 unless kind is RECORDS or GAP
+16      8     index           the batch's number in the Raft log, from 1
+24      8     term            the leader's term
+32      8     base_offset     offset of the first record; of the next record when there is none
+40      8     timestamp_ms    when the leader appended it, never decreasing along the log
+48      8     producer_id     0: no deduplication
+56      8     sequence        the producer's number of the first record
+64      4     producer_epoch
+68      1     kind            see :class:`Kind`
+69      1     codec           0: the body is stored as it is
+70      1     flags           bit 0, SPARSE: compaction took records out, ``offset_deltas`` in the
+                              body say which stayed; bit 1, ENCRYPTED: see docs/reference/format.md
+71      1     reserved        zero
+72      4     index_count     indexes the batch takes: 1, of a GAP any number
+76      4     header_crc      CRC-32C of bytes 0 to 75
+======  ====  ==============  ==================================================================
+
+The body of a RECORDS batch is the protobuf message ``quorumlog.log.v1.RecordBatch``. Without the
+flag SPARSE it contains ``record_count`` records.
+"""
+
+import struct
+from collections.abc import Iterator, Sequence
+from enum import IntEnum
+from typing import Any, Final
+
+from fastcrc.crc32 import iscsi as crc32c
+
+from quorumlog.errors import ProtocolError
+from quorumlog.log.format.fast_dataclass import fast_dataclass
+from quorumlog.types import MAX_BATCH_BYTES, Buffer, Index, Offset, Term
+
+MAGIC: Final = int.from_bytes(b"QLB\x01", "little")
+HEADER_SIZE: Final = 80
+MAX_BODY_BYTES: Final = MAX_BATCH_BYTES
+MAX_RECORDS_PER_BATCH: Final = 1_000_000
+
+CODEC_NONE: Final = 0
+CODEC_ZSTD: Final = 1
+
+SPARSE: Final = 1
+ENCRYPTED: Final = 2
+ENCRYPTION_OVERHEAD_BYTES: Final = 32
+"""The body of an ENCRYPTED batch is longer than the plain body by this."""
+
+MAX_GAP: Final = 2**32 - 1
+"""The most indexes, and the most offsets, that one GAP batch can cover."""
+
+_FIELDS = struct.Struct("<IIIIQQQQQQIBBHI")
+_CRC = struct.Struct("<I")
+_CRC_AT = HEADER_SIZE - _CRC.size
+
+
+class Kind(IntEnum):
+    RECORDS = 0
+    NOOP = 1
+    """The first batch of a new leader (Raft §8)."""
+    CONFIG = 2
+    """The voters and learners of this group (Raft §6)."""
+    COMMAND = 3
+    """A command for the state machine of the group."""
+    GAP = 4
+    """Replaces batches of one term that compaction has removed. Has no body."""
+
+
+@fast_dataclass(frozen=True, slots=True)
+class BatchHeader:
+    """The decoded fields of a header, without the magic and its own checksum."""
+
+    body_crc: int
+    body_length: int
+    record_count: int
+    index: Index
+    term: Term
+    base_offset: Offset
+    timestamp_ms: int
+    producer_id: int = 0
+    sequence: int = 0
+    producer_epoch: int = 0
+    kind: Kind = Kind.RECORDS
+    codec: int = CODEC_NONE
+    flags: int = 0
+    index_count: int = 1
+
+    @property
+    def next_index(self) -> Index:
+        return Index(self.index + self.index_count)
+
+    @property
+    def last_index(self) -> Index:
+        """Equal to ``index``, except for a GAP."""
+        return Index(self.index + self.index_count - 1)
+
+    @property
+    def next_offset(self) -> Offset:
+        return Offset(self.base_offset + self.record_count)
+
+    @property
+    def size_bytes(self) -> int:
+        """Header and body, as stored."""
+        return HEADER_SIZE + self.body_length
+
+    def encode(self) -> bytes:
+        fields = _FIELDS.pack(
+            MAGIC,
+            self.body_crc,
+            self.body_length,
+            self.record_count,
+            self.index,
+            self.term,
+            self.base_offset,
+            self.timestamp_ms,
+            self.producer_id,
+            self.sequence,
+            self.producer_epoch,
+            self.kind,
+            self.codec,
+            self.flags,
+            self.index_count,
+        )
+        return fields + _CRC.pack(crc32c(fields))
+
+
+@fast_dataclass(frozen=True, slots=True)
+class Draft:
+    """A batch as the producer made it, before the leader assigns its index and offset."""
+
+    body: Buffer
+    body_crc: int
+    record_count: int
+    kind: Kind = Kind.RECORDS
+    codec: int = CODEC_NONE
+    producer_id: int = 0
+    producer_epoch: int = 0
+    sequence: int = 0
+
+    @staticmethod
+    def of(body: Buffer, record_count: int = 0, kind: Kind = Kind.RECORDS) -> "Draft":
+        """A draft without a producer. Computes the checksum."""
+        return Draft(body, crc32c(body), record_count, kind)
+
+    def stamp(self, index: int, term: int, base_offset: int, timestamp_ms: int) -> "Batch":
+        header = BatchHeader(
+            self.body_crc,
+            len(self.body),
+            self.record_count,
+            Index(index),
+            Term(term),
+            Offset(base_offset),
+            timestamp_ms,
+            self.producer_id,
+            self.sequence,
+            self.producer_epoch,
+            self.kind,
+            self.codec,
+        )
+        return Batch(header, header.encode(), self.body)
+
+
+@fast_dataclass(frozen=True, slots=True)
+class Batch:
+    """A batch with its index and offset. ``head`` is the encoded header. The buffers never
+    change."""
+
+    header: BatchHeader
+    head: Buffer
+    body: Buffer
+
+    @property
+    def size_bytes(self) -> int:
+        return HEADER_SIZE + len(self.body)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # The buffers may be memoryviews, which pickle does not support.
+        return Batch, (self.header, bytes(self.head), bytes(self.body))
+
+
+def gap_batch(
+    index: Index,
+    index_count: int,
+    base_offset: Offset,
+    record_count: int,
+    term: Term,
+    timestamp_ms: int,
+) -> Batch:
+    """A GAP. ``timestamp_ms`` is that of the last batch that it replaces."""
+    header = BatchHeader(
+        crc32c(b""),
+        0,
+        record_count,
+        index,
+        term,
+        base_offset,
+        timestamp_ms,
+        kind=Kind.GAP,
+        index_count=index_count,
+    )
+    return Batch(header, header.encode(), b"")
+
+
+_KINDS: Final = {int(kind): kind for kind in Kind}
+
+Fields = tuple[int, int, int, int, int, int, int, int, int, int, int, int, int, int, int]
+"""The fields of a header in the order of the format, including the magic, see
+:func:`decode_fields`."""
+
+
+def decode_header(buffer: Buffer, at: int = 0) -> BatchHeader:
+    """Decode the header at byte ``at`` of ``buffer``.
+
+    Raises:
+        ProtocolError: the buffer is too short, the magic or the checksum is wrong, or a field is
+            out of its range. The body is not checked.
+    """
+    return header_of(decode_fields(buffer, at))
+
+
+def header_of(fields: Fields) -> BatchHeader:
+    """The header with the fields that :func:`decode_fields` returned."""
+    # The fields of BatchHeader are in the order of the format. Only their types are narrower.
+    values: tuple[Any, ...] = (*fields[1:11], _KINDS[fields[11]], *fields[12:])
+    return BatchHeader(*values)
+
+
+def decode_fields(buffer: Buffer, at: int) -> Fields:
+    """Decode and check the fields of the header at byte ``at``, as :func:`decode_header` does.
+
+    For loops over many batches: this takes a third of the time, because it creates no BatchHeader.
+    """
+    if len(buffer) - at < HEADER_SIZE:
+        raise ProtocolError(f"a batch header must have {HEADER_SIZE} bytes, not {len(buffer) - at}")
+    fields: Fields = _FIELDS.unpack_from(buffer, at)
+    magic, _, body_length, record_count = fields[:4]
+    kind = fields[11]
+    if magic != MAGIC:
+        raise ProtocolError(f"batch magic is {magic:#010x}, expected {MAGIC:#010x}")
+    (header_crc,) = _CRC.unpack_from(buffer, at + _CRC_AT)
+    computed = crc32c(memoryview(buffer)[at : at + _CRC_AT])
+    if computed != header_crc:
+        raise ProtocolError(f"header checksum is {header_crc:#010x}, computed {computed:#010x}")
+    if body_length > MAX_BODY_BYTES or kind != Kind.RECORDS or fields[13] or fields[14] != 1:
+        _check_unusual(fields)
+    elif not 0 < record_count <= MAX_RECORDS_PER_BATCH:
+        raise ProtocolError(f"a RECORDS batch cannot have {record_count} records")
+    return fields
+
+
+def _check_unusual(fields: Fields) -> None:
+    """Check the limits of a header that is not that of a plain RECORDS batch."""
+    body_length, record_count = fields[2:4]
+    kind, _, flags, index_count = fields[11:]
+    if kind > Kind.GAP:
+        raise ProtocolError(f"unknown batch kind {kind}")
+    if flags & ~(SPARSE | ENCRYPTED) or (flags & SPARSE and kind != Kind.RECORDS):
+        raise ProtocolError(f"a {Kind(kind).name} batch cannot have the flags {flags:#x}")
+    limit = MAX_BODY_BYTES + (ENCRYPTION_OVERHEAD_BYTES if flags & ENCRYPTED else 0)
+    if body_length > limit:
+        raise ProtocolError(f"body length {body_length} is over the limit {limit}")
+    if kind == Kind.GAP:
+        if body_length or flags or not index_count:
+            raise ProtocolError(
+                "a GAP batch must have no body and no flags, and must cover indexes"
+            )
+        return
+    if index_count != 1:
+        raise ProtocolError(f"a {Kind(kind).name} batch cannot cover {index_count} indexes")
+    if record_count > MAX_RECORDS_PER_BATCH or (record_count == 0) == (kind == Kind.RECORDS):
+        raise ProtocolError(f"a {Kind(kind).name} batch cannot have {record_count} records")
+
+
+def check_body(header: BatchHeader, body: Buffer) -> None:
+    """Raise ProtocolError unless ``body`` has the length and the checksum of its header."""
+    if len(body) != header.body_length:
+        raise ProtocolError(f"body has {len(body)} bytes, its header says {header.body_length}")
+    computed = crc32c(body)
+    if computed != header.body_crc:
+        raise ProtocolError(f"body checksum is {header.body_crc:#010x}, computed {computed:#010x}")
+
+
+def iterate_batches(buffer: Buffer) -> Iterator[Batch]:
+    """The consecutive batches in ``buffer``, as views of it. Headers and bodies are checked.
+
+    Raises:
+        ProtocolError: at the first batch that is damaged or incomplete.
+    """
+    view = memoryview(buffer)
+    at = 0
+    while at < len(view):
+        header = header_of(decode_fields(view, at))
+        body_at = at + HEADER_SIZE
+        end = body_at + header.body_length
+        body = view[body_at:end]
+        check_body(header, body)
+        yield Batch(header, view[at:body_at], body)
+        at = end
+
+
+def size_of(batches: Sequence[Batch]) -> int:
+    """The bytes of the headers and bodies of ``batches``."""
+    size_bytes = 0
+    for batch in batches:
+        size_bytes += HEADER_SIZE + len(batch.body)
+    return size_bytes
+
+
+def join_batches(batches: Sequence[Batch]) -> bytes:
+    """The encoded batches, as they are stored and sent."""
+    parts: list[Buffer] = []
+    for batch in batches:
+        parts.append(batch.head)
+        parts.append(batch.body)
+    return b"".join(parts)

@@ -1,0 +1,118 @@
+"""Decodes the records of a batch field by field: all values, keys, headers and event times.
+
+Protobuf creates a Python object for each record that is read, which takes longer than everything
+else. That is not needed if all records have the same fields: then the body is parsed as one record
+with repeated fields (``_pb/columns.proto``), and iterating takes less than half the time.
+"""
+
+from bisect import bisect_left
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from quorumlog.log._pb.columns_pb2 import Columns, MergedBatch
+from quorumlog.log._pb.record_pb2 import Record, RecordBatch
+from quorumlog.log.format.batch import BatchHeader
+from quorumlog.log.format.records import parse_message, time_of
+from quorumlog.types import NO_HEADERS, Buffer
+
+_MIN_MERGED: Final = 16
+"""With fewer records, parsing the body again takes longer than it saves."""
+
+
+class RecordColumns:
+    """The records ``[start, end)`` of a batch. All lists have the order of ``offsets``.
+
+    Raises:
+        InvalidBatch: the body does not match its header.
+        CodecUnavailable: the library of the codec is not installed.
+    """
+
+    __slots__ = ("_batch", "_data", "_wanted", "offsets")
+
+    def __init__(self, header: BatchHeader, body: Buffer, start: int, end: int) -> None:
+        deltas, self._data, self._batch = parse_message(header, body)
+        base_offset = header.base_offset
+        self._wanted = slice(
+            bisect_left(deltas, start - base_offset), bisect_left(deltas, end - base_offset)
+        )
+        deltas = deltas[self._wanted]
+        self.offsets: Sequence[int] = (
+            range(base_offset + deltas.start, base_offset + deltas.stop)
+            if isinstance(deltas, range)
+            else [base_offset + delta for delta in deltas]
+        )
+
+    def values(self) -> Sequence[bytes | None]:
+        """The values alone. For them, parsing the body again saves nothing."""
+        return _values(self._batch.records[self._wanted])
+
+    def headers(self) -> Sequence[Mapping[str, bytes]]:
+        return _headers(self._batch.records[self._wanted])
+
+    def fields(
+        self,
+    ) -> tuple[
+        Sequence[bytes | None],
+        Sequence[bytes | None],
+        Sequence[Mapping[str, bytes]],
+        Sequence[int | None],
+    ]:
+        """The values, the keys, the headers, and the event times that producers gave. The last list
+        is empty if there are none."""
+        count, wanted = len(self.offsets), self._wanted
+        merged = _merged(self._data) if count >= _MIN_MERGED else None
+        if merged is not None and _is_uniform(merged, self._data, self._batch):
+            return (
+                merged.values[wanted],
+                merged.keys[wanted] if merged.keys else [None] * count,
+                self.headers() if merged.headers else [NO_HEADERS] * count,
+                merged.times[wanted],
+            )
+        messages = self._batch.records[wanted]
+        return (
+            _values(messages),
+            [each.key if each.HasField("key") else None for each in messages],
+            _headers(messages),
+            _times(messages) if merged is None or merged.times else (),
+        )
+
+
+def _values(messages: Sequence[Record]) -> Sequence[bytes | None]:
+    return [each.value or (b"" if each.HasField("value") else None) for each in messages]
+
+
+def _headers(messages: Sequence[Record]) -> Sequence[Mapping[str, bytes]]:
+    return [
+        {item.key: item.value for item in items} if (items := each.headers) else NO_HEADERS
+        for each in messages
+    ]
+
+
+def _times(messages: Sequence[Record]) -> Sequence[int | None]:
+    for each in messages:
+        if each.HasField("event_time_ms"):
+            return list(map(time_of, messages))
+    return ()
+
+
+def _merged(data: bytes) -> Columns | None:
+    try:
+        return MergedBatch.FromString(data).records
+    except DecodeError:
+        # Bytes with the number of the time are an unknown field of a record, but packed times here.
+        return None
+
+
+def _is_uniform(merged: Columns, data: bytes, batch: RecordBatch) -> bool:
+    """Whether each record has a value, all or none have a key, and all or none have a time.
+    ``merged`` and ``batch`` are parsed from ``data``."""
+    count = len(batch.records)
+    if len(merged.values) != count or not {len(merged.keys), len(merged.times)} <= {0, count}:
+        return False
+    if merged.times:
+        batch.DiscardUnknownFields()  # `merged` may have taken them for packed times
+    # An encoder may repeat a field in a record. The counts would then hide that another record
+    # lacks it. Protobuf's own encoding has each field at most once.
+    return batch.SerializeToString() == data

@@ -1,0 +1,601 @@
+"""Encodes and decodes the records in the body of a batch.
+
+The body is the protobuf message ``quorumlog.log.v1.RecordBatch`` (``api/_pb/record.proto``), plain
+or compressed, as the codec in the header says. Encoding joins the bytes directly, which takes a
+third of the time of building messages. Decoding handles the usual encodings directly
+(``quorumlog.log.format.record_cut``). Protobuf checks bodies, and decodes everything else.
+
+A dense body has one record for each offset of its batch. In a SPARSE body, compaction has removed
+records. It begins with the field ``offset_deltas``: the offset of each remaining record minus the
+``base_offset`` of the batch. A sparse body without records is empty.
+"""
+
+import struct
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
+from datetime import datetime
+from functools import cache
+from itertools import islice
+from operator import ge
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Final
+
+from quorumlog.errors import InvalidArgument, InvalidBatch, RecordTooLarge
+from quorumlog.log.format.batch import CODEC_NONE, MAX_BODY_BYTES, SPARSE, BatchHeader
+from quorumlog.log.format.compression import decompress
+from quorumlog.log.format.record_cut import (
+    KEY_TAG,
+    MAX_TIME_BYTES,
+    RECORD_TAG,
+    TIME_TAG,
+    VALUE_TAG,
+    Unusual,
+    cut_field,
+    cut_record,
+    cut_time,
+)
+from quorumlog.scalars import as_bytes, event_time_in_ms
+from quorumlog.types import (
+    MAX_RECORD_BYTES,
+    NO_HEADERS,
+    Buffer,
+    Record,
+    RecordData,
+    RecordLike,
+    timed_class,
+    with_event_time,
+)
+
+if TYPE_CHECKING:
+    from quorumlog.log._pb.record_pb2 import Record as RecordMessage
+    from quorumlog.log._pb.record_pb2 import RecordBatch
+
+_SEVEN_BYTES: Final = struct.Struct("7B").pack
+
+_MAX_FRAMING_BYTES: Final = 16
+"""The encoding of a record adds less than this to its content, and less than this again for each
+header."""
+
+
+_MAX_KNOWN_LENGTH: Final = (1 << 14) - 1
+
+
+class _Varints(dict[int, bytes]):
+    """The encodings of numbers, which must not be negative. Finding one that has at most two bytes
+    runs no Python code after the first time."""
+
+    def __missing__(self, number: int) -> bytes:
+        parts, rest = bytearray(), number
+        while rest > 0x7F:
+            parts.append(rest & 0x7F | 0x80)
+            rest >>= 7
+        parts.append(rest)
+        encoded = bytes(parts)
+        if number <= _MAX_KNOWN_LENGTH:
+            self[number] = encoded
+        return encoded
+
+
+_varint: Final = _Varints().__getitem__
+
+
+def _field(tag: bytes, content: bytes) -> bytes:
+    return tag + _varint(len(content)) + content
+
+
+def _time_field(time_ms: int) -> bytes:
+    number = time_ms * 2 if time_ms >= 0 else ~time_ms * 2 + 1
+    if not 1 << 35 <= number < 1 << 42:
+        return _varint(TIME_TAG) + _varint(number)
+    # Nearly all times from 1901 to 2038. The loop of `_varint` takes twice as long.
+    high, low = number >> 21, number & 0x1FFFFF
+    return _SEVEN_BYTES(
+        TIME_TAG,
+        low & 0x7F | 0x80,
+        low >> 7 & 0x7F | 0x80,
+        low >> 14 | 0x80,
+        high & 0x7F | 0x80,
+        high >> 7 & 0x7F | 0x80,
+        high >> 14,
+    )
+
+
+def _as_bytes(content: object) -> bytes:
+    """Convert a bytes-like object to bytes. Raises TypeError for all other types.
+
+    Other objects with a buffer are refused, because their length may count items instead of bytes,
+    as that of an ``array`` of numbers. Then nobody could decode the batch.
+    """
+    if isinstance(content, bytes | bytearray | memoryview):
+        return bytes(content)
+    raise TypeError(f"not {type(content).__name__}")
+
+
+def record_data(record: RecordLike) -> RecordData:
+    """Convert a :data:`RecordLike` to RecordData. Raises InvalidArgument for other types."""
+    if isinstance(record, RecordData):
+        return record
+    if isinstance(record, bytes | bytearray | memoryview):
+        return RecordData(bytes(record))
+    if isinstance(record, tuple) and len(record) == 2:
+        key, value = record
+        return RecordData(
+            _bytes_or_none(value),
+            key if key is None or type(key) is bytes else as_bytes("a key", key),
+        )
+    raise InvalidArgument(
+        f"a record must be bytes, a tuple (key, value) or a RecordData, not {type(record).__name__}"
+    )
+
+
+def _bytes_or_none(content: Buffer | None) -> bytes | None:
+    # Other types are refused later, when the record is encoded.
+    return bytes(content) if isinstance(content, bytearray | memoryview) else content
+
+
+def encode_record(record: RecordData, limit_bytes: int = MAX_RECORD_BYTES) -> bytes:
+    """Encode one record as a field. A body consists of such fields.
+
+    Raises:
+        RecordTooLarge: the record has more than ``limit_bytes``.
+        InvalidArgument: a value has a wrong type.
+    """
+    return encode_fields(record.value, record.key, record.headers, limit_bytes, record.timestamp)
+
+
+def encode_fields(
+    value: object,
+    key: object,
+    headers: Mapping[str, bytes | str] | None,
+    limit_bytes: int = MAX_RECORD_BYTES,
+    timestamp: datetime | int | None = None,
+) -> bytes:
+    """As :func:`encode_record`, without a RecordData, which takes longer to create than a value to
+    encode."""
+    if headers is None and timestamp is None and type(value) is bytes:
+        length = len(value)
+        if key is None and length <= limit_bytes:
+            return (_VALUE_PREFIXES.get(length) or _value_prefix(length, limit_bytes)) + value
+        if type(key) is bytes and len(key) + length <= limit_bytes:
+            key_size, size = _varint(len(key)), _varint(length)
+            total = _varint(2 + len(key_size) + len(key) + len(size) + length)
+            return b"".join((b"\x0a", total, b"\x0a", key_size, key, b"\x12", size, value))
+    parts: list[bytes] = []
+    size_bytes = 0
+    try:
+        if key is not None:
+            if type(key) is not bytes:
+                key = as_bytes("a key", key)
+            parts += b"\x0a", _varint(len(key)), key
+            size_bytes += len(key)
+        if value is not None:
+            if type(value) is not bytes:
+                value = _as_bytes(value)
+            parts += b"\x12", _varint(len(value)), value
+            size_bytes += len(value)
+        if headers:
+            for name, content in headers.items():
+                raw = content if type(content) is bytes else as_bytes("a header value", content)
+                shape = name, len(raw)
+                prefix, header_bytes = _HEADER_PREFIXES.get(shape) or _header_prefix(*shape)
+                parts += prefix, raw
+                size_bytes += header_bytes
+        if timestamp is not None:
+            parts.append(_time_field(event_time_in_ms(timestamp)))
+            size_bytes += MAX_TIME_BYTES
+        encoded = b"".join(parts)
+    except (TypeError, AttributeError, UnicodeEncodeError) as error:
+        raise InvalidArgument(
+            f"a value must be bytes or None, and headers must map str to bytes or str: {error}"
+        ) from error
+    if size_bytes > limit_bytes:
+        raise RecordTooLarge(size_bytes, limit_bytes)
+    return b"\x0a" + _varint(len(encoded)) + encoded
+
+
+_MAX_KNOWN_HEADERS: Final = 1024
+_MAX_KNOWN_NAME_BYTES: Final = 128
+
+_HEADER_PREFIXES: Final[dict[tuple[str, int], tuple[bytes, int]]] = {}
+"""Maps the name of a header and the length of its value to the result of ``_header_prefix``."""
+
+
+def _header_prefix(name: str, length: int) -> tuple[bytes, int]:
+    """The bytes before the value of a header, and the size of name and value."""
+    raw_name = name.encode()
+    head = _field(b"\x0a", raw_name) + b"\x12" + _varint(length)
+    found = b"\x1a" + _varint(len(head) + length) + head, len(raw_name) + length
+    if len(raw_name) <= _MAX_KNOWN_NAME_BYTES:
+        if len(_HEADER_PREFIXES) >= _MAX_KNOWN_HEADERS:
+            _HEADER_PREFIXES.clear()
+        _HEADER_PREFIXES[name, length] = found
+    return found
+
+
+_VALUE_PREFIXES: Final[dict[int, bytes]] = {}
+"""Maps the length of a value to the bytes before it, in a record without key and headers. Only
+lengths up to ``_MAX_KNOWN_LENGTH`` are stored, which limits the size of the table."""
+
+
+def content_size(key: bytes | None, value: bytes | None, headers: Mapping[str, Sized]) -> int:
+    """Return the size that the limit of a record applies to."""
+    header_bytes = sum(len(name.encode()) + len(each) for name, each in headers.items())
+    return len(key or b"") + len(value or b"") + header_bytes
+
+
+def _value_prefix(length: int, limit_bytes: int) -> bytes:
+    if length > limit_bytes:
+        raise RecordTooLarge(length, limit_bytes)
+    value_head = b"\x12" + _varint(length)
+    prefix = b"\x0a" + _varint(len(value_head) + length) + value_head
+    if length <= _MAX_KNOWN_LENGTH:
+        _VALUE_PREFIXES[length] = prefix
+    return prefix
+
+
+def encode_parts(records: Iterable[RecordLike], limit_bytes: int = MAX_RECORD_BYTES) -> list[bytes]:
+    """Encode many records in two parts each, which the caller joins. Errors as
+    :func:`encode_record`. ``limit_bytes`` must be at least 16 KiB.
+
+    This is faster than :func:`encode_record` for each record: there is no call for plain values,
+    and they are copied only by the join.
+    """
+    parts: list[bytes] = []
+    known = _VALUE_PREFIXES.get
+    for record in records:
+        if type(record) is bytes:
+            parts.append(known(len(record)) or _value_prefix(len(record), limit_bytes))
+            parts.append(record)
+        else:
+            data = record if type(record) is RecordData else record_data(record)
+            parts.append(
+                encode_fields(data.value, data.key, data.headers, limit_bytes, data.timestamp)
+            )
+            parts.append(b"")
+    return parts
+
+
+def encode_body(records: Iterable[RecordData], limit_bytes: int = MAX_RECORD_BYTES) -> bytes:
+    return b"".join([encode_record(record, limit_bytes) for record in records])
+
+
+def encode_sparse_body(records: Sequence[tuple[int, bytes]]) -> bytes:
+    """The body of a SPARSE batch.
+
+    Args:
+        records: for each record, its offset minus the base_offset of the batch, strictly increasing
+            and below 2^32, and its encoded field (:func:`encode_record`, :func:`iterate_keyed`).
+    """
+    if not records:
+        return b""
+    batch, _, _ = _protobuf()
+    deltas = batch(offset_deltas=[delta for delta, _ in records]).SerializeToString()
+    return deltas + b"".join([encoded for _, encoded in records])
+
+
+def encode_versions(versions: Sequence[int]) -> bytes:
+    """The field ``key_versions`` of a body. Empty if there are no versions."""
+    return _field(b"\x1a", b"".join(map(_varint, versions))) if versions else b""
+
+
+def check_records(
+    body: Buffer,
+    record_count: int,
+    limit_bytes: int = MAX_RECORD_BYTES,
+    codec: int = CODEC_NONE,
+    body_limit_bytes: int = MAX_BODY_BYTES,
+) -> None:
+    """Raise unless ``body`` is a dense encoding of ``record_count`` records within the size limit.
+
+    Raises:
+        InvalidBatch: the body is not a ``RecordBatch``, has another number of records, or contains
+            offsets or versions. Or the codec is unknown, the frame is damaged, or it contains more
+            than ``body_limit_bytes``.
+        RecordTooLarge: a record is larger than ``limit_bytes``. This does not find records that
+            exceed the limit by less than the framing.
+        CodecUnavailable: the library of the codec is not installed.
+    """
+    data = bytes(decompress(body, codec, body_limit_bytes))
+    batch = _parse_dense(data)
+    if batch.key_versions:
+        raise InvalidBatch("the body has key_versions, which only the leader may add")
+    records = batch.records
+    if len(records) != record_count:
+        raise _wrong_count(record_count, len(records))
+    if len(data) > limit_bytes:
+        for record in records:
+            size_bytes = record.ByteSize()
+            if size_bytes > limit_bytes + _MAX_FRAMING_BYTES * (1 + len(record.headers)):
+                raise RecordTooLarge(size_bytes, limit_bytes)
+
+
+def position_of_record(body: bytes, number: int) -> int:
+    """The position of a record in a plain body that :func:`encode_record` made. Counts from 0."""
+    position = 0
+    for _ in range(number):
+        _, position = cut_field(body, position, len(body))
+    return position
+
+
+def decode_records(header: BatchHeader, body: Buffer, start: int = 0) -> Iterator[Record]:
+    """The records of a batch from offset ``start``, each decoded on demand.
+
+    Records in the encoding of :func:`encode_record`, without headers and with fields below 16 KiB,
+    are decoded directly. From the first other record on, protobuf decodes the rest.
+
+    The whole body is decompressed at once.
+
+    Raises:
+        InvalidBatch: the body does not match its header. This may be raised after some records were
+            returned, so check the checksum of the body first (``check_body``).
+        CodecUnavailable: the library of the codec is not installed.
+    """
+    data = bytes(decompress(body, header.codec))
+    if header.flags & SPARSE:
+        return _decode_sparse(header, data, start)
+    return _decode_dense(header, data, start)
+
+
+def parse_records(
+    header: BatchHeader, body: Buffer
+) -> tuple[Sequence[int], Sequence["RecordMessage"]]:
+    """All records of a batch at once: their offsets minus base_offset, and their messages.
+
+    Raises:
+        InvalidBatch: the body does not match its header.
+        CodecUnavailable: the library of the codec is not installed.
+    """
+    deltas, _, batch = parse_message(header, body)
+    return deltas, batch.records
+
+
+def parse_message(header: BatchHeader, body: Buffer) -> tuple[Sequence[int], bytes, "RecordBatch"]:
+    """As :func:`parse_records`. Returns the deltas, the plain body without them, and its
+    message."""
+    data = bytes(decompress(body, header.codec))
+    deltas, at = _deltas_of(header, data)
+    data = data[at:]
+    return deltas, data, _parse_rest(data, deltas, 0)
+
+
+def plain_body(header: BatchHeader, body: Buffer) -> tuple[Sequence[int], Buffer]:
+    """As :func:`parse_message`, without parsing or counting the records."""
+    data = decompress(body, header.codec)
+    if not header.flags & SPARSE:
+        return range(header.record_count), data
+    deltas, at = _deltas_of(header, bytes(data))
+    return deltas, data[at:]
+
+
+def iterate_keyed(
+    header: BatchHeader, body: Buffer
+) -> Iterator[tuple[int, bytes | None, bool, bytes]]:
+    """For each record: its offset minus base_offset, its key, whether it is a tombstone, and its
+    field.
+
+    The field is the encoding of the record in the body, for :func:`encode_sparse_body`. The key of
+    a record without a key is None. A record without a value is a tombstone.
+
+    Raises:
+        InvalidBatch: the body does not match its header. This may be raised after some records.
+        CodecUnavailable: the library of the codec is not installed.
+    """
+    data = bytes(decompress(body, header.codec))
+    deltas, at = _deltas_of(header, data)
+    length = len(data)
+    number = 0
+    while at < length:
+        try:
+            end, key, value, _ = cut_record(data, at, length)
+            is_tombstone = value is None
+        except (Unusual, IndexError):
+            try:
+                content_at, end = cut_field(data, at, length)
+            except (Unusual, IndexError):
+                yield from _keyed_rest(data[at:], deltas, number)
+                return
+            key, is_tombstone = _key_of(parse_record(data[content_at:end]))
+        if number == len(deltas):
+            raise _wrong_count(number, number + 1)
+        yield deltas[number], key, is_tombstone, data[at:end]
+        at = end
+        number += 1
+    if number != len(deltas):
+        raise _wrong_count(len(deltas), number)
+
+
+def time_of(record: "RecordMessage") -> int | None:
+    """The event time of a parsed record, or None if its producer gave none."""
+    return record.event_time_ms if record.HasField("event_time_ms") else None
+
+
+_new_record = tuple.__new__
+_TimedRecord = timed_class(Record)
+_DELTAS_TAG = 0x12
+
+
+def _deltas_of(header: BatchHeader, data: bytes) -> tuple[Sequence[int], int]:
+    """The offset deltas of the records in ``data``, and the position of the first record."""
+    if not header.flags & SPARSE:
+        return range(header.record_count), 0
+    if not data:
+        return (), 0
+    try:
+        _, at = cut_field(data, 0, len(data), _DELTAS_TAG)
+    except (Unusual, IndexError) as error:
+        raise InvalidBatch(
+            "a sparse body must begin with the offset deltas of its records"
+        ) from error
+    deltas = list(parse_body(data[:at]).offset_deltas)
+    if any(map(ge, deltas, islice(deltas, 1, None))):
+        raise InvalidBatch("the offset deltas of a sparse body must increase")
+    if deltas and deltas[-1] >= header.record_count:
+        raise InvalidBatch(f"offset delta {deltas[-1]} in a batch of {header.record_count} offsets")
+    return deltas, at
+
+
+def _decode_dense(header: BatchHeader, data: bytes, start: int) -> Iterator[Record]:
+    """Contains the code of ``cut_record`` inline, because calls would take a quarter of the
+    time."""
+    length = len(data)
+    offset: int = header.base_offset
+    timestamp_ms = header.timestamp_ms
+    end = 0
+    while end < length:
+        begin = end
+        try:
+            size = data[begin + 1]
+            at = begin + 2
+            if size > 0x7F:
+                high = data[at]
+                if high > 0x7F:
+                    raise Unusual
+                size += (high << 7) - 0x80
+                at += 1
+            end = at + size
+            key = value = None
+            tag = data[at] if size else 0
+            if tag == KEY_TAG:
+                size = data[at + 1]
+                at += 2
+                if size > 0x7F:
+                    # A longer varint gives at least 16 KiB here, which does not fit into the
+                    # record.
+                    size += (data[at] << 7) - 0x80
+                    at += 1
+                key = data[at : at + size]
+                at += size
+                tag = data[at] if at < end else 0
+            if tag == VALUE_TAG:
+                size = data[at + 1]
+                at += 2
+                if size > 0x7F:
+                    size += (data[at] << 7) - 0x80
+                    at += 1
+                value = data[at : at + size]
+                at += size
+            if end > length or data[begin] != RECORD_TAG:
+                raise Unusual
+            time_ms = None if at == end else cut_time(data[at:end])
+        except (Unusual, IndexError):
+            deltas = range(header.record_count)
+            yield from _decode_rest(
+                header, data[begin:], deltas, offset - header.base_offset, start
+            )
+            return
+        if offset >= start:
+            if time_ms is None:
+                yield _new_record(Record, (offset, value, key, NO_HEADERS, timestamp_ms))
+            else:
+                record = _new_record(_TimedRecord, (offset, value, key, NO_HEADERS, timestamp_ms))
+                record.event_time_ms = time_ms
+                yield record
+        offset += 1
+    if offset != header.next_offset:
+        raise _wrong_count(header.record_count, offset - header.base_offset)
+
+
+def _decode_sparse(header: BatchHeader, data: bytes, start: int) -> Iterator[Record]:
+    deltas, at = _deltas_of(header, data)
+    base_offset = header.base_offset
+    timestamp_ms = header.timestamp_ms
+    length = len(data)
+    number = 0
+    while at < length:
+        try:
+            end, key, value, time_ms = cut_record(data, at, length)
+        except (Unusual, IndexError):
+            yield from _decode_rest(header, data[at:], deltas, number, start)
+            return
+        if number == len(deltas):
+            raise _wrong_count(number, number + 1)
+        offset = base_offset + deltas[number]
+        if offset >= start:
+            record = _new_record(Record, (offset, value, key, NO_HEADERS, timestamp_ms))
+            yield record if time_ms is None else with_event_time(record, time_ms)
+        at = end
+        number += 1
+    if number != len(deltas):
+        raise _wrong_count(len(deltas), number)
+
+
+def _decode_rest(
+    header: BatchHeader, data: bytes, deltas: Sequence[int], number: int, start: int
+) -> Iterator[Record]:
+    """The records from the one with this ``number`` on, which are encoded in ``data``."""
+    records = _parse_rest(data, deltas, number).records
+    base_offset = header.base_offset
+    timestamp_ms = header.timestamp_ms
+    for delta, record in zip(deltas[number:], records, strict=True):
+        offset = base_offset + delta
+        if offset >= start:
+            value = record.value or (b"" if record.HasField("value") else None)
+            key = record.key or (b"" if record.HasField("key") else None)
+            headers = NO_HEADERS
+            if items := record.headers:
+                headers = MappingProxyType({item.key: item.value for item in items})
+            found = _new_record(Record, (offset, value, key, headers, timestamp_ms))
+            if record.HasField("event_time_ms"):
+                found = with_event_time(found, record.event_time_ms)
+            yield found
+
+
+def _keyed_rest(
+    data: bytes, deltas: Sequence[int], number: int
+) -> Iterator[tuple[int, bytes | None, bool, bytes]]:
+    """As :func:`_decode_rest`, with the results of ``iterate_keyed``. Data between records is
+    dropped."""
+    records = _parse_rest(data, deltas, number).records
+    for delta, record in zip(deltas[number:], records, strict=True):
+        yield delta, *_key_of(record), _field(b"\x0a", record.SerializeToString())
+
+
+def _key_of(record: "RecordMessage") -> tuple[bytes | None, bool]:
+    """A record's key, and whether it is a tombstone."""
+    return record.key if record.HasField("key") else None, not record.HasField("value")
+
+
+def _parse_rest(data: bytes, deltas: Sequence[int], number: int) -> "RecordBatch":
+    """The message in ``data``. It must have as many records as ``deltas`` from ``number`` on."""
+    batch = _parse_dense(data)
+    if number + len(batch.records) != len(deltas):
+        raise _wrong_count(len(deltas), number + len(batch.records))
+    return batch
+
+
+def _parse_dense(data: bytes) -> "RecordBatch":
+    batch = parse_body(data)
+    if batch.offset_deltas:
+        raise InvalidBatch("the body has offset deltas, but the batch is not sparse")
+    return batch
+
+
+@cache
+def _protobuf() -> "tuple[type[RecordBatch], type[RecordMessage], type[Exception]]":
+    """Imported when it is first needed: that takes longer than opening a log and appending."""
+    from google.protobuf.message import DecodeError
+
+    from quorumlog.log._pb import record_pb2
+
+    return record_pb2.RecordBatch, record_pb2.Record, DecodeError
+
+
+def parse_body(data: Buffer) -> "RecordBatch":
+    """The message in a plain body. Raises InvalidBatch."""
+    batch, _, undecodable = _protobuf()
+    try:
+        return batch.FromString(bytes(data))
+    except undecodable as error:
+        raise InvalidBatch(f"the body is not an encoded RecordBatch: {error}") from error
+
+
+def parse_record(data: bytes) -> "RecordMessage":
+    """The message of one record. Raises InvalidBatch."""
+    _, record, undecodable = _protobuf()
+    try:
+        return record.FromString(data)
+    except undecodable as error:
+        raise InvalidBatch(f"a record is not an encoded Record: {error}") from error
+
+
+def _wrong_count(expected: int, got: int) -> InvalidBatch:
+    return InvalidBatch(f"the batch header says {expected} records, but the body has {got}")

@@ -1,0 +1,1 @@
+"""What an open log holds in memory: its newest batches, and the disk work that is pending."""

@@ -1,0 +1,391 @@
+"""The logical state of a log: its contents after all pending disk work. In memory only."""
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from quorumlog.errors import InvariantViolation
+from quorumlog.log.config import LogConfig
+from quorumlog.log.format.batch import ENCRYPTED, HEADER_SIZE, Batch, BatchHeader, Draft, Kind
+from quorumlog.log.memory.pending import (
+    AppendWork,
+    RemakeWork,
+    RollWork,
+    TruncateWork,
+    Work,
+    last_kept_by,
+)
+from quorumlog.log.memory.tail import Tail
+from quorumlog.log.segments.cipher import SegmentCipher, encrypted_size
+from quorumlog.log.segments.paths import segment_name
+from quorumlog.log.segments.segment import DATA_START, Segment
+from quorumlog.log.segments.segment_header import SegmentHeader
+from quorumlog.log.segments.sparse_index import SparseIndex
+from quorumlog.types import Index, Offset, Term
+
+_SMALL_BYTES: Final = 32 * 1024
+
+_End = tuple[list[Segment], int, Index, Offset, Term, int, int]
+"""The state that an append changes: the segments, the end of the last one, the next index, the end
+offset, the last term, the last timestamp, and the amount of pending work."""
+
+
+class Layout:
+    """Segments, tail, and the pending work that brings the files to the same state.
+
+    Not thread-safe: the lock of the log guards it. One owner changes the layout. A flush takes the
+    pending work (``take_work``), and reports its progress (``give_back``, ``written``). The list
+    ``segments`` is never changed, but replaced. So a thread that has taken it may read it without
+    the lock.
+
+    ``taken`` is the work of the present flush, or of an interrupted one. The flush removes finished
+    work.
+    """
+
+    def __init__(
+        self, directory: str, config: LogConfig, segments: list[Segment], last: BatchHeader
+    ) -> None:
+        self._directory = directory
+        self._config = config
+        self._short_tail_bytes = min(config.tail_cache_bytes, _SMALL_BYTES)
+        """The tail after ``append_and_take``. Tens of thousands of small batches in memory
+        keep the garbage collector busy."""
+        self._key_id = None if config.keys is None else config.keys.active or None
+        self.segments = segments
+        self.next_index = last.next_index
+        self.end_offset = last.next_offset
+        self.last_term = last.term
+        self.last_timestamp_ms = last.timestamp_ms
+        self.tail = Tail(self.next_index)
+        self.written_index = Index(last.next_index - 1)
+        self._work: list[Work] = []
+        self.taken: list[Work] = []
+        self._handed_out_next = self.next_index
+        """The next index on disk after the work that was taken."""
+        self._before_remake: Segment | None = None
+        """The segment on disk while a RemakeWork is pending."""
+
+    @property
+    def has_work(self) -> bool:
+        return bool(self._work or self.taken)
+
+    @property
+    def small_write_batches(self) -> int:
+        """The number of pending batches, if the only pending work is one write of at most
+        ``_SMALL_BYTES``. Otherwise 0."""
+        if self.taken or len(self._work) != 1:
+            return 0
+        work = self._work[0]
+        if isinstance(work, AppendWork) and work.segment.end - work.position <= _SMALL_BYTES:
+            return len(work.batches)
+        return 0
+
+    @property
+    def unwritten_bytes(self) -> int:
+        return self.tail.bytes_between(self.written_index + 1, self.next_index)
+
+    def unwritten_kinds(self) -> set[Kind]:
+        """The kinds of the batches that are not written yet. Reads each of them."""
+        batches = self.tail.slice(self.written_index + 1, self.next_index - 1, self.unwritten_bytes)
+        return {batch.header.kind for batch in batches}
+
+    def last_kept(self) -> BatchHeader | None:
+        """The last batch that the truncations keep which are not on disk yet, or None if there are
+        none."""
+        return last_kept_by(self.taken + self._work)
+
+    def append(self, batches: Sequence[Batch], now_ms: int) -> None:
+        """Append all ``batches``, or none if a signal handler raises an exception.
+
+        Raises:
+            InvariantViolation: a batch does not continue the log. Nothing was changed.
+        """
+        self._check_order(batches)
+        before = (
+            self.segments,
+            self.segments[-1].end,
+            self.next_index,
+            self.end_offset,
+            self.last_term,
+            self.last_timestamp_ms,
+            len(self._work),
+        )
+        try:
+            self._append(batches, now_ms)
+        except BaseException:
+            self._undo_append(before)
+            raise
+
+    def _append(self, batches: Sequence[Batch], now_ms: int) -> None:
+        for batch in batches:
+            header = batch.header
+            plain_bytes = HEADER_SIZE + len(batch.body)
+            segment = self._segment_for(header, plain_bytes, now_ms)
+            index = segment.index
+            if index is None:
+                raise InvariantViolation(f"{segment.path}: the last segment has no index")
+            if segment.first_term is None:
+                segment.first_term = header.term
+                segment.first_timestamp_ms = header.timestamp_ms
+            index.add(header, segment.end)
+            work = self._work[-1] if self._work else None
+            if not isinstance(work, AppendWork):
+                work = AppendWork(segment, segment.end)
+                self._work.append(work)
+            work.batches.append(batch)
+            segment.end += plain_bytes if segment.key_id is None else encrypted_size(header)
+            self.tail.append(batch)
+            self.next_index = Index(header.index + header.index_count)
+            self.end_offset = Offset(header.base_offset + header.record_count)
+            self.last_term = header.term
+            self.last_timestamp_ms = header.timestamp_ms
+
+    def append_and_take(self, draft: Draft, now_ms: int) -> AppendWork | None:
+        """Append ``draft`` in the last term, and take the work for it, as ``take_work`` does.
+
+        Returns None, and changes nothing, unless writing it at the end of the last file is all
+        there is to do: no other work is pending, and it needs no new segment, no entry in the index
+        and no encryption.
+        """
+        config, segment = self._config, self.segments[-1]
+        position, index = segment.end, self.next_index
+        end = position + HEADER_SIZE + len(draft.body)
+        if (
+            self._work
+            or self.taken
+            or end - DATA_START > config.segment_bytes
+            or config.segment_age_s is not None
+            or config.keys is not None
+            or segment.index is None
+            or segment.index.is_due(position)
+        ):
+            return None
+        timestamp_ms = now_ms if now_ms > self.last_timestamp_ms else self.last_timestamp_ms
+        batch = draft.stamp(index, self.last_term, self.end_offset, timestamp_ms)
+        work = AppendWork(segment, position, [batch])
+        next_index, end_offset = Index(index + 1), Offset(self.end_offset + draft.record_count)
+        try:
+            self.tail.append(batch)
+        except BaseException:
+            self.tail.cut(index)
+            raise
+        # No call from here on: the exception of a signal handler must not leave this half done.
+        self.taken, self._handed_out_next, segment.end = [work], next_index, end
+        self.next_index, self.end_offset = next_index, end_offset
+        self.last_timestamp_ms = timestamp_ms
+        return work
+
+    def written_alone(self, index: Index) -> None:
+        """The work of ``append_and_take`` is done. ``index`` is that of its batch."""
+        self.taken, self.written_index = [], index
+        self.tail.evict(index, self._short_tail_bytes)
+
+    def truncate(self, before: BatchHeader, position: int, index: SparseIndex) -> None:
+        """Remove all batches after ``before``.
+
+        Args:
+            before: header of the last remaining batch, or a placeholder for it.
+            position: position of the first removed batch in its segment, which becomes the last
+                one.
+            index: the sparse index of that segment, without the removed batches.
+        """
+        from_index = before.next_index
+        # Searched now, because the first segments may have been removed since ``position`` was
+        # found.
+        number = self.segment_of_index(from_index)
+        unrolled = self._drop_work(from_index)
+        if unrolled is not None:
+            # The segment that would now be empty was never created. The one before remains the
+            # last.
+            number, position, index = number - 1, unrolled.end, unrolled.index
+        removed = tuple(self.segments[number + 1 :])
+        self.segments = self.segments[: number + 1]
+        segment = self.segments[number]
+        segment.is_sealed = False
+        segment.index = index
+        segment.end = position
+        if position == DATA_START:
+            segment.first_term = segment.first_timestamp_ms = None
+        physical_next = self._work[-1].next_index if self._work else self._handed_out_next
+        if from_index < physical_next:
+            self._work.append(TruncateWork(segment, position, before, removed))
+        self.tail.cut(from_index)
+        self.next_index = from_index
+        self.end_offset = before.next_offset
+        self.last_term = before.term
+        self.last_timestamp_ms = before.timestamp_ms
+        self.written_index = Index(min(self.written_index, from_index - 1))
+
+    def roll(self, now_ms: int) -> bool:
+        """Begin a new segment, unless the last one has no batches."""
+        if self.segments[-1].end == DATA_START:
+            return False
+        self._add_segment(now_ms)
+        return True
+
+    def remove_first(self, count: int) -> list[Segment]:
+        """Remove the first ``count`` segments from the list, and return them."""
+        removed, self.segments = self.segments[:count], self.segments[count:]
+        return removed
+
+    def holds(self, run: Sequence[Segment]) -> bool:
+        """Whether the log contains the consecutive segments ``run``."""
+        number = self.segment_of_index(run[0].first_index)
+        return list(run) == self.segments[number : number + len(run)]
+
+    def replace(self, old: Sequence[Segment], new: Segment) -> None:
+        """Replace the segments ``old``, which the log contains, by ``new``."""
+        number = self.segment_of_index(old[0].first_index)
+        self.segments = [*self.segments[:number], new, *self.segments[number + len(old) :]]
+        self.tail.forget(self.last_index_of(number))
+
+    def take_work(self) -> None:
+        """Move all pending work to ``taken``, in order. The caller performs it now."""
+        self.taken, self._work = self.taken + self._work, []
+        self._handed_out_next = self.next_index
+
+    def give_back(self, on_disk_next: int) -> None:
+        """Make unfinished taken work pending again, before newer work."""
+        self._work, self.taken = self.taken + self._work, []
+        self._handed_out_next = Index(on_disk_next)
+
+    def written(self, index: Index) -> None:
+        """All batches through ``index`` can be read from the files."""
+        self.written_index = index
+        self.tail.evict(index, self._config.tail_cache_bytes)
+
+    def segment_of_index(self, index: int) -> int:
+        """The position in ``segments`` of the one that contains, or would contain, batch
+        ``index``."""
+        return bisect_right(self.segments, index, key=_first_index) - 1
+
+    def last_index_of(self, number: int) -> int:
+        """The last index in segment ``number``."""
+        if number + 1 < len(self.segments):
+            return self.segments[number + 1].first_index - 1
+        return self.next_index - 1
+
+    def _check_order(self, batches: Sequence[Batch]) -> None:
+        index: int = self.next_index
+        offset: int = self.end_offset
+        term, timestamp_ms = self.last_term, self.last_timestamp_ms
+        for batch in batches:
+            header = batch.header
+            if (
+                (header.index_count != 1 and header.kind is not Kind.GAP)
+                or header.flags & ENCRYPTED
+                or header.index != index
+                or header.base_offset != offset
+                or header.term < term
+                or header.timestamp_ms < timestamp_ms
+            ):
+                raise InvariantViolation(
+                    f"a batch with index {header.index}, offset {header.base_offset}, term "
+                    f"{header.term}, timestamp {header.timestamp_ms}, flags {header.flags:#x} "
+                    "cannot follow: expected "
+                    f"index {index}, offset {offset}, term >= {term}, timestamp >= {timestamp_ms}"
+                )
+            index += header.index_count
+            offset += header.record_count
+            term = header.term
+            timestamp_ms = header.timestamp_ms
+
+    def _undo_append(self, before: _End) -> None:
+        """Undo an append that was interrupted at any point."""
+        segments, position, next_index, end_offset, last_term, last_timestamp_ms, works = before
+        del self._work[works:]
+        work = self._work[-1] if self._work else None
+        if isinstance(work, AppendWork):
+            work.cut(next_index)
+        self.segments = segments
+        segment = segments[-1]
+        segment.end = position
+        if segment.index is not None:
+            segment.index = segment.index.until(next_index)
+        if position == DATA_START:
+            segment.first_term = segment.first_timestamp_ms = None
+        self.tail.cut(next_index)
+        self.next_index = next_index
+        self.end_offset = end_offset
+        self.last_term = last_term
+        self.last_timestamp_ms = last_timestamp_ms
+
+    def _segment_for(self, header: BatchHeader, plain_bytes: int, now_ms: int) -> Segment:
+        """The last segment, or a new one if the batch with ``header`` does not fit."""
+        last = self.segments[-1]
+        has_other_key = last.key_id != self._key_id
+        if last.end == DATA_START:
+            return self._remake_last(now_ms) if has_other_key else last
+        if has_other_key:
+            return self._add_segment(now_ms)
+        size_bytes = plain_bytes if last.key_id is None else encrypted_size(header)
+        max_age_s = self._config.segment_age_s
+        is_full = last.end + size_bytes - DATA_START > self._config.segment_bytes
+        is_old = max_age_s is not None and now_ms - last.header.created_ms >= max_age_s * 1000
+        return self._add_segment(now_ms) if is_full or is_old else last
+
+    def _add_segment(self, now_ms: int) -> Segment:
+        """Seal the last segment, which has batches, and begin a new one."""
+        last = self.segments[-1]
+        if last.index is None:
+            raise InvariantViolation(f"{last.path}: the last segment has no index")
+        header = SegmentHeader(
+            self.next_index, self.end_offset, self.last_term, self.last_timestamp_ms, now_ms
+        )
+        path = f"{self._directory}/{segment_name(self.next_index)}"
+        segment = self._new_segment(path, header)
+        self._work.append(RollWork(last, last.end, last.index, segment))
+        self.segments = [*self.segments, segment]
+        return segment
+
+    def _remake_last(self, now_ms: int) -> Segment:
+        """Replace the last segment, which has no batches, by one with the active key."""
+        last = self.segments[-1]
+        header = replace(last.header, created_ms=now_ms, generation=0)
+        segment = self._new_segment(last.path, header)
+        self._before_remake = last
+        self._work.append(RemakeWork(segment))
+        self.segments = [*self.segments[:-1], segment]
+        return segment
+
+    def _new_segment(self, path: str, header: SegmentHeader) -> Segment:
+        _, header = SegmentCipher.create(self._config.keys, header)
+        return Segment.new(path, header, SparseIndex(self._config.index_interval_bytes))
+
+    def _drop_work(self, from_index: int) -> RollWork | None:
+        """Cancel the pending work for the removed batches.
+
+        Returns:
+            The cancelled creation of a segment that would have begun with ``from_index``, or None.
+        """
+        unrolled = None
+        while self._work:
+            work = self._work[-1]
+            if isinstance(work, AppendWork):
+                work.cut(from_index)
+                if work.batches:
+                    break
+            elif isinstance(work, RemakeWork) and work.next_index >= from_index:
+                self._keep_last(work)
+            elif not isinstance(work, RollWork) or work.next_index < from_index:
+                break
+            elif work.next_index == from_index:
+                unrolled = work
+            self._work.pop()
+        return unrolled
+
+    def _keep_last(self, work: RemakeWork) -> None:
+        """Keep the present last segment, because no batch remains for its replacement.
+
+        Replacing it would need disk space. The disk may be full, which may be why the batches were
+        removed.
+        """
+        before = self._before_remake
+        if before is None:
+            raise InvariantViolation(f"{work.segment.path} was never begun before")
+        self.segments = [before if each is work.segment else each for each in self.segments]
+
+
+def _first_index(segment: Segment) -> int:
+    return segment.first_index

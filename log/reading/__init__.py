@@ -1,0 +1,1 @@
+"""Reads an open log: from memory near its end, and otherwise from its files."""

@@ -1,0 +1,324 @@
+"""Reads batches from segment files: a lookup in the sparse index, one read, then header by
+header."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from quorumlog.errors import Corrupt, InvariantViolation, ProtocolError
+from quorumlog.log.format.batch import (
+    ENCRYPTED,
+    HEADER_SIZE,
+    Batch,
+    BatchHeader,
+    Kind,
+    check_body,
+    decode_header,
+    header_of,
+    join_batches,
+)
+from quorumlog.log.format.fast_dataclass import fast_dataclass
+from quorumlog.log.segments.cipher import SegmentCipher
+from quorumlog.log.segments.scan import Span, check_headers, fields_at, header_at, walk_headers
+from quorumlog.log.segments.segment_files import OpenSegment
+from quorumlog.log.segments.sparse_index import Entry
+from quorumlog.types import Buffer, Index, Offset
+
+_WALK_BYTES: Final = 16 * 1024
+
+_NO_MAX_RECORDS: Final = 2**64
+_NO_END: Final = 2**64
+
+_MAX_ENCRYPTED_BYTES: Final = 512 * 1024
+"""The most that is read of an encrypted segment at a time, except for larger batches. Decryption
+needs three times the memory. Above 2 MiB, the C library returns this memory to the kernel and
+requests it again for each read."""
+
+
+class Fetched(NamedTuple):
+    """Complete RECORDS batches as they are stored, and the offset after them.
+
+    The first batch may begin before the requested offset. Bodies are not checked:
+    ``iterate_batches`` compares them with the checksum of the producer. This is a tuple, because
+    each fetch creates one.
+    """
+
+    data: Buffer
+    next_offset: Offset
+
+
+@fast_dataclass(frozen=True, slots=True)
+class Range:
+    """The range to read: from the batch that covers ``first_index`` to that of ``last_index``.
+
+    Both are written, and in the same segment. ``entry`` is a batch of this segment at or before the
+    first one. ``end`` is the position after the last batch of the segment, or 0 while it grows.
+    """
+
+    entry: Entry
+    first_index: int
+    last_index: int
+    end: int
+
+
+def read_headers(opened: OpenSegment, where: Range) -> Iterator[tuple[int, BatchHeader]]:
+    """Positions and headers of the batches in ``where``.
+
+    Raises:
+        Corrupt: a header is damaged.
+    """
+    position, index = _start_of(opened, where)
+    yield from walk_headers(
+        opened.file, opened.path, position, index, where.last_index, _WALK_BYTES
+    )
+
+
+def find_offset(opened: OpenSegment, where: Range, offset: int) -> Entry:
+    """The position of the batch in ``where`` that contains ``offset``.
+
+    Raises:
+        Corrupt: a header before it is damaged.
+    """
+    position, header, _ = _walk_to(opened, where.entry, where.last_index, offset)
+    return Entry(header.index, position, header.base_offset, 0, 0)
+
+
+def read_batch_at(opened: OpenSegment, entry: Entry, last_index: int, offset: int) -> Batch:
+    """The batch that contains ``offset``, among those from ``entry`` through ``last_index``.
+
+    Raises:
+        Corrupt: it is damaged, or a header before it.
+    """
+    position, header, data = _walk_to(opened, entry, last_index, offset)
+    size_bytes = HEADER_SIZE + header.body_length
+    data = _whole(opened, data, position, size_bytes)
+    opened.remember(Entry(header.next_index, position + size_bytes, header.next_offset, 0, 0))
+    if (cipher := opened.cipher) is not None:
+        return next(_decrypted(cipher, opened.path, position, data, [header]))
+    return _checked(opened.path, position, header, memoryview(data), 0)
+
+
+def _walk_to(
+    opened: OpenSegment, entry: Entry, last_index: int, offset: int
+) -> tuple[int, BatchHeader, bytes]:
+    """The position and the header of the batch with ``offset``, and what was read from there on."""
+    position, index = entry.position, entry.index
+    data = b""
+    while index <= last_index:
+        if len(data) < HEADER_SIZE:
+            data = opened.file.read_at(position, _WALK_BYTES)
+        fields = fields_at(data, 0, opened.path, position, index)
+        record_count, base_offset = fields[3], fields[6]
+        if offset < base_offset + record_count:
+            return position, header_of(fields), data
+        # Skip all batches that end before it.
+        span = _pass_headers(opened, data, position, index, last_index, offset - base_offset)
+        position, index, data = position + span.end, span.next_index, data[span.end :]
+    raise InvariantViolation(f"{opened.path}: no batch of it contains offset {offset}")
+
+
+def read_batches(opened: OpenSegment, where: Range, max_bytes: int) -> tuple[list[Batch], Range]:
+    """Batches from the first one on: at least one, and otherwise at most ``max_bytes``. Also
+    returns the rest of ``where``.
+
+    Raises:
+        Corrupt: a header or a body is damaged.
+    """
+    cipher = opened.cipher
+    if cipher is not None:
+        max_bytes = min(max_bytes, _MAX_ENCRYPTED_BYTES)
+    begin, index = _start_of(opened, where)
+    data = _first_read(opened, where, begin, max_bytes)
+    headers = _headers_in(data, opened.path, begin, index, where.last_index, max_bytes)
+    last = headers[-1]
+    end = sum(header.size_bytes for header in headers)
+    data = _whole(opened, data, begin, end)
+    behind = Entry(last.next_index, begin + end, last.next_offset, 0, 0)
+    opened.remember(behind)
+    rest = Range(behind, last.next_index, where.last_index, where.end)
+    if cipher is not None:
+        return list(_decrypted(cipher, opened.path, begin, data, headers)), rest
+    view = memoryview(data)
+    batches = []
+    at = 0
+    for header in headers:
+        batches.append(_checked(opened.path, begin, header, view, at))
+        at += HEADER_SIZE + header.body_length
+    return batches, rest
+
+
+def _checked(path: str, position: int, header: BatchHeader, data: memoryview, at: int) -> Batch:
+    """The batch at ``at`` of ``data``, which was read at ``position`` of a segment without
+    encryption. Raises Corrupt."""
+    body_at = at + HEADER_SIZE
+    body = data[body_at : body_at + header.body_length]
+    if header.flags & ENCRYPTED:
+        raise Corrupt(path, position + at, "a plain batch", "an encrypted one")
+    try:
+        check_body(header, body)
+    except ProtocolError as error:
+        raise Corrupt(path, position + at, f"batch {header.index}", str(error)) from error
+    return Batch(header, data[at:body_at], body)
+
+
+def read_records(
+    opened: OpenSegment,
+    where: Range,
+    max_bytes: int,
+    end_offset: int,
+    max_records: int | None,
+) -> Fetched:
+    """The RECORDS batches of ``where`` with a base offset before ``end_offset``.
+
+    Reads at least one batch. If it has no records, ``data`` is empty.
+
+    Raises:
+        Corrupt: a header is damaged.
+    """
+    cipher = opened.cipher
+    if cipher is not None:
+        max_bytes = min(max_bytes, _MAX_ENCRYPTED_BYTES)
+    begin, index = _start_of(opened, where)
+    data = _first_read(opened, where, begin, max_bytes)
+    span = check_headers(
+        data,
+        opened.path,
+        begin,
+        index,
+        where.last_index,
+        min(max_bytes, len(data)),
+        end_offset,
+        _NO_MAX_RECORDS if max_records is None else max_records,
+        is_encrypted=cipher is not None,
+    )
+    end = span.end
+    data = _whole(opened, data, begin, end)
+    opened.remember(Entry(span.next_index, begin + end, span.next_offset, 0, 0))
+    next_offset = Offset(span.next_offset)
+    if cipher is not None:
+        batches = _decrypted(cipher, opened.path, begin, data, _headers_to(data, end))
+        kept = [batch for batch in batches if batch.header.kind is Kind.RECORDS]
+        return Fetched(join_batches(kept), next_offset)
+    return Fetched(_without(data, end, span.others), next_offset)
+
+
+def _headers_to(data: bytes, end: int) -> Iterator[BatchHeader]:
+    """The headers of the batches in ``data`` up to ``end``, which were already checked."""
+    at = 0
+    while at < end:
+        header = decode_header(data, at)
+        yield header
+        at += header.size_bytes
+
+
+def _decrypted(
+    cipher: SegmentCipher, path: str, position: int, data: bytes, headers: Iterable[BatchHeader]
+) -> Iterator[Batch]:
+    """Decrypt the batches in ``data``, which was read at ``position`` of the segment. Raises
+    Corrupt."""
+    view = memoryview(data)
+    at = 0
+    for header in headers:
+        body_at, next_at = at + HEADER_SIZE, at + header.size_bytes
+        stored = Batch(header, view[at:body_at], view[body_at:next_at])
+        yield cipher.decrypt(stored, path, position + at)
+        at = next_at
+
+
+def _first_read(opened: OpenSegment, where: Range, begin: int, max_bytes: int) -> bytes:
+    """Read ``max_bytes`` from ``begin``, and the size of a header more. Producers fill bodies up to
+    the limit that readers have for whole batches, which would otherwise all be read twice."""
+    size_bytes = max(max_bytes, 0) + HEADER_SIZE
+    if where.end:
+        size_bytes = min(size_bytes, where.end - begin)
+    return opened.file.read_at(begin, size_bytes)
+
+
+def _whole(opened: OpenSegment, data: bytes, begin: int, size_bytes: int) -> bytes:
+    """``data``. If the first batch is larger, read it again with all of ``size_bytes``."""
+    if size_bytes <= len(data):
+        return data
+    data = opened.file.read_at(begin, size_bytes)
+    if size_bytes > len(data):
+        expected = f"a batch of {size_bytes} bytes"
+        raise Corrupt(opened.path, begin, expected, f"{len(data)} to the end")
+    return data
+
+
+def _without(data: bytes, end: int, others: Sequence[tuple[int, int]]) -> Buffer:
+    """``data`` up to ``end`` without the ranges in ``others``."""
+    view = memoryview(data)
+    if not others:
+        return view[:end]
+    runs = []
+    at = 0
+    for other_at, other_end in others:
+        runs.append(view[at:other_at])
+        at = other_end
+    runs.append(view[at:end])
+    return b"".join(runs)
+
+
+def _start_of(opened: OpenSegment, where: Range) -> tuple[int, Index]:
+    """Position and index of the batch that covers ``where.first_index``."""
+    first_index = where.first_index
+    entry = where.entry
+    if first_index == entry.index:
+        return entry.position, Index(first_index)
+    hint = opened.by_index.get(first_index)
+    if hint is not None:
+        return hint.position, Index(first_index)
+    position, index = entry.position, entry.index
+    while index < first_index:
+        data = opened.file.read_at(position, _WALK_BYTES)
+        span = _pass_headers(opened, data, position, index, first_index - 1, _NO_MAX_RECORDS)
+        if span.next_index > first_index:
+            # A gap covers it.
+            walk = walk_headers(opened.file, opened.path, position, index, first_index, _WALK_BYTES)
+            return [(begin, header.index) for begin, header in walk][-1]
+        position, index = position + span.end, span.next_index
+    return position, Index(index)
+
+
+def _pass_headers(
+    opened: OpenSegment,
+    data: bytes,
+    position: int,
+    index: int,
+    last_index: int,
+    max_records: int,
+) -> Span:
+    """The batches in ``data``, which was read at ``position`` of the file, up to ``last_index``."""
+    return check_headers(
+        data,
+        opened.path,
+        position,
+        index,
+        last_index,
+        len(data),
+        _NO_END,
+        max_records,
+        is_encrypted=opened.header.key is not None,
+    )
+
+
+def _headers_in(
+    data: bytes, path: str, position: int, index: int, last_index: int, max_bytes: int
+) -> list[BatchHeader]:
+    """The headers of the batches in ``data`` that end before ``max_bytes``.
+
+    The first batch is included even if ``data`` does not contain its whole body, later ones only if
+    complete.
+    """
+    headers: list[BatchHeader] = []
+    at = 0
+    limit = min(max_bytes, len(data))
+    while index <= last_index:
+        if headers and at + HEADER_SIZE > limit:
+            break
+        header = header_at(data, at, path, position + at, index)
+        at += header.size_bytes
+        if headers and at > limit:
+            break
+        headers.append(header)
+        index = header.next_index
+    return headers

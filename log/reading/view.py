@@ -1,0 +1,351 @@
+"""Reads a log: from memory near its end, otherwise from the files."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from quorumlog.errors import IndexOutOfRange, OffsetOutOfRange
+from quorumlog.log.format.batch import Batch, BatchHeader, Kind, join_batches
+from quorumlog.log.memory.state import LogState
+from quorumlog.log.reading.lookup import Lookup
+from quorumlog.log.reading.reader import Fetched, read_batches, read_headers, read_records
+from quorumlog.log.segments.cipher import encrypted_size, plain_header
+from quorumlog.log.segments.segment import DATA_START, header_before
+from quorumlog.log.segments.segment_files import SegmentFiles
+from quorumlog.log.segments.sparse_index import SparseIndex
+from quorumlog.types import Index, Offset, Term
+
+if TYPE_CHECKING:
+    from quorumlog.log.filtering.scanner import Scanner
+
+STREAM_BYTES: Final = 1024 * 1024
+"""Size of the lists of batches when a whole log is read."""
+
+
+class LogView:
+    """Implements ``ReadableLog`` of ``readable.py``, which documents the methods."""
+
+    def __init__(self, state: LogState, files: SegmentFiles) -> None:
+        self._state = state
+        self._layout = state.layout
+        self._files = files
+        self._lookup = Lookup(state, files)
+        self.used_scanner: Scanner | None = None
+
+    @property
+    def scanner(self) -> "Scanner":
+        """Created when it is first needed, because it imports protobuf."""
+        if self.used_scanner is None:
+            from quorumlog.log.filtering.scanner import Scanner
+
+            created = Scanner(self._files.disk, self._state, self, self._lookup)
+            with self._state.lock:
+                self.used_scanner = self.used_scanner or created
+        return self.used_scanner
+
+    @property
+    def indexes_rebuilt(self) -> int:
+        return self._files.indexes_rebuilt
+
+    def forget_hints(self) -> None:
+        self._files.forget_hints()
+        if self.used_scanner is not None:
+            self.used_scanner.forget()
+
+    def term_at(self, index: int) -> Term:
+        """See :meth:`quorumlog.log.reading.readable.ReadableLog.term_at`."""
+        while True:
+            with self._state.lock:
+                layout = self._layout
+                if index == layout.next_index - 1:
+                    return layout.last_term
+                self._check_index(index, self._start_index - 1)
+                if index >= layout.tail.first_index:
+                    return layout.tail.get(index).header.term
+                first = layout.segments[0]
+                if index < first.first_index:
+                    return first.header.prev_term
+            # If the start of the log has passed this index in the meantime, the next round finds it
+            # above.
+            with suppress(IndexOutOfRange):
+                return self._lookup.term_at(index)
+
+    def size_from(self, index: int) -> tuple[int, int]:
+        """See :meth:`quorumlog.log.reading.readable.ReadableLog.size_from`."""
+        with self._state.lock:
+            layout = self._layout
+            tail, next_index, end_offset = layout.tail, layout.next_index, layout.end_offset
+            segments = layout.segments
+            if index >= next_index:
+                return 0, 0
+            if index >= tail.first_index:
+                records = end_offset - tail.get(index).header.base_offset
+                return records, tail.bytes_between(index, next_index)
+            index = max(index, segments[0].first_index)
+            number = layout.segment_of_index(index)
+        # Estimate from the nearest known position at or before ``index``, as if all batches had the
+        # same size.
+        known = next(each for each in reversed(segments[: number + 1]) if each.is_loaded)
+        place = (known.first_index, known.base_offset)
+        if known is segments[number] and known.index is not None and len(known.index):
+            entry = known.index.at_index(index)
+            place = Index(entry.index), Offset(entry.base_offset)
+        lacked = next_index - index
+        records = round((end_offset - place[1]) * lacked / (next_index - place[0]))
+        ends = [*(each.first_index for each in segments[1:]), next_index]
+        loaded = [
+            (each.end - DATA_START, end - each.first_index)
+            for each, end in zip(segments, ends, strict=True)
+            if each.is_loaded
+        ]
+        known_bytes, known_batches = (sum(column) for column in zip(*loaded, strict=True))
+        return records, round(known_bytes * lacked / max(known_batches, 1))
+
+    def slice(self, first_index: int, max_bytes: int) -> list[Batch]:
+        """See :meth:`quorumlog.log.reading.readable.ReadableLog.slice`."""
+        with self._state.lock:
+            self._state.check_usable()
+            layout = self._layout
+            if first_index >= layout.next_index:
+                return []
+            if first_index < layout.segments[0].first_index:
+                raise IndexOutOfRange(first_index, self._start_index, layout.next_index)
+            if first_index >= layout.tail.first_index:
+                return layout.tail.slice(first_index, layout.next_index - 1, max_bytes)
+        opened, where = self._lookup.at_index(first_index)
+        with opened:
+            return read_batches(opened, where, max_bytes)[0]
+
+    def committed_slice(self, first_index: int, max_bytes: int) -> list[Batch]:
+        """As ``slice``, from a committed batch on. It ends at the commit floor, so the owner may
+        truncate the log in the meantime."""
+        last_index = max(first_index, self._state.commit_floor)
+        if batches := self._from_tail(first_index, last_index, max_bytes):
+            return batches
+        opened, where = self._lookup.at_index(first_index)
+        with opened:
+            where = replace(where, last_index=min(where.last_index, last_index))
+            return read_batches(opened, where, max_bytes)[0]
+
+    def fetch(
+        self, offset: int, max_bytes: int, end_offset: int, max_records: int | None
+    ) -> Fetched:
+        """See :meth:`quorumlog.log.reading.readable.ReadableLog.fetch`."""
+        with self._state.lock:
+            self._state.check_usable()
+            layout = self._layout
+            end_offset = min(end_offset, layout.end_offset)
+            if not self._state.start_offset <= offset <= end_offset:
+                raise OffsetOutOfRange(offset, self._state.start_offset, end_offset)
+            if offset == end_offset:
+                return Fetched(b"", Offset(offset))
+            index = layout.tail.find_offset(offset)
+            if index is not None:
+                batches = layout.tail.slice(index, layout.next_index - 1, max_bytes)
+                return _fetched(batches, end_offset, max_records)
+        opened, where = self._lookup.at_offset(offset, is_near_enough=True)
+        with opened:
+            fetched = read_records(opened, where, max_bytes, end_offset, max_records)
+        if fetched.next_offset == offset:
+            # All batches within max_bytes had no records. Search for the one that contains the
+            # offset.
+            opened, where = self._lookup.at_offset(offset)
+            with opened:
+                fetched = read_records(opened, where, max_bytes, end_offset, max_records)
+        return fetched
+
+    def index_of_offset(self, offset: int) -> Index:
+        """See :meth:`quorumlog.log.reading.readable.ReadableLog.index_of_offset`."""
+        with self._state.lock:
+            self._state.check_usable()
+            layout = self._layout
+            start_offset = self._state.start_offset
+            if not start_offset <= offset < layout.end_offset:
+                raise OffsetOutOfRange(offset, start_offset, layout.end_offset)
+            index = layout.tail.find_offset(offset)
+        if index is not None:
+            return Index(index)
+        opened, where = self._lookup.at_offset(offset)
+        with opened:
+            # The batch is probably read next. Then it is found without a search.
+            opened.remember(where.entry)
+            return Index(where.first_index)
+
+    def batch_at(self, offset: int) -> Batch:
+        """See :meth:`quorumlog.log.reading.readable.ReadableLog.batch_at`."""
+        with self._state.lock:
+            self._state.check_usable()
+            layout = self._layout
+            if not self._state.start_offset <= offset < layout.end_offset:
+                raise OffsetOutOfRange(offset, self._state.start_offset, layout.end_offset)
+            index = layout.tail.find_offset(offset)
+            if index is not None:
+                return layout.tail.get(index)
+        return self._lookup.batch_at(offset)
+
+    def headers(self, first_index: int) -> Iterator[BatchHeader]:
+        """See :meth:`quorumlog.log.reading.readable.ReadableLog.headers`."""
+        index = Index(first_index)
+        last_index = self._layout.next_index - 1
+        while index <= last_index:
+            batches = self._from_tail(index, last_index, STREAM_BYTES)
+            if batches:
+                yield from (batch.header for batch in batches)
+                index = batches[-1].header.next_index
+                continue
+            opened, where = self._lookup.at_index(index)
+            with opened:
+                for _, header in read_headers(opened, where):
+                    yield plain_header(header) if header.flags else header
+                    index = header.next_index
+
+    def stream(self, first_index: int, first_bytes: int) -> Iterator[list[Batch]]:
+        """See :meth:`quorumlog.log.reading.readable.ReadableLog.stream`."""
+        index = Index(first_index)
+        last_index = self._layout.next_index - 1
+        max_bytes = min(first_bytes, STREAM_BYTES)
+        while index <= last_index:
+            batches = self._from_tail(index, last_index, max_bytes)
+            if batches:
+                yield batches
+                index = batches[-1].header.next_index
+                max_bytes = min(2 * max_bytes, STREAM_BYTES)
+                continue
+            opened, where = self._lookup.at_index(index)
+            where = replace(where, last_index=min(where.last_index, last_index))
+            with opened:
+                while index <= where.last_index:
+                    batches, where = read_batches(opened, where, max_bytes)
+                    yield batches
+                    index = Index(where.first_index)
+                    max_bytes = min(2 * max_bytes, STREAM_BYTES)
+
+    def batches_before(self, index: int, max_bytes: int) -> list[Batch]:
+        """See :meth:`quorumlog.log.reading.readable.ReadableLog.batches_before`."""
+        with self._state.lock:
+            self._state.check_usable()
+            tail = self._layout.tail
+            last_index = min(index, self._layout.next_index) - 1
+            if last_index < self._start_index:
+                return []
+            if last_index >= tail.first_index:
+                return tail.slice_before(last_index, max_bytes)
+        try:
+            opened, where = self._lookup.before_index(last_index, max_bytes)
+        except IndexOutOfRange:
+            # Deleted in the meantime, as are all earlier batches.
+            return []
+        max_bytes = max(max_bytes, self._state.config.index_interval_bytes)
+        with opened:
+            batches: list[Batch] = []
+            while where.first_index <= last_index:
+                more, where = read_batches(opened, where, max_bytes)
+                batches += more
+            return batches
+
+    def offset_for_time(self, timestamp_ms: int, end_offset: int) -> Offset:
+        """See :meth:`quorumlog.log.reading.readable.ReadableLog.offset_for_time`."""
+        while True:
+            # Repeated if segments are deleted in the meantime, because then the result is after
+            # them.
+            with suppress(IndexOutOfRange):
+                return self._offset_for_time(timestamp_ms, end_offset)
+
+    def _offset_for_time(self, timestamp_ms: int, end_offset: int) -> Offset:
+        for header in self.headers(self._lookup.index_before_time(timestamp_ms)):
+            if header.base_offset >= end_offset:
+                break
+            if header.kind is Kind.RECORDS and header.timestamp_ms >= timestamp_ms:
+                return max(header.base_offset, self._state.start_offset)
+        return Offset(min(end_offset, self._layout.end_offset))
+
+    def committed_offset(self) -> Offset:
+        """The offset after the last committed record."""
+        while True:
+            # Repeated if the commit floor has advanced in the meantime, and the batch was deleted.
+            with suppress(IndexOutOfRange):
+                return self.preceding_header(self._state.commit_floor + 1).next_offset
+
+    def preceding_header(self, index: int) -> BatchHeader:
+        """The header of batch ``index - 1``, or a placeholder if it is before the segment."""
+        while True:
+            with self._state.lock:
+                layout = self._layout
+                if index - 1 >= layout.tail.first_index:
+                    return layout.tail.get(index - 1).header
+                segment = layout.segments[layout.segment_of_index(index)]
+            if segment.first_index != index:
+                break
+            if self._lookup.load(segment):
+                return header_before(segment.header)
+        opened, where = self._lookup.at_index(index - 1)
+        with opened:
+            _, header = next(read_headers(opened, where))
+            return header
+
+    def place_of(self, index: int) -> tuple[int, SparseIndex]:
+        """The position of batch ``index`` in its segment, and the sparse index of the batches
+        before it.
+
+        Only for the owner, and above the commit floor, where no segment is removed or replaced.
+        """
+        with self._state.lock:
+            layout = self._layout
+            number = layout.segment_of_index(index)
+            segment = layout.segments[number]
+            last_index = layout.last_index_of(number)
+            is_in_tail = index >= layout.tail.first_index
+            in_tail_bytes = 0
+            if is_in_tail and segment.key_id is None:
+                in_tail_bytes = layout.tail.bytes_between(index, last_index + 1)
+            elif is_in_tail:
+                numbers = range(index, last_index + 1)
+                in_tail_bytes = sum(
+                    encrypted_size(layout.tail.get(each).header) for each in numbers
+                )
+            sparse = segment.index
+        if sparse is None:
+            sparse = self._lookup.index_of(segment, last_index)
+        if is_in_tail:
+            return segment.end - in_tail_bytes, sparse.until(index)
+        if index == segment.first_index:
+            return DATA_START, sparse.until(index)
+        opened, where = self._lookup.at_index(index)
+        with opened:
+            position, _ = next(read_headers(opened, where))
+        return position, sparse.until(index)
+
+    def _from_tail(self, index: int, last_index: int, max_bytes: int) -> list[Batch]:
+        """Batches in memory from ``index`` on. Empty if ``index`` is only in the files."""
+        with self._state.lock:
+            self._state.check_usable()
+            self._check_index(index, self._start_index)
+            tail = self._layout.tail
+            if index < tail.first_index:
+                return []
+            return tail.slice(index, last_index, max_bytes)
+
+    def _check_index(self, index: int, start: int) -> None:
+        if not start <= index < self._layout.next_index:
+            raise IndexOutOfRange(index, start, self._layout.next_index)
+
+    @property
+    def _start_index(self) -> Index:
+        return self._layout.segments[0].first_index
+
+
+def _fetched(batches: list[Batch], end_offset: int, max_records: int | None) -> Fetched:
+    """As :func:`quorumlog.log.reading.reader.read_records`, for batches in memory."""
+    taken: list[Batch] = []
+    record_count = 0
+    for batch in batches:
+        record_count += batch.header.record_count
+        if taken and (
+            batch.header.base_offset >= end_offset
+            or (max_records is not None and record_count > max_records)
+        ):
+            break
+        taken.append(batch)
+    kept = [batch for batch in taken if batch.header.kind is Kind.RECORDS]
+    return Fetched(join_batches(kept), taken[-1].header.next_offset)

@@ -1,0 +1,1 @@
+"""The files of one segment: their names, header, mark, index and encryption."""

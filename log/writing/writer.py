@@ -1,0 +1,406 @@
+"""Writes, syncs, seals and truncates segment files.
+
+Runs only on the flushing thread. Each step can be repeated after an error, or after the exception
+of a signal handler. For this reason, the result of a step is stored by one statement without a
+call. The interpreter runs signal handlers only at calls, loops and returns.
+"""
+
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from quorumlog.errors import InvariantViolation
+from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
+from quorumlog.log.format.batch import HEADER_SIZE, Batch, BatchHeader
+from quorumlog.log.memory.pending import (
+    AppendWork,
+    Limits,
+    RemakeWork,
+    RollWork,
+    TruncateWork,
+    Work,
+)
+from quorumlog.log.opening.interrupted_operations import remake_segment
+from quorumlog.log.opening.recovery import Recovered
+from quorumlog.log.segments.cipher import SegmentCipher
+from quorumlog.log.segments.disk_errors import (
+    SyncFailed,
+    is_full,
+    is_interruption,
+    lacks_descriptor,
+)
+from quorumlog.log.segments.index_files import remove_time_index, seal_of, write_index
+from quorumlog.log.segments.mark import Mark, MarkPages
+from quorumlog.log.segments.paths import index_path_of, parent_of
+from quorumlog.log.segments.segment import (
+    DATA_START,
+    PREALLOCATION_STEP_BYTES,
+    Segment,
+    first_mark,
+    reserve_segment,
+    write_first_pages,
+)
+from quorumlog.log.segments.segment_header import SegmentHeader
+from quorumlog.log.segments.sparse_index import SparseIndex
+from quorumlog.ports import Disk, File
+from quorumlog.types import Buffer, Index, Offset
+
+_MAX_STEP_BYTES: Final = 16 * 1024 * 1024
+_SMALL_WRITE_BYTES: Final = 32 * 1024
+_ZEROS: Final = memoryview(bytes(64 * 1024))
+"""Zeros that are written after a small write."""
+
+
+class SegmentWriter:
+    """Writes the segment at the end of the log.
+
+    Attributes:
+        next_index: the index after the last written batch.
+        synced_index: all batches through this index are on stable storage.
+        is_space_short: the last write could not reserve as much disk space as it wanted.
+        is_synced: all writes are synced.
+        durable_start: the start offset in the mark on stable storage.
+        done: the last completed work.
+    """
+
+    def __init__(self, disk: Disk, found: Recovered, config: LogConfig) -> None:
+        """``found`` is the result of recovery. Everything in the last segment is synced.
+
+        With fsync ``always``, zeros are written after each small write. The first write into
+        preallocated space makes the next fdatasync wait for a transaction of the file system, while
+        overwriting zeros does not. With a sync for every 10 KB, this saves a third of the time.
+        """
+        segment, last = found.segments[-1], found.last
+        self._disk = disk
+        self._segment = segment
+        self._file = found.file
+        self._marks = found.marks
+        self._position = segment.end
+        self._allocated_bytes = found.file.size_bytes()
+        self._fills_ahead = config.fsync == FSYNC_ALWAYS
+        self._filled_bytes = segment.end
+        self._preallocation_limit = DATA_START + config.segment_bytes
+        self._keys = config.keys
+        self._encryption: tuple[Segment, SegmentCipher] | None = None
+        self._last = last
+        self._limits = Limits(found.commit_floor, found.start_offset)
+        self.next_index = last.next_index
+        self.synced_index = Index(last.next_index - 1)
+        self.is_synced = True
+        self.is_space_short = False
+        self.durable_start = found.start_offset
+        self.done: Work | None = None
+
+    @property
+    def next_offset(self) -> Offset:
+        """The offset after the last written record."""
+        return self._last.next_offset
+
+    def perform(self, work: Work, limits: Limits) -> None:
+        """Perform one piece of work. ``limits`` are the values for marks.
+
+        Raises:
+            SyncFailed: see there.
+            OSError: another error. The work is undone or incomplete, and can be repeated.
+        """
+        self._limits = limits
+        if isinstance(work, AppendWork):
+            self.append(work)
+        elif isinstance(work, RollWork):
+            self._roll(work)
+        elif isinstance(work, RemakeWork):
+            self._remake(work)
+        else:
+            self._truncate(work)
+
+    def sync(self, limits: Limits) -> None:
+        """Sync all writes, then store them in the mark, which becomes durable with the next
+        sync."""
+        self._limits = limits
+        if not self.is_synced:
+            self._sync(self._file)
+            self.synced_index = Index(self.next_index - 1)
+            self._store_mark()
+            self.is_synced = True
+
+    def sync_mark(self, limits: Limits) -> None:
+        """As ``sync``, and make the mark durable too."""
+        self.sync(limits)
+        # Sync before storing the mark again. Without it, a power failure could tear both slots.
+        self._sync(self._file)
+        self._store_mark()
+        self._sync(self._file)
+        self.durable_start = self._start(self._last.next_offset)
+
+    def finish(self, limits: Limits, index: SparseIndex | None) -> None:
+        """Sync, free preallocated space, mark the log as closed, and close the file."""
+        try:
+            self.sync(limits)
+            self._sync(self._file)
+            self._store_mark(is_closed=True)
+            self._file.truncate(self._position)
+            self._sync(self._file)
+            if index is not None and len(index):
+                self._write_index(self._segment, index, self._position)
+        finally:
+            self._file.close()
+
+    def abandon(self) -> None:
+        """Close the file without changing it."""
+        self._file.close()
+
+    def append(self, work: AppendWork) -> None:
+        """As ``perform``. This work stores no mark, so it needs no limits."""
+        if work.segment is not self._segment or work.position != self._position:
+            raise InvariantViolation(
+                f"{work.segment.path}: cannot write at {work.position}, because "
+                f"{self._segment.path} ends at {self._position}"
+            )
+        buffers: list[Buffer] = []
+        end = work.position
+        for batch in work.batches if work.segment.key_id is None else self._encrypted(work):
+            buffers += batch.head, batch.body
+            end += HEADER_SIZE + len(batch.body)
+        if end > self._allocated_bytes:
+            self._allocate(self._file, end)
+        filled_bytes = self._filled_bytes
+        if end >= filled_bytes:
+            filled_bytes = end
+            if self._fills_ahead and end - work.position <= _SMALL_WRITE_BYTES:
+                zeros = _ZEROS[: max(self._allocated_bytes - end, 0)]
+                buffers.append(zeros)
+                filled_bytes += len(zeros)
+        self.is_synced = False
+        try:
+            self._file.write_at(work.position, buffers)
+        except OSError:
+            # The file may contain complete batches of this write, which may never be written again.
+            self._file.truncate(work.position)
+            self._allocated_bytes = self._filled_bytes = work.position
+            raise
+        self._filled_bytes = filled_bytes
+        last = work.batches[-1].header
+        next_index = Index(last.index + last.index_count)
+        self._position, self._last, self.next_index, self.done = end, last, next_index, work
+
+    def _encrypted(self, work: AppendWork) -> Iterable[Batch]:
+        """The batches in their stored form.
+
+        They are encrypted again each time. So no nonce is used twice if a write is repeated.
+        """
+        segment = work.segment
+        if self._encryption is None or self._encryption[0] is not segment:
+            cipher = SegmentCipher.open(self._keys, segment.header, segment.path)
+            if cipher is None:
+                raise InvariantViolation(f"{segment.path}: its header names no key")
+            self._encryption = segment, cipher
+        return map(self._encryption[1].encrypt, work.batches)
+
+    def _allocate(self, file: File, needed_bytes: int) -> None:
+        """Reserve space in growing steps. If the disk is full, reserve only what is needed."""
+        step_bytes = min(max(self._position, PREALLOCATION_STEP_BYTES), _MAX_STEP_BYTES)
+        wanted_bytes = min(needed_bytes + step_bytes, max(needed_bytes, self._preallocation_limit))
+        try:
+            file.allocate(wanted_bytes)
+        except OSError as error:
+            if not is_full(error):
+                raise
+            self.is_space_short = True
+            wanted_bytes = needed_bytes
+            file.allocate(wanted_bytes)
+        else:
+            self.is_space_short = False
+        self._allocated_bytes = wanted_bytes
+
+    def _roll(self, work: RollWork) -> None:
+        try:
+            self._make_segment(work)
+        except OSError:
+            # The work may be cancelled instead of repeated, and must not leave a file within the
+            # log.
+            self._remove(work.segment.path)
+            raise
+
+    def _make_segment(self, work: RollWork) -> None:
+        # Reserve the space first. Then a full disk leaves the old segment open and unchanged.
+        file = reserve_segment(self._disk, work.segment.path)
+        try:
+            self._seal(work)
+            header = work.segment.header
+            mark = self._first_mark(header)
+            marks = write_first_pages(file, header, mark, lambda: self._sync(file))
+            self._sync_directory()
+        except BaseException:
+            file.close()
+            raise
+        self._adopt(work, self._last, file, marks, DATA_START)
+
+    def _remake(self, work: RemakeWork) -> None:
+        segment = work.segment
+        mark = self._first_mark(segment.header)
+        file, marks = remake_segment(self._disk, segment.path, segment.header, mark)
+        self._adopt(work, self._last, file, marks, DATA_START)
+
+    def _seal(self, work: RollWork) -> None:
+        """Make the old segment durable, and let its file end with the last batch.
+
+        The header of the next segment is written afterwards. So if that exists, the old segment is
+        complete.
+        """
+        self.sync(self._limits)
+        self._file.truncate(work.end)
+        self._sync(self._file)
+        self._allocated_bytes = work.end
+        work.sealed.mark = self._mark()
+        self._write_index(work.sealed, work.index, work.end)
+
+    def _write_index(self, segment: Segment, index: SparseIndex, end: int) -> None:
+        """Write the index file of a segment that ends at ``end``. If this fails, the file is
+        rebuilt later."""
+        with suppress(OSError):
+            seal = seal_of(segment.header, self.next_index - 1, end)
+            write_index(self._disk, segment.path, index, seal)
+
+    def _truncate(self, work: TruncateWork) -> None:
+        """Lower the mark first, then remove data from the end. So a crash always leaves a prefix of
+        the log."""
+        self.sync(self._limits)
+        file, marks = self._file, self._marks
+        if work.segment is not self._segment:
+            file, marks = self._disk.open(work.segment.path), MarkPages()
+            marks.load(file)
+        try:
+            self._cut(work, file, marks)
+        except BaseException:
+            if file is not self._file:
+                file.close()
+            raise
+        self._adopt(work, work.before, file, marks, work.position)
+
+    def _cut(self, work: TruncateWork, file: File, marks: MarkPages) -> None:
+        self._sync(file)
+        marks.store(file, self._mark_behind(work.before, work.position))
+        self._sync(file)
+        for number in reversed(range(len(work.removed))):
+            path = work.removed[number].path
+            if number:
+                self._update_limits(work.removed[number - 1].path)
+            remove_time_index(self._disk, path)
+            self._remove(index_path_of(path))
+            self._remove(path)
+            self._sync_directory()
+        had_times = remove_time_index(self._disk, work.segment.path)
+        if self._remove(index_path_of(work.segment.path)) or had_times:
+            self._sync_directory()
+        file.truncate(work.position)
+        self._sync(file)
+
+    def _update_limits(self, path: str) -> None:
+        """Update the mark of a sealed segment that is about to become the last one.
+
+        Its limits are those of the time when it was sealed. If a crash happens before this segment
+        is removed too, the log must not go back to them.
+        """
+        try:
+            file = self._disk.open(path)
+        except FileNotFoundError:
+            return
+        try:
+            marks = MarkPages()
+            mark = marks.load(file)
+            if mark is not None:
+                floor = Index(min(self._limits.commit_floor, mark.index))
+                self._sync(file)
+                marks.store(
+                    file,
+                    replace(mark, commit_floor=floor, start_offset=self._start(mark.next_offset)),
+                )
+                self._sync(file)
+        finally:
+            file.close()
+
+    def _adopt(
+        self,
+        work: RollWork | TruncateWork | RemakeWork,
+        last: BatchHeader,
+        file: File,
+        marks: MarkPages,
+        position: int,
+    ) -> None:
+        """Continue after batch ``last`` in the segment of ``work``. This completes the work."""
+        before = self._file
+        next_index = last.next_index
+        synced_index = Index(next_index - 1)
+        start_offset = self._start(last.next_offset)
+        allocated_bytes = file.size_bytes()
+        (
+            (self._segment, self._file, self._marks, self._last, self.done),
+            (self._position, self._filled_bytes, self._allocated_bytes, self.is_synced),
+            (self.next_index, self.synced_index, self.durable_start),
+        ) = (
+            (work.segment, file, marks, last, work),
+            (position, position, allocated_bytes, True),
+            (next_index, synced_index, start_offset),
+        )
+        if before is not file:
+            before.close()
+
+    def _floor(self, next_index: int) -> Index:
+        return Index(min(self._limits.commit_floor, next_index - 1))
+
+    def _start(self, next_offset: int) -> Offset:
+        """The start offset for a mark. Records may be deleted before this replica has written them,
+        if other replicas have committed them. Then the last durable start offset is used."""
+        start_offset = self._limits.start_offset
+        return start_offset if start_offset <= next_offset else self.durable_start
+
+    def _mark(self) -> Mark:
+        """The mark of the written batches, which are synced."""
+        return self._mark_behind(self._last, self._position)
+
+    def _first_mark(self, header: SegmentHeader) -> Mark:
+        return first_mark(header, self._floor(header.first_index), self._start(header.base_offset))
+
+    def _mark_behind(self, last: BatchHeader, position: int, *, is_closed: bool = False) -> Mark:
+        next_index = last.index + last.index_count
+        next_offset = Offset(last.base_offset + last.record_count)
+        return Mark(
+            Index(next_index - 1),
+            position,
+            next_offset,
+            last.term,
+            last.timestamp_ms,
+            self._floor(next_index),
+            self._start(next_offset),
+            is_closed=is_closed,
+        )
+
+    def _store_mark(self, *, is_closed: bool = False) -> None:
+        mark = self._mark_behind(self._last, self._position, is_closed=is_closed)
+        self._marks.store(self._file, mark)
+
+    def _remove(self, path: str) -> bool:
+        """Remove a file. Return whether it existed."""
+        try:
+            self._disk.remove(path)
+        except FileNotFoundError:
+            return False
+        return True
+
+    def _sync(self, file: File) -> None:
+        try:
+            file.sync()
+        except OSError as error:
+            if is_interruption(error):
+                raise
+            raise SyncFailed(str(error)) from error
+
+    def _sync_directory(self) -> None:
+        try:
+            self._disk.sync_directory(parent_of(self._segment.path))
+        except OSError as error:
+            # Without a file descriptor, the directory was not opened, so no fsync has failed.
+            if is_interruption(error) or lacks_descriptor(error):
+                raise
+            raise SyncFailed(str(error)) from error

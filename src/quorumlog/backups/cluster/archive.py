@@ -1,0 +1,249 @@
+"""The backups of one cluster in a bucket.
+
+=========================  =====================================================================
+``logs/ID/GROUP-NUMBER``   an object that the backup ID has written. It never changes
+``logs/ID/pack-NUMBER``    the same, with small parts of many logs
+``backups/ID.json.gz``     the manifest of a complete backup, which is written last
+``unfinished/ID.json.gz``  how far a backup has come, so that the next one can continue there
+``damaged/ID/NAME``        empty: a part was found to be damaged, so the next backup replaces it
+=========================  =====================================================================
+
+A backup uses only objects of the one before it, and newer ones. So the oldest backup that is kept
+tells which older objects are needed. Objects with other names are never changed.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Final, TypeVar
+
+from quorumlog.backups.cluster.manifest import (
+    ANOTHER_BACKUP,
+    DAMAGED,
+    Manifest,
+    ObjectCopy,
+    ObjectList,
+    Position,
+    Stored,
+    backup_of,
+    decode_list,
+    is_id,
+    marked_by,
+    time_of,
+)
+from quorumlog.backups.cluster.repeating import repeated
+from quorumlog.errors import Conflict, Corrupt, NotFound
+from quorumlog.ports import Bucket
+from quorumlog.runtime.tasks import for_each
+
+T = TypeVar("T")
+
+COMPLETE: Final = "backups"
+UNFINISHED: Final = "unfinished"
+_SUFFIX: Final = ".json.gz"
+
+
+class Archive:
+    """A request that fails is repeated for ``timeout_s``, and then raises Unavailable."""
+
+    def __init__(self, bucket: Bucket, location: str, timeout_s: float) -> None:
+        self.location = location
+        self._bucket = bucket
+        self._timeout_s = timeout_s
+
+    # -- manifests -----------------------------------------------------------------------------
+
+    async def ids(self, folder: str = COMPLETE) -> list[str]:
+        """The oldest first."""
+        found = await self._retry(partial(self._bucket.list, folder))
+        names = (each.name.removeprefix(f"{folder}/") for each in found)
+        ids = (name.removesuffix(_SUFFIX) for name in names if name.endswith(_SUFFIX))
+        return sorted(filter(is_id, ids))
+
+    async def load(self, backup: str, folder: str = COMPLETE) -> Manifest:
+        """Raises NotFound, and as :meth:`Manifest.decode`."""
+        name = _name_of(folder, backup)
+        try:
+            data = await self._retry(partial(self._bucket.get, name))
+        except FileNotFoundError:
+            raise NotFound(f"{self.location} has no backup {backup}") from None
+        return Manifest.decode(data, f"{self.location}/{name}")
+
+    async def with_copies(
+        self, manifest: Manifest, earlier: Manifest | None = None, *, skips_damage: bool = False
+    ) -> Manifest:
+        """Read the lists of a backup, so that ``objects()`` has the copies from object storage.
+
+        Args:
+            earlier: a result of this method, whose lists need not be read again.
+            skips_damage: a damaged list stays empty, instead of raising Corrupt.
+        """
+        known = (each for log in earlier.logs.values() for each in log.lists) if earlier else ()
+        copies = {each.stored: each.copies for each in known if each.copies}
+
+        async def read(listed: ObjectList) -> None:
+            try:
+                copies[listed.stored] = await self.copies_in(listed)
+            except Corrupt:
+                if not skips_damage:
+                    raise
+
+        lists = (each for log in manifest.logs.values() for each in log.lists)
+        await for_each([each for each in lists if each.stored not in copies], read)
+        logs = {
+            group: log.with_lists(it._replace(copies=copies.get(it.stored, ())) for it in log.lists)
+            for group, log in manifest.logs.items()
+        }
+        return replace(manifest, logs=logs)
+
+    async def copies_in(self, listed: ObjectList) -> tuple[ObjectCopy, ...]:
+        """Raises Corrupt."""
+        return decode_list(await self.get(listed.stored), f"{self.location}/{listed.stored.name}")
+
+    async def save_progress(self, manifest: Manifest) -> None:
+        """One attempt."""
+        await self._bucket.put(_name_of(UNFINISHED, manifest.id), manifest.encode())
+
+    async def publish(self, manifest: Manifest, known: Sequence[str]) -> None:
+        """Make the backup complete.
+
+        Raises:
+            Conflict: the complete backups are not only those that were ``known`` at its start. The
+                other backup may delete objects that this one needs.
+        """
+        name, expected = _name_of(COMPLETE, manifest.id), {*known, manifest.id}
+        if expected.issuperset(await self.ids()):
+            await self._retry(partial(self._bucket.put, name, manifest.encode()))
+            # Of two backups that end at the same time, at least one sees the other now.
+            if expected.issuperset(await self.ids()):
+                return
+            await self._delete([name])
+        raise Conflict(
+            f"another backup to {self.location} has ended during this one, which is discarded: "
+            "run one at a time"
+        )
+
+    async def forget_progress(self, backups: Iterable[str]) -> None:
+        await self._delete(_name_of(UNFINISHED, each) for each in backups)
+
+    # -- objects -------------------------------------------------------------------------------
+
+    async def sizes(self) -> dict[str, int]:
+        """Of all objects with batches or states."""
+        found = await self._retry(partial(self._bucket.list, "logs"))
+        return {name: size_bytes for name, size_bytes in found if backup_of(name)}
+
+    async def write(self, name: str, data: bytes) -> None:
+        await self._retry(partial(self._bucket.put, name, data))
+
+    async def put(self, name: str, data: bytes, end: Position) -> Stored:
+        await self.write(name, data)
+        return Stored.of(name, data, end)
+
+    async def copy_from(self, source: Bucket, source_name: str, name: str) -> bool:
+        """Copy an object inside the store. False: the store cannot do that."""
+        return await self._retry(partial(self._bucket.copy_from, source, source_name, name))
+
+    async def get(self, stored: Stored) -> bytes:
+        """Raises Corrupt if the part is missing or has changed."""
+        if stored.position is None:
+            data = await self._read(stored.name)
+        else:
+            data = await self._read(stored.name, stored.position, stored.size_bytes)
+        checked = self._checked(stored, data)
+        if isinstance(checked, Corrupt):
+            raise checked
+        return checked
+
+    async def get_parts(self, parts: Sequence[Stored]) -> dict[Stored, bytes | Corrupt]:
+        """Read parts of one object with one request. Each result is its bytes or its damage."""
+        whole = await self._read(parts[0].name)
+        results = {}
+        for stored in parts:
+            data = whole
+            if whole is not None and stored.position is not None:
+                data = whole[stored.position : stored.position + stored.size_bytes]
+            results[stored] = self._checked(stored, data)
+        return results
+
+    async def _read(
+        self, name: str, position: int = 0, size_bytes: int | None = None
+    ) -> bytes | None:
+        try:
+            return await self._retry(partial(self._bucket.get, name, position, size_bytes))
+        except FileNotFoundError:
+            return None
+
+    def _checked(self, stored: Stored, data: bytes | None) -> bytes | Corrupt:
+        got = "no such object"
+        if data is not None:
+            found = Stored.of(stored.name, data, stored.end, stored.position)
+            if found == stored:
+                return data
+            got = f"{found.size_bytes} bytes with checksum {found.crc:#010x}"
+        expected = f"{stored.size_bytes} bytes with checksum {stored.crc:#010x}"
+        path = f"{self.location}/{stored.name}"
+        return Corrupt(path, stored.position or 0, expected, got, ANOTHER_BACKUP)
+
+    async def damage_marks(self) -> list[str]:
+        """``Stored.mark`` of all parts that were found to be damaged."""
+        return [each.name for each in await self._retry(partial(self._bucket.list, DAMAGED))]
+
+    async def set_damage_mark(self, stored: Stored, *, is_damaged: bool) -> None:
+        """One attempt, because the caller may be allowed only to read."""
+        if is_damaged:
+            await self._bucket.put(stored.mark, b"")
+        else:
+            await self._bucket.delete(stored.mark)
+
+    # -- dropping ------------------------------------------------------------------------------
+
+    async def drop_before(
+        self, time_ms: int, backups: Sequence[str], objects: Iterable[str]
+    ) -> list[str]:
+        """Delete those of ``backups`` that no restore to ``time_ms`` or later needs, and return
+        their ids. Delete the ``objects`` that only they or abandoned backups have used.
+
+        The last two backups always stay, so a wrong clock cannot leave only a new one.
+
+        Raises:
+            Corrupt: the manifest or a list of the oldest backup to keep is damaged. Nothing was
+                deleted.
+        """
+        # A restore to a time begins with a backup that had ended by then. An id has its start.
+        old = [each for each in backups[:-1] if time_of(each) <= time_ms] or backups[:1]
+        oldest = await self.load(old[-1])
+        if oldest.created_ms > time_ms and len(old) > 1:
+            oldest = await self.load(old[-2])
+        dropped = [each for each in backups if each < oldest.id]
+        needed = {each.name for each in (await self.with_copies(oldest)).objects()}
+        # One that has overlapped the oldest does not continue it, and may use other objects.
+        for later in backups[len(dropped) + 1 :]:
+            manifest = await self.load(later)
+            if manifest.previous >= oldest.id:
+                break
+            needed.update(each.name for each in (await self.with_copies(manifest)).objects())
+        # The manifests first, so that every backup that can be listed is complete.
+        await self._delete(_name_of(COMPLETE, each) for each in dropped)
+
+        def is_unused(name: str) -> bool:
+            return "" < backup_of(name) < oldest.id and name not in needed
+
+        await self._delete(filter(is_unused, objects))
+        await self._delete(it for it in await self.damage_marks() if is_unused(marked_by(it)))
+        return dropped
+
+    async def _delete(self, names: Iterable[str]) -> None:
+        async def delete(name: str) -> None:
+            # A locked object would otherwise delay every backup.
+            request = partial(self._bucket.delete, name)
+            await repeated(request, self._timeout_s, repeats_refusal=False)
+
+        await for_each(names, delete)
+
+    async def _retry(self, request: Callable[[], Awaitable[T]]) -> T:
+        return await repeated(request, self._timeout_s)
+
+
+def _name_of(folder: str, backup: str) -> str:
+    return f"{folder}/{backup}{_SUFFIX}"

@@ -1,0 +1,83 @@
+"""Tells which records from object storage a backup lacks, without restoring it.
+
+Since release 0.4 the manifest says so. A backup of release 0.3 has none of these records, and only
+the states of its partitions show that they existed.
+"""
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.backups.cluster.archive import Archive
+from quorumlog.backups.cluster.calls import name_of
+from quorumlog.backups.cluster.catalogs import catalog_in_backup
+from quorumlog.backups.cluster.manifest import Manifest, Offsets, lacking_text
+from quorumlog.backups.cluster.objects import can_decrypt, key_of
+from quorumlog.backups.cluster.point import Point
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.errors import NotFound, StorageError
+from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.runtime.tasks import for_each
+from quorumlog.types import METADATA_GROUP, GroupId
+
+
+@dataclass(frozen=True, slots=True)
+class Lacking:
+    """
+    Attributes:
+        lines: one for each partition that lacks records.
+        unchecked: why it is not known whether the backup lacks any, or empty.
+    """
+
+    lines: Sequence[str] = ()
+    unchecked: str = ""
+
+
+class LackingSearch:
+    """Call :meth:`of` for the newest backup first, which saves most reads for the earlier ones."""
+
+    def __init__(self, archive: Archive, keys: KeyRing | None) -> None:
+        self._archive = archive
+        self._keys = keys
+        self._never_uploaded: set[GroupId] = set()
+        """A partition keeps its catalog for ever, so these had none in earlier backups either."""
+        self._names: dict[GroupId, str] = {}
+
+    async def of(self, manifest: Manifest) -> Lacking:
+        """Raises Corrupt, Unavailable."""
+        point = Point(self._archive, self._keys, manifest.point_ms, manifest, ())
+        is_readable = can_decrypt(manifest.key_check, self._keys)
+        holes: dict[GroupId, Sequence[Offsets]] = {
+            group: entry.uploaded.lacking
+            for group, entry in manifest.logs.items()
+            if entry.uploaded is not None and entry.uploaded.lacking
+        }
+        suspects = [] if manifest.knows_uploads else self._suspects_in(manifest)
+        if suspects and not is_readable:
+            return Lacking(
+                unchecked="release 0.3 has not copied records from object storage: to see whether "
+                f"there were any, add the file with key {key_of(manifest.key_check)!r} as --keys"
+            )
+
+        async def examine(group: GroupId) -> None:
+            entry = manifest.logs[group]
+            catalog = await catalog_in_backup(entry, point.read)
+            if catalog is None:
+                self._never_uploaded.add(group)
+            elif catalog.start_offset < entry.start.next_offset:
+                holes[group] = [Offsets(catalog.start_offset, entry.start.next_offset)]
+
+        await for_each(suspects, examine)
+        unnamed = holes.keys() - self._names.keys()
+        if unnamed:
+            metadata = MetadataState()  # without it, partitions have only numbers
+            with suppress(StorageError, NotFound):
+                metadata, _ = await point.metadata()
+            self._names.update((group, name_of(metadata, group)) for group in unnamed)
+        return Lacking([lacking_text(self._names[group], holes[group]) for group in sorted(holes)])
+
+    def _suspects_in(self, manifest: Manifest) -> list[GroupId]:
+        """The logs whose first records may have been in object storage."""
+        excluded = self._never_uploaded | {METADATA_GROUP}
+        logs = manifest.logs.items()
+        return [group for group, log in logs if log.start.next_offset and group not in excluded]

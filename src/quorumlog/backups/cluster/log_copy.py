@@ -1,0 +1,141 @@
+"""Brings the copy of one log up to date, with the batches that the previous backup lacks.
+
+All replicas have the same committed batches, so a copy continues at any leader. Compaction does no
+harm either: the copy is then like a follower that has not compacted its beginning yet. But it must
+begin again if it may have missed a tombstone, because it would keep the older record of that key.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from itertools import takewhile
+from typing import Final
+
+from quorumlog.backups.cluster.calls import Read
+from quorumlog.backups.cluster.manifest import LogEntry, Position, Stored
+from quorumlog.backups.cluster.objects import batches_of_state, continuing, is_compacted
+from quorumlog.errors import Unavailable
+from quorumlog.log.format.batch import Batch, iterate_batches
+from quorumlog.log.state_snapshot import decode_snapshot
+from quorumlog.protocol._pb.backup_pb2 import ReadLogResponse
+
+CHUNK_BYTES: Final = 16 * 1024 * 1024
+"""An object ends with the response that reaches this size."""
+
+SMALL_BYTES: Final = 1024 * 1024
+MAX_SMALL_CHUNKS: Final = 16
+"""With this many small chunks at its end, a copy joins some, so that manifests stay small."""
+
+_MAX_ATTEMPTS: Final = 20
+
+Store = Callable[[Position, Sequence[Batch], Position], Awaitable[Stored]]
+"""Writes an object with the batches between two positions."""
+
+
+class LogCopy:
+    """
+    Attributes:
+        entry: what is stored so far, or None. It is complete after :meth:`update`.
+    """
+
+    def __init__(self, previous: LogEntry | None, store: Store) -> None:
+        self.entry = previous
+        self._store = store
+        self._has_state = False
+
+    async def update(self, read: Read, name: str, *, is_deleted: bool = False) -> None:
+        """Copy at least the batches that were committed before the call.
+
+        The state is that of the first call, so that the cut of a restore does not pass it.
+        """
+        for _ in range(_MAX_ATTEMPTS):
+            last_index = None
+            if self.entry is None or not self._has_state or is_deleted:
+                self.entry, last_index = await self._begin(read)
+                self._has_state = True
+            if await self._append(self.entry, read, last_index, is_deleted):
+                return
+            self.entry = None
+        raise Unavailable(
+            f"the records of {name} are deleted faster than they can be copied: raise its "
+            "retention, or use a faster connection"
+        )
+
+    async def _begin(self, read: Read) -> tuple[LogEntry, int]:
+        """Return what can stay of the entry, with a new state, and the index to reach."""
+        old = self.entry and _without_small_chunks(self.entry)
+        found = await read(old.end.next_index if old else 0, True)
+        origin = found.origin
+        start = Position(
+            origin.start_index, origin.base_offset, origin.prev_term, origin.prev_timestamp_ms
+        )
+        if old is None or not _continues(old, old.end, found) or _is_bloated(old, found):
+            entry = LogEntry(start, horizon_offset=found.horizon_offset)
+        else:
+            chunks = tuple(each for each in old.chunks if each.end.next_index > start.next_index)
+            entry = replace(old, start=max(old.start, start), chunks=chunks, kept_until_ms=0)
+        if entry.start.next_index > 1:
+            entry = replace(entry, exact_ms=found.last_timestamp_ms)
+        return replace(entry, state=await self._state(found.state, entry.state)), found.last_index
+
+    async def _state(self, encoded: bytes, previous: Stored | None) -> Stored | None:
+        if not encoded:
+            return None
+        state = decode_snapshot(encoded, "the state from the node")
+        end = Position(state.index + 1, state.next_offset, state.term, state.timestamp_ms)
+        if previous is not None and previous.end == end:
+            return previous
+        return await self._store(end, batches_of_state(encoded), end)
+
+    async def _append(
+        self, entry: LogEntry, read: Read, last_index: int | None, is_deleted: bool
+    ) -> bool:
+        """Copy the batches after ``entry``. False: the log does not continue it."""
+        end, is_continued = entry.end, bool(entry.chunks)
+        batches: list[Batch] = []
+        size_bytes = 0
+        while last_index is None or end.next_index <= last_index:
+            found = await read(end.next_index, False)
+            last_index = found.last_index if last_index is None else last_index
+            new = list(continuing(end, iterate_batches(found.batches)))
+            if not _continues(entry, end, found) or (not new and end.next_index <= last_index):
+                return False
+            if any(map(is_compacted, new)):
+                if is_deleted and is_continued:
+                    return False  # a closed replica does not tell which tombstones are gone
+                # The copy needs the records that have replaced others, and the command for it.
+                last_index = found.last_index
+                entry = replace(entry, exact_ms=found.last_timestamp_ms)
+            batches += new
+            size_bytes += len(found.batches)
+            end = Position.after(new[-1].header) if new else end
+            if batches and (size_bytes >= CHUNK_BYTES or end.next_index > last_index):
+                chunk = await self._store(entry.end, batches, end)
+                entry = self.entry = replace(entry, chunks=(*entry.chunks, chunk))
+                batches, size_bytes = [], 0
+        return True
+
+
+def _continues(entry: LogEntry, end: Position, found: ReadLogResponse) -> bool:
+    """Whether the log has the same batch before ``end``, and all tombstones that the copy needs."""
+    is_same = found.HasField("prev_term") and found.prev_term == end.term
+    return is_same and found.tombstones_before <= max(end.next_offset, entry.horizon_offset)
+
+
+def _is_bloated(entry: LogEntry, found: ReadLogResponse) -> bool:
+    """Whether the copy mostly has records that compaction has removed from the log."""
+    size_bytes = sum(each.size_bytes for each in entry.chunks)
+    return bool(found.size_bytes) and size_bytes > 2 * found.size_bytes + SMALL_BYTES
+
+
+def _without_small_chunks(entry: LogEntry) -> LogEntry:
+    """Leave out the last chunks if there are too many small ones. They are copied again as one."""
+    small = list(takewhile(lambda each: each.size_bytes < SMALL_BYTES, reversed(entry.chunks)))
+    if len(small) < MAX_SMALL_CHUNKS:
+        return entry
+    # A chunk joins the later ones only if it is not much larger than they are together. So a batch
+    # is copied a few times, and not with every join until its chunk has become large.
+    count, joined_bytes = 2, small[0].size_bytes + small[1].size_bytes
+    while count < len(small) and small[count].size_bytes <= 2 * joined_bytes:
+        joined_bytes += small[count].size_bytes
+        count += 1
+    return replace(entry, chunks=entry.chunks[:-count])

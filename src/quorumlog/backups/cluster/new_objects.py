@@ -1,0 +1,138 @@
+"""Writes the history of a restored partition to the bucket of the new cluster.
+
+All nodes of a partition do this by themselves, possibly at the same time. They get the same names
+and the same catalog, because even the encryption depends only on the key and the content.
+"""
+
+import hashlib
+import hmac
+from collections.abc import Sequence
+from itertools import count
+from typing import Final
+
+from quorumlog.backups.cluster.objects import has_active_key
+from quorumlog.backups.cluster.partition import PartitionAtPoint
+from quorumlog.backups.cluster.pieces import Piece
+from quorumlog.broker.tiering.catalog import Catalog, partition_folder
+from quorumlog.broker.tiering.objects import (
+    Block,
+    Extent,
+    decode_head,
+    encode_blocks,
+    encode_extents,
+    encode_page,
+    extent_of_object,
+)
+from quorumlog.broker.tiering.registry import Registry
+from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig
+from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.runtime.tasks import for_each
+from quorumlog.types import GroupId, Offset
+
+PAGE_OBJECTS: Final = TieringConfig().page_objects
+
+
+async def write_objects(
+    storage: ObjectStorage, cluster_id: str, group: GroupId, partition: PartitionAtPoint
+) -> Catalog:
+    """Store the pieces of ``partition``, at least one, and return their catalog. Objects that an
+    earlier attempt or another node has written are not written again.
+
+    Raises:
+        StorageError: a piece is damaged.
+        Unavailable
+    """
+    await Registry(storage, cluster_id).add_partition(group, partition.name)
+    return await _NewObjects(storage, partition_folder(cluster_id, group), partition).write()
+
+
+def fingerprint_of(keys: KeyRing | None) -> bytes:
+    """Differs between keys with which the objects would get different names."""
+    if keys is None or not keys.active:
+        return b""
+    return hmac.digest(_active_key(keys), f"quorumlog restore {keys.active}".encode(), "sha256")
+
+
+class _NewObjects:
+    def __init__(self, storage: ObjectStorage, folder: str, partition: PartitionAtPoint) -> None:
+        self._storage = storage
+        self._keys = storage.config.keys
+        self._folder = folder
+        self._partition = partition
+        empty = Catalog.before_first(Offset(partition.first_offset), PAGE_OBJECTS)
+        self._empty = empty._replace(folders=((0, folder),))
+        self._existing: set[str] = set()
+
+    async def write(self) -> Catalog:
+        history = self._partition.history()
+        self._existing = set(await self._storage.names_in(self._folder))
+        extents: dict[int, Extent | None] = {}
+
+        async def write_one(number: int) -> None:
+            extents[number] = await self._write_object(number, history[number])
+
+        await for_each(range(len(history)), write_one)
+        catalog = self._empty
+        for extent in filter(None, (extents[number] for number in range(len(history)))):
+            before, catalog = catalog, catalog.with_object(self._folder, extent)
+            if catalog.recent_page > before.recent_page:
+                page = encode_page(before.recent, self._keys)
+                await self._storage.put(catalog.page_name(before.recent_page), page)
+        return catalog
+
+    async def _write_object(self, number: int, source: Piece | Block) -> Extent | None:
+        """None: it is the last one, and the local log has all its batches."""
+        if isinstance(source, Block):
+            return await self._write_blocks(number, [source])
+        is_whole = source.end.next_offset <= self._partition.log.start.next_offset
+        name = self._name_of_copy(number, source)
+        if is_whole and name in self._existing:
+            raw = await self._storage.get(name, 0, source.head_bytes)
+            head = decode_head(raw, name, self._keys, source.head_crc)
+            return extent_of_object(raw, head.extents)
+        data, blocks = await source.read()
+        raw = data[: source.head_bytes]
+        if is_whole and has_active_key(raw, self._keys):
+            await self._storage.put(name, data)
+            return extent_of_object(raw, [each.extent for each in blocks])
+        if not is_whole:
+            blocks = self._partition.within_history(blocks)
+        return await self._write_blocks(number, blocks) if blocks else None
+
+    async def _write_blocks(self, number: int, blocks: Sequence[Block]) -> Extent:
+        data, extent = encode_blocks(blocks, _for_content(self._keys, blocks))
+        name = self._empty.object_name(number, extent)
+        if name not in self._existing:
+            await self._storage.put(name, data)
+        return extent
+
+    def _name_of_copy(self, number: int, piece: Piece) -> str:
+        """A name has only the offsets and the checksum of an extent."""
+        extent = Extent._make([0] * len(Extent._fields))._replace(
+            base_offset=Offset(piece.base_offset),
+            next_offset=Offset(piece.end.next_offset),
+            crc=piece.head_crc,
+        )
+        return self._empty.object_name(number, extent)
+
+
+def _for_content(keys: KeyRing | None, blocks: Sequence[Block]) -> KeyRing | None:
+    """The active key, with a salt and nonces that are a keyed hash of ``blocks``. As in a synthetic
+    IV (RFC 5297), a nonce is only ever repeated for the same bytes."""
+    if keys is None or not keys.active:
+        return None
+    key = _active_key(keys)
+    digest = hmac.new(key, b"quorumlog restored object %d " % len(blocks), "sha256")
+    for block in blocks:
+        digest.update(encode_extents([block.extent._replace(size_bytes=len(block.batches))]))
+        digest.update(block.batches)
+    seed, numbers = digest.digest(), count()
+
+    def derived_bytes(size_bytes: int) -> bytes:
+        return hashlib.shake_256(seed + b"%d" % next(numbers)).digest(size_bytes)
+
+    return KeyRing(keys.active, {keys.active: key}, derived_bytes)
+
+
+def _active_key(keys: KeyRing) -> bytes:
+    return keys.key(keys.active) or b""

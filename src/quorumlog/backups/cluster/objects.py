@@ -1,0 +1,108 @@
+"""The bytes of an object: the header of a segment, and batches as that segment would store them.
+
+So an object is encrypted as a segment is. A state is stored as the bodies of COMMAND batches.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from quorumlog.backups.cluster.manifest import Position
+from quorumlog.broker.tiering.objects import decode_head
+from quorumlog.errors import KeyMissing, ProtocolError, WrongKey
+from quorumlog.log.format.batch import (
+    MAX_BODY_BYTES,
+    SPARSE,
+    Batch,
+    Draft,
+    Kind,
+    gap_batch,
+    iterate_batches,
+    join_batches,
+)
+from quorumlog.log.segments.cipher import SegmentCipher
+from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
+from quorumlog.log.state_snapshot import StateSnapshot, decode_snapshot
+from quorumlog.types import Index, Offset, Term
+
+
+def encode_object(start: Position, batches: Sequence[Batch], keys: KeyRing | None) -> bytes:
+    index, offset, term, timestamp_ms = start
+    plain = SegmentHeader(Index(index), Offset(offset), Term(term), timestamp_ms, 0)
+    cipher, header = SegmentCipher.create(keys, plain)
+    stored = batches if cipher is None else [cipher.encrypt(batch) for batch in batches]
+    return header.encode() + join_batches(stored)
+
+
+def decode_object(data: bytes, name: str, keys: KeyRing | None) -> list[Batch]:
+    """Raises KeyMissing, WrongKey, Corrupt, ProtocolError."""
+    cipher = SegmentCipher.open(keys, decode_segment_header(data, name), name)
+    batches = iterate_batches(memoryview(data)[HEADER_BYTES:])
+    return list(batches) if cipher is None else [cipher.decrypt(it, name, 0) for it in batches]
+
+
+def batches_of_state(state: bytes) -> list[Batch]:
+    return [
+        Draft.of(state[at : at + MAX_BODY_BYTES], kind=Kind.COMMAND).stamp(at, 0, 0, 0)
+        for at in range(0, len(state), MAX_BODY_BYTES)
+    ]
+
+
+def state_in(batches: Iterable[Batch], name: str) -> StateSnapshot:
+    """The inverse of :func:`batches_of_state`. Raises StorageError."""
+    return decode_snapshot(b"".join(batch.body for batch in batches), name)
+
+
+def has_active_key(head: bytes, keys: KeyRing | None) -> bool:
+    """Whether an object of the bucket with this ``head`` is encrypted as ``keys`` would do it."""
+    name = "" if keys is None else keys.active
+    key = keys.key(name) if keys is not None and name else None
+    try:
+        cipher = decode_head(head, "", None if key is None else KeyRing(name, {name: key})).cipher
+    except (KeyMissing, WrongKey):
+        return False
+    return (cipher is None) == (key is None)
+
+
+def new_key_check(keys: KeyRing | None) -> str:
+    return encode_object(Position(), [], keys).hex()
+
+
+def key_of(key_check: str) -> str:
+    """The name of the key of a backup. Empty: it is not encrypted."""
+    stamp = decode_segment_header(bytes.fromhex(key_check), "the manifest").key
+    return "" if stamp is None else stamp.key_id
+
+
+def can_decrypt(key_check: str, keys: KeyRing | None) -> bool:
+    try:
+        decode_object(bytes.fromhex(key_check), "the manifest", keys)
+    except (KeyMissing, WrongKey):
+        return False
+    return True
+
+
+def is_compacted(batch: Batch) -> bool:
+    return batch.header.kind is Kind.GAP or bool(batch.header.flags & SPARSE)
+
+
+def continuing(start: Position, batches: Iterable[Batch]) -> Iterator[Batch]:
+    """The ``batches`` from ``start`` on. Replicas have different gaps, so one may be shortened.
+
+    Raises:
+        ProtocolError: at the first batch that does not continue the log.
+    """
+    index, offset = Index(start.next_index), Offset(start.next_offset)
+    for found in batches:
+        batch, header = found, found.header
+        if header.next_index <= start.next_index:
+            continue
+        if header.index < index and header.kind is Kind.GAP and header.next_offset >= offset:
+            indexes, records = header.next_index - index, header.next_offset - offset
+            batch = gap_batch(index, indexes, offset, records, header.term, header.timestamp_ms)
+        elif (header.index, header.base_offset) != (index, offset):
+            raise ProtocolError(
+                f"expected batch {index} at offset {offset}, got {header.index} at "
+                f"{header.base_offset}"
+            )
+        index, offset = header.next_index, header.next_offset
+        yield batch

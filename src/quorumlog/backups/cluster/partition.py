@@ -1,0 +1,333 @@
+"""Decides what a restore makes of one partition: its local log, and the objects before it.
+
+The local log is one that a node has had at the time of the restore's point, so it needs no more
+disk space than the original. For a point between two backups, that log may exist only in objects of
+the later one. Then the restore reads them once to find where the local log began.
+"""
+
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+from quorumlog.backups.cluster.catalogs import (
+    Starts,
+    batch_without_catalog,
+    catalog_in_backup,
+)
+from quorumlog.backups.cluster.manifest import (
+    LogEntry,
+    Offsets,
+    Position,
+    holes_in,
+    lacking_text,
+)
+from quorumlog.backups.cluster.pieces import (
+    WITHOUT_THEM,
+    Piece,
+    UploadedPart,
+    find_originals,
+    piece_of,
+    unreadable,
+)
+from quorumlog.backups.cluster.point import LogAtPoint, Point
+from quorumlog.broker.partition.snapshot import PartitionState
+from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.broker.tiering.objects import Block, Extent
+from quorumlog.errors import Corrupt, NotFound
+from quorumlog.log.filtering.matching import NO_TIMES
+from quorumlog.log.format.batch import Batch, gap_batch, iterate_batches, join_batches
+from quorumlog.log.state_snapshot import StateSnapshot
+from quorumlog.types import GroupId, Index, Offset, Term
+
+_MAX_NAMED: Final = 10
+"""The partitions that a refusal names."""
+
+
+class PartitionAtPoint:
+    """Call :meth:`survey` first. Then read all :meth:`parts`, and then the :meth:`state`.
+
+    Attributes:
+        log: the local log.
+        has_uploads: records before ``log`` were in the bucket, so it needs a last command.
+        first_offset: the records before it are deleted.
+        pieces: have the records from ``first_offset`` up to ``log``, except for ``lacking``.
+        lacking: names the records that the partition had, and that cannot be restored.
+        shortfalls: names the other ways in which the result may have less than the point.
+        holes: the offsets of those records, as far as they are before ``log``.
+        failure: why an original in the bucket could not be used, or empty.
+    """
+
+    def __init__(self, point: Point, group: GroupId, name: str) -> None:
+        self.name = name
+        self.log = LogAtPoint(point, group, name)
+        self.has_uploads = False
+        self.first_offset = 0
+        self.pieces: Sequence[Piece] = ()
+        self.lacking: list[str] = []
+        self.shortfalls: list[str] = []
+        self.holes: Sequence[Offsets] = ()
+        self.failure = ""
+        self._point = point
+        self._group = group
+        self._notes: list[str] = []
+        self._is_readable: dict[Piece, bool] = {}
+
+    @property
+    def notes(self) -> list[str]:
+        return [*self._notes, *self.lacking, *self.shortfalls]
+
+    async def survey(self) -> None:
+        """Find out what the restore will get. It changes nothing.
+
+        Raises:
+            NotFound, Corrupt, StorageError, Unavailable
+        """
+        uploads = {}
+        for entry in self.log.entries:
+            if (part := await self._uploaded_part(entry)) is not None:
+                uploads[entry] = part
+                self.failure = self.failure or part.failure
+        if not uploads:
+            self.shortfalls += await LogAtPoint(self._point, self._group, self.name).foresee()
+            return
+        self.log = LogAtPoint(self._point, self._group, self.name, uploads)
+        scanned = LogAtPoint(self._point, self._group, self.name, uploads)
+        starts, origins = await _scan(scanned)
+        self.lacking = scanned.lacking
+        self.shortfalls += scanned.notes
+        if scanned.lost_index > starts.last_index:
+            self._notes.append(
+                f"{self.name}: has all records, but its checkpoints may be from an earlier time, "
+                "because some commands were in neither a backup nor object storage"
+            )
+        if starts.catalog is not None:
+            self.first_offset = starts.catalog.start_offset
+            rewritten = [it for it in uploads if await self._is_rewritten(it, starts.catalog)]
+            self._choose(uploads, rewritten, origins)
+
+    async def parts(self) -> AsyncIterator[list[Batch]]:
+        async for batches in self.log.parts():
+            yield [batch_without_catalog(each) for each in batches]
+
+    async def state(self) -> StateSnapshot | None:
+        """None: the nodes replay the log. A state with a catalog does not fit its new commands."""
+        state = await self.log.state()
+        if state is None or PartitionState.decode(state.state).catalog is not None:
+            return None
+        return state
+
+    def within_history(self, blocks: Iterable[Block]) -> list[Block]:
+        """The ``blocks`` of the last piece, without the batches that the local log has."""
+        start, kept = self.log.start, []
+        for block in blocks:
+            if block.extent.next_index <= start.next_index:
+                kept.append(block)
+                continue
+            earlier = list(_before(start, iterate_batches(block.batches)))
+            if earlier:
+                last = earlier[-1].header
+                extent = block.extent._replace(
+                    next_offset=last.next_offset,
+                    next_index=last.next_index,
+                    last_timestamp_ms=last.timestamp_ms,
+                )
+                kept.append(Block(extent, join_batches(earlier)))
+        return kept
+
+    def history(self) -> list[Piece | Block]:
+        """The ``pieces``, and after each one that is followed by lacking records, a block with a
+        gap. Readers pass it as they pass the records that compaction has removed."""
+        found: list[Piece | Block] = []
+        next_offsets = [*(each.base_offset for each in self.pieces[1:]), self.log.start.next_offset]
+        for piece, next_offset in zip(self.pieces, next_offsets, strict=False):
+            found.append(piece)
+            if piece.end.next_offset < next_offset:
+                found.append(_gap_block(piece.end, next_offset))
+        return found
+
+    async def _uploaded_part(self, entry: LogEntry) -> UploadedPart | None:
+        """None: the records before ``entry`` were deleted."""
+        point, end_offset = self._point, entry.start.next_offset
+        if not end_offset:
+            return None
+        catalog, failure = None, ""
+        pieces: list[Piece] = []
+        if entry.uploaded is not None:
+            start_offset = entry.uploaded.start_offset
+            pieces = await self._copies_in(entry)
+        else:
+            # Release 0.3 does not note in the manifest that there is a catalog.
+            catalog = await catalog_in_backup(entry, point.read)
+            if catalog is None:
+                return None
+            start_offset = catalog.start_offset
+            if point.knows_uploads(self._group, entry):
+                start_offset = end_offset  # the objects were deleted during the backup
+        offsets = Offsets(start_offset, end_offset)
+        holes = holes_in(offsets, (each.offsets for each in pieces))
+        if holes and point.storage is not None:
+            catalog = catalog or await catalog_in_backup(entry, point.read)
+            if catalog is not None:
+                originals, failure = await find_originals(point.storage, catalog, holes)
+                pieces += await self._usable(originals)
+        return UploadedPart(offsets, sorted(pieces, key=lambda each: each.end), failure)
+
+    async def _copies_in(self, entry: LogEntry) -> list[Piece]:
+        point = self._point
+        pieces: list[Piece] = []
+        for listed in entry.lists:
+            # The records of a damaged list then count as lacking.
+            with suppress(Corrupt):
+                copies = await point.archive.copies_in(listed)
+                pieces += (piece_of(each, point.archive, point.keys) for each in copies)
+        return await self._usable(pieces)
+
+    async def _usable(self, pieces: Sequence[Piece]) -> list[Piece]:
+        """With ``allow_missing``, damage must be known before the restore plans its objects.
+        Otherwise it ends the restore, so reading everything twice would be of no use."""
+        if not self._point.allow_missing:
+            return list(pieces)
+        unread = [each for each in pieces if each not in self._is_readable]
+        failed = await unreadable(unread)
+        self._is_readable.update((each, each not in failed) for each in unread)
+        return [each for each in pieces if self._is_readable[each]]
+
+    async def _is_rewritten(self, entry: LogEntry, at_point: Catalog) -> bool:
+        """Whether an erasure has replaced objects between the point and the copy ``entry``."""
+        if entry == self.log.base and not self.log.is_base_later:
+            return False
+        at_end = await catalog_in_backup(entry, self._point.read) or at_point
+        # The last pass of a backup copies objects after the end of the log.
+        copied = 0 if entry.uploaded is None else entry.uploaded.generation
+        return max(at_end.generation.number, copied) > at_point.generation.number
+
+    def _choose(
+        self,
+        uploads: Mapping[LogEntry, UploadedPart],
+        rewritten: Sequence[LogEntry],
+        origins: list[Position],
+    ) -> None:
+        """Choose the start of the local log among ``origins``, and the pieces before it. The
+        pieces of the ``rewritten`` copies may lack records that the partition had at the point."""
+        log, first_offset = self.log, self.first_offset
+        if log.base is not None and log.base in uploads:
+            # Retention may have deleted objects while the backup was running.
+            self.first_offset = max(first_offset, uploads[log.base].offsets.start)
+            if log.is_base_later and first_offset < self.first_offset:
+                deleted = Offsets(first_offset, self.first_offset)
+                self.shortfalls.append(
+                    f"{self.name}: left out the offsets {deleted}, which were deleted during the "
+                    "next backup"
+                )
+        if log.base in rewritten:
+            self.shortfalls.append(
+                f"{self.name}: may lack records that were erased during the next backup"
+            )
+        # Of two pieces with the same offsets, the older one has what was erased after the point.
+        offered = _pieces_in(uploads.values())
+        self.holes = self._holes_before(log.start, offered)
+        # Records that only the chunks of a backup have must stay in the local log.
+        exact = _pieces_in(part for entry, part in uploads.items() if entry not in rewritten)
+        exact_holes = self._holes_before(log.start, exact)
+        if origins and self._holes_before(origins[-1], exact) == exact_holes:
+            log.begin_at(origins[-1])
+        self.has_uploads = first_offset < log.start.next_offset
+        self.pieces = _covering(offered, self.first_offset, log.start)
+        lacking = sorted([*self.holes, *self._lost_commands(uploads)])
+        if lacking:
+            self.lacking.append(lacking_text(self.name, lacking))
+        if self.pieces:
+            self.first_offset = max(self.first_offset, self.pieces[0].base_offset)
+
+    def _lost_commands(self, entries: Iterable[LogEntry]) -> set[Offsets]:
+        """The places of objects with only commands that a backup lacks. No hole shows them."""
+        lacking = (each for entry in entries if entry.uploaded for each in entry.uploaded.lacking)
+        first, end = self.first_offset, self.log.start.next_offset
+        return {each for each in lacking if each.is_empty and first < each.end <= end}
+
+    def _holes_before(self, origin: Position, offered: Sequence[Piece]) -> list[Offsets]:
+        chosen = _covering(offered, self.first_offset, origin)
+        wanted = Offsets(self.first_offset, origin.next_offset)
+        return holes_in(wanted, (each.offsets for each in chosen))
+
+
+def check_complete(point: Point, partitions: Iterable[PartitionAtPoint]) -> None:
+    """Raise NotFound if records cannot be restored, unless the operator has allowed that."""
+    incomplete = [each for each in partitions if each.lacking]
+    if not incomplete or point.allow_missing:
+        return
+    lines = [line for each in incomplete for line in each.lacking]
+    named = "; ".join(lines[:_MAX_NAMED])
+    if len(lines) > _MAX_NAMED:
+        named += f"; and {len(lines) - _MAX_NAMED} more"
+    advice = "If the old cluster's bucket still has them, name it with --object-storage"
+    if point.storage is not None:
+        failure = next((each.failure for each in incomplete if each.failure), "")
+        advice = (
+            f"They cannot be read from the given bucket either{f' ({failure})' if failure else ''}"
+            ": check that it is that of the old cluster, and that --keys has the keys of its nodes"
+        )
+    raise NotFound(
+        f"nothing was restored, because backup {point.last.id} is incomplete: {named}. {advice}. "
+        f"{WITHOUT_THEM}"
+    )
+
+
+async def _scan(log: LogAtPoint) -> tuple[Starts, list[Position]]:
+    """Read ``log`` from its state on. Return its starts, and the places at which it could begin."""
+    state = await log.first_state()
+    starts = Starts(state)
+    if state is not None and state.index >= log.start.next_index:
+        log.begin_at(Position(state.index + 1, state.next_offset, state.term, state.timestamp_ms))
+    ends = []
+    async for batches in log.parts():
+        starts.add(batches)
+        ends.append(log.end)
+    # A log has to contain the command that repeats the state of the batches before it.
+    origins = [
+        each
+        for each in ends
+        if each.next_offset <= starts.local_offset and each.next_index <= starts.last_index
+    ]
+    return starts, origins
+
+
+def _pieces_in(parts: Iterable[UploadedPart]) -> list[Piece]:
+    return sorted((piece for part in parts for piece in part.pieces), key=lambda each: each.end)
+
+
+def _covering(offered: Sequence[Piece], first_offset: int, origin: Position) -> list[Piece]:
+    """Pieces that do not overlap, for the batches from ``first_offset`` up to ``origin``."""
+    chosen: list[Piece] = []
+    for piece in offered if first_offset < origin.next_offset else ():
+        if piece.base_offset > origin.next_offset:
+            break
+        if not chosen:
+            is_needed = piece.end.next_offset > first_offset
+            is_needed = is_needed and piece.base_offset < origin.next_offset
+        else:
+            end = chosen[-1].end
+            follows = end.next_offset <= piece.base_offset and end < piece.end
+            is_needed = follows and end.next_index < origin.next_index
+        if is_needed:
+            chosen.append(piece)
+    return chosen
+
+
+def _before(end: Position, batches: Iterable[Batch]) -> Iterator[Batch]:
+    """The batches before ``end``. Erasure may have joined those on both sides of it into a gap."""
+    for batch in batches:
+        header = batch.header
+        if header.next_index <= end.next_index:
+            yield batch
+        elif header.index < end.next_index:
+            indexes, records = end.next_index - header.index, end.next_offset - header.base_offset
+            place = header.index, indexes, header.base_offset, records
+            yield gap_batch(*place, header.term, end.timestamp_ms)
+
+
+def _gap_block(start: Position, next_offset: int) -> Block:
+    index, offset, time_ms = Index(start.next_index), Offset(start.next_offset), start.timestamp_ms
+    gap = gap_batch(index, 1, offset, next_offset - offset, Term(0), time_ms)
+    place = offset, Offset(next_offset), gap.header.next_index, time_ms
+    return Block(Extent(*place, *NO_TIMES, 0, 0, 0, 0), join_batches([gap]))

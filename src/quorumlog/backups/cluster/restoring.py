@@ -1,0 +1,249 @@
+"""Restores one node of a new cluster from the backups in a bucket.
+
+Every node downloads all logs, and computes the same cut and the same further batches from them and
+from the plan. So the nodes start with equal replicas, and copy nothing from each other.
+Records that were in object storage go to the bucket of the new cluster, and not to the disks.
+"""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import closing
+from dataclasses import replace
+from typing import Any, Final
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.backups.cluster.calls import name_of
+from quorumlog.backups.cluster.catalogs import last_command
+from quorumlog.backups.cluster.new_objects import fingerprint_of, write_objects
+from quorumlog.backups.cluster.partition import PartitionAtPoint, check_complete
+from quorumlog.backups.cluster.plan import Plan
+from quorumlog.backups.cluster.point import LogAtPoint, Point
+from quorumlog.backups.new_cluster import GROUPS, NewCluster
+from quorumlog.backups.restore import RestoredNode, restore_copies
+from quorumlog.backups.selection import Backups
+from quorumlog.broker.metadata.deleted import DeletedTopic, is_staged
+from quorumlog.broker.metadata.model import PartitionInfo
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.partition.machine import PartitionMachine
+from quorumlog.broker.partition.producers import ProducerMemory
+from quorumlog.broker.reconcilers.cleaning.producer_memory import remembered_batches
+from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.errors import ConfigError
+from quorumlog.log.backup.destination import Destination
+from quorumlog.log.backup.key_files import KeyFiles
+from quorumlog.log.backup.left_out import LeftOut
+from quorumlog.log.backup.log_building import extend_log
+from quorumlog.log.config import LogConfig
+from quorumlog.log.log import Log
+from quorumlog.log.state_snapshot import save_snapshot
+from quorumlog.ports import Clock, Disk
+from quorumlog.protocol.topic_config import UNSET, TopicConfig
+from quorumlog.runtime.tasks import for_each
+from quorumlog.types import METADATA_GROUP, GroupId
+
+_DOWNLOAD: Final = "download"
+
+
+async def restore_cluster(
+    point: Point,
+    plan: Plan,
+    disk: Disk,
+    destination: Destination,
+    keys: KeyFiles | None,
+    on_start: Callable[[Sequence[str], bool], None] = lambda shortfalls, has_objects: None,
+    on_end: Callable[[RestoredNode], None] = lambda restored: None,
+) -> RestoredNode:
+    """Write the data directory of a node to ``destination``, and finish that. Disk work blocks.
+
+    Args:
+        on_start: is called when nothing can refuse the restore any more, before the first write.
+            It gets a line for everything that will be left out, and whether objects will be copied.
+        on_end: is called with the result before the directory gets its name, and may refuse it.
+
+    Raises:
+        NotFound: the backups do not reach back to the point, or lack records.
+        ConfigError: they have records from object storage, and ``point`` has no bucket.
+        Corrupt, Unavailable, StorageError, OSError
+    """
+    clock, download = _StoppedClock(plan.restore_ms), f"{destination.path}/{_DOWNLOAD}"
+    metadata, metadata_log = await point.metadata()
+    kept, notes = _deleted_topics(point, metadata)
+    topics = [*metadata.topics(), *(each.topic for each in kept)]
+    # A partition that is newer than the only backup has no copy, and the restore says so.
+    settings = {
+        each.group: topic.config
+        for topic in topics
+        for each in topic.partitions
+        if point.later or point.has(each.group)
+    }
+    partitions = {it: PartitionAtPoint(point, it, name_of(metadata, it)) for it in sorted(settings)}
+    await for_each(partitions.values(), PartitionAtPoint.survey)
+    check_complete(point, partitions.values())
+    await _check_bucket(point, partitions.values())
+    if metadata_log.notes:
+        notes += [*metadata_log.notes, *await _notes_on_later_topics(point, metadata)]
+    shortfalls = [line for it in partitions.values() for line in (*it.lacking, *it.shortfalls)]
+    on_start([*notes, *shortfalls], any(each.pieces for each in partitions.values()))
+
+    async def copy(group: GroupId) -> None:
+        directory, config = f"{download}/{GROUPS}/{group}", _log_config(settings[group], keys)
+        await _download(partitions[group], disk, directory, config, clock)
+
+    disk.make_directory(f"{download}/{GROUPS}")
+    await for_each(partitions, copy)
+
+    nodes = [each.node_id for each in plan.of_all_nodes]
+    cluster = NewCluster(disk, clock, LogConfig(keys=keys), destination.path, nodes, plan.node_id)
+    with_uploads = {group: each for group, each in partitions.items() if each.has_uploads}
+    for group, partition in with_uploads.items():
+        history = group, partition.first_offset, partition.log.start, partition.pieces
+        cluster.agree_on(repr(history).encode() + fingerprint_of(keys))
+    logs = {METADATA_GROUP: metadata_log} | {it: each.log for it, each in partitions.items()}
+    backups, end = _Downloaded(disk, download, point, logs), metadata_log.end.origin
+    restored = restore_copies(disk, backups, cluster, clock, keys, (metadata, end), kept)
+    disk.remove_directory(download)
+
+    # The objects come last, because their folder has the id of the new cluster.
+    for group, partition in with_uploads.items():
+        if disk.exists(cluster.path_of(group)):
+            catalog = None
+            if partition.pieces and point.storage is not None:
+                catalog = await write_objects(point.storage, cluster.cluster_id, group, partition)
+            _add_catalog(disk, cluster.path_of(group), settings[group], keys, clock, catalog)
+    notes += [note for each in partitions.values() for note in each.notes]
+    is_whole = not any(each.lacking for each in partitions.values())
+    restored = replace(
+        restored,
+        notes=(*sorted(notes), *restored.notes),
+        is_consistent=restored.is_consistent and is_whole,
+        left_out=tuple(
+            LeftOut(
+                each.name, hole.start, hole.end, "were in object storage, and not in the backup"
+            )
+            for each in partitions.values()
+            for hole in each.holes
+        ),
+    )
+    on_end(restored)
+    disk.sync_directory(destination.path)
+    destination.finish()
+    return restored
+
+
+def _deleted_topics(point: Point, metadata: MetadataState) -> tuple[list[DeletedTopic], list[str]]:
+    """Those that can be brought back after the restore, and notes on the others."""
+    kept, notes = [], []
+    for deleted in (each for each in metadata.deleted_topics() if not is_staged(each.topic)):
+        if all(point.has(each.group) for each in deleted.topic.partitions):
+            kept.append(deleted)
+            notes += point.notes_on_deleted(deleted.topic)
+        else:
+            notes.append(f"{deleted.topic.name}: this deleted topic is not in the backup")
+    return kept, notes
+
+
+async def _notes_on_later_topics(point: Point, metadata: MetadataState) -> list[str]:
+    """If ``metadata`` is from before the point: name the topics that may be lacking for that."""
+    later, _ = await replace(point, earlier=point.last, later=()).metadata()
+    return [
+        f"{topic.name}: the result lacks this topic or some of its partitions, which may have "
+        f"existed at that time. `quorumlog topic restore` brings it from backup {point.last.id}"
+        for topic in later.topics()
+        if any(metadata.group(each.group) is None for each in topic.partitions)
+    ]
+
+
+async def _check_bucket(point: Point, partitions: Iterable[PartitionAtPoint]) -> None:
+    names = [each.name for each in partitions if each.pieces]
+    if not names:
+        return
+    if point.storage is None:
+        raise ConfigError(
+            f"nothing was restored, because {names[0]}{' and others' if names[1:] else ''} had "
+            "records in object storage: add --object-storage with the bucket of the new cluster. "
+            "It can be a folder that all its nodes share"
+        )
+    # Wrong credentials should not show only after the download of all logs.
+    await point.storage.names_in(f"{point.last.cluster_id}/nodes")
+
+
+def _log_config(settings: TopicConfig, keys: KeyFiles | None) -> LogConfig:
+    if settings.segment_bytes == UNSET:
+        return LogConfig(keys=keys)
+    return LogConfig(keys=keys, segment_bytes=settings.segment_bytes)
+
+
+async def _download(
+    partition: PartitionAtPoint, disk: Disk, directory: str, config: LogConfig, clock: Clock
+) -> None:
+    origin = partition.log.start.origin
+    async for batches in partition.parts():
+        extend_log(disk, directory, config, clock, origin, batches)
+    if not disk.exists(directory):
+        extend_log(disk, directory, config, clock, origin, [])
+    if (state := await partition.state()) is not None:
+        save_snapshot(disk, directory, state)
+
+
+def _add_catalog(
+    disk: Disk,
+    directory: str,
+    settings: TopicConfig,
+    keys: KeyFiles | None,
+    clock: Clock,
+    catalog: Catalog | None,
+) -> None:
+    """Append the command that tells what became of the records before the log."""
+    config = _log_config(settings, keys)
+    max_batches = remembered_batches(settings, config.segment_bytes, is_disk_full=False)
+    machine = PartitionMachine(producer_memory=lambda: ProducerMemory(0, max_batches))
+    with closing(Log.open(disk, directory, config, clock, is_complete=True)) as log:
+        for batch in log.batches(log.start_index):
+            machine.apply(batch)
+        draft = last_command(machine, catalog, log.origin)
+        time_ms = log.last_timestamp_ms
+        log.append([draft.stamp(log.next_index, log.last_term, log.end_offset, time_ms)])
+        log.advance_commit_floor(log.last_index)
+
+
+class _Downloaded(Backups):
+    """The logs as the backup of one node that has all partitions."""
+
+    def __init__(
+        self, disk: Disk, path: str, point: Point, logs: Mapping[GroupId, LogAtPoint]
+    ) -> None:
+        entries = point.last.logs
+        manifest: dict[str, Any] = {
+            "cluster_id": point.last.cluster_id,
+            "node_id": "",
+            "started_ms": point.earlier.started_ms if point.earlier else point.time_ms,
+            # The logs of a time between backups have been cut by that time already.
+            "point_ms": 0 if point.later else point.time_ms,
+            "created_ms": point.time_ms,
+            "logs": {
+                str(group): {
+                    "last_term": log.end.term,
+                    "last_index": log.end.next_index - 1,
+                    "point_index": entries[group].point_index if group in entries else 0,
+                }
+                for group, log in logs.items()
+            },
+        }
+        super().__init__(disk, [path], lambda *_: manifest)
+        for group, log in logs.items():
+            self.newest[group] = self.newest[group]._replace(created_ms=log.reached_ms)
+
+    def is_new(self, partition: PartitionInfo) -> bool:
+        return True  # a backup is complete only with all partitions that existed before its point
+
+
+@dataclass(frozen=True, slots=True)
+class _StoppedClock:
+    """The batches that a restore appends must have the same time on all nodes."""
+
+    time_ms: int
+
+    def monotonic_s(self) -> float:
+        return 0.0
+
+    def wall_ms(self) -> int:
+        return self.time_ms

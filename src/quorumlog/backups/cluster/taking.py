@@ -1,0 +1,461 @@
+"""Takes one backup of a cluster.
+
+As the backup of a node does, it makes passes over all logs until one is short, and copies the
+metadata last. So a restore can use the same cut (:mod:`quorumlog.backups.cut`).
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from itertools import count
+from random import Random
+from typing import Final
+
+import quorumlog
+from quorumlog._dataclasses import dataclass
+from quorumlog.backups.cluster.archive import COMPLETE, UNFINISHED, Archive
+from quorumlog.backups.cluster.calls import ClusterCalls, Read, is_transient, name_of
+from quorumlog.backups.cluster.damage import DamageSearch
+from quorumlog.backups.cluster.log_copy import SMALL_BYTES, LogCopy
+from quorumlog.backups.cluster.manifest import (
+    LogEntry,
+    Manifest,
+    Position,
+    Stored,
+    lacking_text,
+    new_id,
+    object_name,
+    pack_name,
+)
+from quorumlog.backups.cluster.object_copy import Copying, ObjectCopies, OpenBucket
+from quorumlog.backups.cluster.objects import can_decrypt, encode_object, key_of, new_key_check
+from quorumlog.backups.cluster.packs import Packer, repack
+from quorumlog.backups.copying import MAX_PASSES, SHORT_PASS_S
+from quorumlog.broker.metadata.deleted import is_staged
+from quorumlog.broker.metadata.levels import LEVEL_0_3, LEVEL_0_4
+from quorumlog.broker.metadata.model import PartitionInfo
+from quorumlog.errors import (
+    ConfigError,
+    Corrupt,
+    NotFound,
+    QuorumlogError,
+    Unavailable,
+    WrongCluster,
+)
+from quorumlog.log.format.batch import Batch
+from quorumlog.log.segments.key_ring import KeyRing
+from quorumlog.protocol._pb import backup_pb2 as pb
+from quorumlog.runtime.tasks import for_each
+from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+
+PROGRESS_S: Final = 30.0
+"""A backup that is killed loses the work of about this time."""
+
+_LAST_PROGRESS_S: Final = 5.0
+_DELETED_ATTEMPTS: Final = 4
+_DELETED_PAUSE_S: Final = 0.25
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """
+    Attributes:
+        keys: encrypts with its active key.
+        is_full: use nothing of earlier backups.
+        keep_s: drop the backups that no restore to this long ago needs. None: drop none.
+        max_age_s: the cluster reports a problem if no further backup follows in this time.
+        open_bucket: lets the store copy objects from the nodes' bucket. None: nodes read them.
+        allow_missing: a backup that lacks records counts for ``max_age_s`` and ``keep_s`` too.
+    """
+
+    keys: KeyRing | None = None
+    is_full: bool = False
+    keep_s: int | None = None
+    max_age_s: int = 0
+    open_bucket: OpenBucket | None = None
+    allow_missing: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Taken:
+    """
+    Attributes:
+        notes: what the backup may lack, and what has failed after it was complete.
+        lacking: the records in object storage that it could not copy, and why.
+    """
+
+    manifest: Manifest
+    dropped: Sequence[str]
+    notes: Sequence[str]
+    lacking: Sequence[str]
+
+
+async def back_up_cluster(
+    calls: ClusterCalls, archive: Archive, options: Options, rng: Random
+) -> Taken:
+    """The backup has everything that was committed before the call.
+
+    Raises:
+        WrongCluster: ``archive`` has backups of another cluster.
+        ConfigError: the data are encrypted, and there is no active key.
+        Unavailable: a partition or the bucket was away for too long. The next call continues.
+        Conflict: another backup has ended meanwhile.
+    """
+    await calls.describe()
+    known, unfinished = await archive.ids(), await archive.ids(UNFINISHED)
+    sizes = await archive.sizes()
+    previous = known[-1] if known else ""
+    complete = await _newest(archive, calls.cluster_id, known, COMPLETE)
+    begun = await _newest(archive, calls.cluster_id, unfinished, UNFINISHED)
+    backup = _Backup(calls, archive, options, previous, complete, rng)
+    base = _base_of(previous, complete, begun)
+    if base is not None and not options.is_full:
+        await backup.continue_from(base, sizes)
+    manifest = await backup.copy()
+    await archive.publish(manifest, known)
+
+    notes, dropped = [*backup.notes.values(), *backup.findings], []
+    lacking = backup.lacking(manifest)
+    is_accepted = not lacking or options.allow_missing
+    try:
+        if not is_accepted:
+            notes.append("this backup does not count for the age that the cluster reports")
+        elif not calls.metadata.has_level(LEVEL_0_3):
+            notes.append("the cluster reports the age of its backups only at feature level 0.3")
+        else:
+            note = pb.NoteBackupRequest(
+                cluster_id=calls.cluster_id, time_ms=manifest.point_ms, max_age_s=options.max_age_s
+            )
+            await calls.call("NoteBackup", note, pb.Done)
+    except QuorumlogError as error:
+        notes.append(f"the cluster has not stored the time of this backup: {error}")
+    try:
+        await archive.forget_progress([*unfinished, *backup.saved])
+    except QuorumlogError as error:
+        notes.append(f"the progress of unfinished backups was not deleted: {error}")
+    try:
+        if options.keep_s is not None and not is_accepted:
+            notes.append("no backup was dropped, because an earlier one may have those records")
+        elif options.keep_s is not None:
+            time_ms = manifest.started_ms - 1000 * options.keep_s
+            dropped = await archive.drop_before(time_ms, [*known, manifest.id], sizes)
+    except QuorumlogError as error:
+        notes.append(f"old objects were not deleted: {error}")
+    return Taken(manifest, dropped, notes, lacking)
+
+
+async def copy_cluster(
+    calls: ClusterCalls, archive: Archive, options: Options, rng: Random
+) -> None:
+    """Take a backup into an empty ``archive`` that is not kept. So the cluster does not count it
+    for the age of its backups. Call ``calls.describe`` first. Raises as :func:`back_up_cluster`."""
+    await archive.publish(await _Backup(calls, archive, options, "", None, rng).copy(), [])
+
+
+async def _newest(
+    archive: Archive, cluster_id: str, backups: Sequence[str], folder: str
+) -> Manifest | None:
+    """The last of ``backups`` whose manifest is intact. Raises WrongCluster."""
+    for backup in reversed(backups):
+        with suppress(Corrupt, NotFound):
+            manifest = await archive.load(backup, folder)
+            if manifest.cluster_id != cluster_id:
+                raise WrongCluster(
+                    f"{archive.location} has backups of cluster {manifest.cluster_id}, and this is "
+                    f"cluster {cluster_id}: name another folder. A restored cluster has a new id"
+                )
+            return manifest
+    return None
+
+
+def _base_of(previous: str, complete: Manifest | None, begun: Manifest | None) -> Manifest | None:
+    """The backup ``previous``, or an unfinished one that continues it. None: there is none, or it
+    is damaged."""
+    if begun is not None and begun.previous == previous:
+        return begun
+    return complete if complete is not None and complete.id == previous else None
+
+
+class _Backup:
+    """
+    Attributes:
+        notes: what the copies of deleted topics may lack.
+        findings: the results of the search for damage in earlier backups.
+        saved: has the id of this backup if it may have saved its progress.
+    """
+
+    def __init__(
+        self,
+        calls: ClusterCalls,
+        archive: Archive,
+        options: Options,
+        previous: str,
+        last: Manifest | None,
+        rng: Random,
+    ) -> None:
+        """``last`` is the newest complete backup whose manifest is intact."""
+        self.notes: dict[GroupId, str] = {}
+        self.findings: list[str] = []
+        self.saved: set[str] = set()
+        self._calls = calls
+        self._archive = archive
+        self._keys = options.keys
+        self._key_name = "" if options.keys is None else options.keys.active
+        self._previous = previous
+        self._last_logs = {} if last is None else last.logs
+        self._id = new_id(calls.time_ms, previous, rng)
+        self._started_ms = self._point_ms = calls.time_ms
+        self._copies: dict[GroupId, LogCopy] = {}
+        self._numbers = count()
+        self._packer = Packer(archive, lambda: pack_name(self._id, next(self._numbers)))
+        self._stored_bytes = 0
+        self._copying = Copying(
+            calls, archive, options.keys, self._new_name, self._store_part, options.open_bucket
+        )
+        self._objects: dict[GroupId, ObjectCopies] = {}
+        self._check_encryption()
+
+    @property
+    def _copied_bytes(self) -> int:
+        return self._stored_bytes + self._copying.copied_bytes
+
+    def lacking(self, manifest: Manifest) -> list[str]:
+        """Name the records in object storage that ``manifest``, the result, does not have."""
+        lines = []
+        for group, entry in manifest.logs.items():
+            if entry.uploaded is not None and entry.uploaded.lacking:
+                failure = self._objects[group].failure or "the bucket has no object with them"
+                name = name_of(self._calls.metadata, group)
+                lines.append(f"{lacking_text(name, entry.uploaded.lacking)}: {failure}")
+        return lines
+
+    async def continue_from(self, base: Manifest, sizes: dict[str, int]) -> None:
+        """Use the copies in ``base`` as far as they are intact, unless the key has changed."""
+        if key_of(base.key_check) and not self._key_name:
+            raise ConfigError(
+                f"the backups in {self._archive.location} are encrypted: add --keys FILE, or "
+                "--full for a backup in clear text"
+            )
+        if key_of(base.key_check) != self._key_name or not can_decrypt(base.key_check, self._keys):
+            return
+        base = await self._archive.with_copies(base, skips_damage=True)
+        search = await DamageSearch.begin(self._archive)
+        try:
+            await search.check_share(base, sizes, self._started_ms)
+        except QuorumlogError as error:
+            self.findings.append(f"the objects of earlier backups were not checked: {error}")
+        damage = search.known_damage(base)
+        if damage:
+            self.findings.append(
+                f"earlier backups have damaged parts, {len(damage)} of which this one does not "
+                f"use any more: {next(iter(damage.values()))}"
+            )
+        logs = {group: entry.without(damage.__contains__) for group, entry in base.logs.items()}
+        used = [each for entry in logs.values() for each in entry.parts]
+        places = await repack(self._archive, self._packer, used, sizes, self._started_ms)
+        self._stored_bytes += sum(each.size_bytes for each in places)
+        for group, entry in logs.items():
+            moved = entry.moved(places)
+            if moved.uploaded is not None:
+                self._objects_of(group).continue_from(moved.uploaded, damage.__contains__)
+            if moved.start.next_offset and not base.knows_uploads:
+                moved = replace(moved, kept_until_ms=0)
+            self._copies[group] = LogCopy(moved, partial(self._store, group))
+
+    async def copy(self) -> Manifest:
+        saving = asyncio.create_task(self._keep_saving())
+        try:
+            try:
+                return await self._copy_in_passes()
+            finally:
+                saving.cancel()
+                await asyncio.wait([saving])
+        except (QuorumlogError, asyncio.CancelledError):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_LAST_PROGRESS_S):
+                    await self._save_progress()
+            raise
+
+    async def _copy_in_passes(self) -> Manifest:
+        loop = asyncio.get_running_loop()
+        await self._make_pass()
+        for _ in range(MAX_PASSES - 1):
+            begin_s, earlier = loop.time(), self._manifest().logs
+            await self._calls.describe()
+            self._point_ms = self._calls.time_ms
+            await self._make_pass()
+            if loop.time() - begin_s < SHORT_PASS_S:
+                break
+        await self._calls.describe()
+        await self._save_lists()
+        await self._packer.flush()
+        manifest = self._manifest()
+        reached = {group: entry.end.next_index - 1 for group, entry in earlier.items()}
+        logs = {
+            group: replace(entry, point_index=reached.get(group, 0))
+            for group, entry in manifest.logs.items()
+        }
+        return replace(manifest, logs=logs)
+
+    async def _make_pass(self) -> None:
+        metadata = self._calls.metadata
+        kept = [each.topic for each in metadata.deleted_topics() if not is_staged(each.topic)]
+        groups = [each.group for topic in (*kept, *metadata.topics()) for each in topic.partitions]
+        for group in self._copies.keys() - {METADATA_GROUP, *groups}:
+            del self._copies[group]
+            self._objects.pop(group, None)
+            self.notes.pop(group, None)
+        await for_each(groups, self._update)
+        await self._update(METADATA_GROUP)
+
+    async def _update(self, group: GroupId) -> None:
+        """The topic may be deleted, brought back or purged at any time."""
+        calls, failures = self._calls, 0
+        copy = self._copies.setdefault(group, LogCopy(None, partial(self._store, group)))
+        while True:
+            self.notes.pop(group, None)
+            name = name_of(calls.metadata, group)
+            if group == METADATA_GROUP or calls.metadata.group(group) is not None:
+                with suppress(NotFound):
+                    return await self._update_with(partial(calls.read, group), group, name)
+            elif not calls.metadata.is_kept(group):
+                del self._copies[group]
+                return None
+            elif await self._update_deleted(group, copy, name):
+                return None
+            elif (failures := failures + 1) == _DELETED_ATTEMPTS:
+                # It must not prevent the backups of all other topics, possibly for a year.
+                self.notes[group] = f"{name} may lack records: no majority of its nodes responds"
+                return None
+            else:
+                await asyncio.sleep(_DELETED_PAUSE_S)
+                await calls.describe()
+
+    async def _update_with(
+        self, read: Read, group: GroupId, name: str, *, is_deleted: bool = False
+    ) -> None:
+        """The log first: what leaves it later stays in the bucket until it is deleted."""
+        copy = self._copies[group]
+        await copy.update(read, name, is_deleted=is_deleted)
+        if group != METADATA_GROUP and copy.entry is not None:
+            await self._objects_of(group).update(read, copy.entry.start.next_offset)
+
+    def _objects_of(self, group: GroupId) -> ObjectCopies:
+        if group not in self._objects:
+            last = self._last_logs.get(group)
+            uploaded = None if last is None else last.uploaded
+            self._objects[group] = ObjectCopies(self._copying, group, uploaded)
+        return self._objects[group]
+
+    async def _update_deleted(self, group: GroupId, copy: LogCopy, name: str) -> bool:
+        """Copy the newest replica that responds. Return whether it has all committed batches."""
+        until_ms, partition = next(
+            (deleted.kept_until_ms, each)
+            for deleted in self._calls.metadata.deleted_topics()
+            for each in deleted.topic.partitions
+            if each.group == group
+        )
+        before = copy.entry
+        was_copied = before is not None and before.kept_until_ms == until_ms
+        if before and was_copied and not self._objects_of(group).lacking(before.start.next_offset):
+            return True
+        ends = await self._ends_of(partition)
+        is_complete = all(
+            2 * len(ends.keys() & voters) > len(voters)
+            for voters in (partition.replicas, partition.target)
+        )
+        node = max(ends, key=ends.__getitem__, default=None)
+        if node is None or (before and ends[node] < (before.end.term, before.end.next_index - 1)):
+            return False
+        try:
+            read = partial(self._calls.read_deleted, node, group)
+            await self._update_with(read, group, name, is_deleted=True)
+        except QuorumlogError as error:
+            if not is_transient(error):
+                raise
+            copy.entry = before  # the new one may lack the batches of its state
+            return False
+        if is_complete and copy.entry is not None:
+            copy.entry = replace(copy.entry, kept_until_ms=until_ms)
+        return is_complete
+
+    async def _ends_of(self, partition: PartitionInfo) -> dict[NodeId, tuple[int, int]]:
+        """The last term and index of the closed replicas that respond."""
+        ends: dict[NodeId, tuple[int, int]] = {}
+        for node in partition.holders:
+            try:
+                found = await self._calls.read_deleted(node, partition.group, 0, True)
+            except QuorumlogError as error:
+                if not is_transient(error):
+                    raise
+            else:
+                ends[node] = found.last_term, found.last_index
+        return ends
+
+    async def _store(
+        self, group: GroupId, start: Position, batches: Sequence[Batch], end: Position
+    ) -> Stored:
+        self._check_encryption()
+        return await self._store_part(group, encode_object(start, batches, self._keys), end)
+
+    async def _store_part(self, group: GroupId, data: bytes, end: Position) -> Stored:
+        # A cluster that can still go back to release 0.3 gets backups which that release reads.
+        if len(data) < SMALL_BYTES and self._calls.metadata.has_level(LEVEL_0_4):
+            stored = await self._packer.add(data, end)
+        else:
+            stored = await self._archive.put(self._new_name(group), data, end)
+        self._stored_bytes += stored.size_bytes
+        return stored
+
+    def _new_name(self, group: GroupId) -> str:
+        self._check_encryption()
+        return object_name(self._id, group, next(self._numbers))
+
+    async def _save_lists(self) -> None:
+        for group, objects in list(self._objects.items()):
+            copy = self._copies.get(group)
+            if copy is not None and copy.entry is not None:
+                await objects.save(copy.entry.start.next_offset)
+
+    def _check_encryption(self) -> None:
+        if self._calls.is_encrypted and not self._key_name:
+            raise ConfigError(
+                "the nodes encrypt their data, so the backup must be encrypted too: add --keys "
+                "FILE with an active key, which `quorumlog log new-key FILE` creates"
+            )
+
+    async def _keep_saving(self) -> None:
+        while True:
+            await asyncio.sleep(PROGRESS_S)
+            await self._save_progress()
+
+    async def _save_progress(self) -> None:
+        if self._copied_bytes:
+            self.saved.add(self._id)
+            with suppress(Unavailable):
+                await self._save_lists()
+                manifest = self._manifest()
+                await self._packer.flush()
+                await self._archive.save_progress(manifest)
+
+    def _manifest(self) -> Manifest:
+        logs: dict[GroupId, LogEntry] = {
+            group: replace(copy.entry, uploaded=self._objects_of(group).saved)
+            for group, copy in sorted(self._copies.items())
+            if copy.entry
+        }
+        return Manifest(
+            id=self._id,
+            previous=self._previous,
+            cluster_id=self._calls.cluster_id,
+            release=quorumlog.__version__,
+            started_ms=self._started_ms,
+            point_ms=self._point_ms,
+            created_ms=max(self._calls.time_ms, self._point_ms),
+            key_check=new_key_check(self._keys),
+            topics=len(self._calls.metadata.topics()),
+            copied_bytes=self._copied_bytes,
+            logs=logs,
+        )

@@ -1,0 +1,133 @@
+"""``client.backup``: copies the data behind a client into a directory that ``file:`` opens.
+
+It is a backup of a cluster into a temporary folder, followed by its restore as one node. So it
+reads through the client's connection, and needs no access to the original's files. All files are
+written by the calling process, with its permissions.
+"""
+
+import asyncio
+import json
+from contextlib import closing
+from functools import partial
+from random import SystemRandom
+from typing import Final
+
+from quorumlog.backups.cluster.archive import Archive
+from quorumlog.backups.cluster.calls import ClusterCalls
+from quorumlog.backups.cluster.plan import Plan
+from quorumlog.backups.cluster.point import Point
+from quorumlog.backups.cluster.restoring import restore_cluster
+from quorumlog.backups.cluster.taking import Options, copy_cluster
+from quorumlog.backups.restore import RestoredNode
+from quorumlog.client.client import AsyncClient
+from quorumlog.embedded.directory import typed_errors
+from quorumlog.embedded.options import key_files
+from quorumlog.errors import ConfigError, OwnedByNode, Unavailable, UnusableDirectory
+from quorumlog.log.backup.destination import Destination
+from quorumlog.log.backup.key_files import KeyFiles
+from quorumlog.net.buckets.folder import FolderBucket
+from quorumlog.protocol.shared_directory import SETTINGS_NAME
+from quorumlog.runtime.cancellation import finish
+from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, ThreadWorker, real_path
+
+_ARCHIVE: Final = "archive"
+_SCHEMES: Final = ("file:", "memory:", "quorumlog://")
+_THREADS: Final = 5
+"""Four for the temporary folder, and one for the restore."""
+
+
+async def back_up_to_directory(
+    client: AsyncClient, target: PathArgument, keys: PathArgument | None
+) -> None:
+    """Implement :meth:`AsyncClient.backup`."""
+    if isinstance(target, str) and target.startswith(_SCHEMES):
+        raise ConfigError(
+            f"path must be the path of a new directory, such as 'copy/', not the address {target!r}"
+        )
+    path = real_path("path", target)
+    key_path = None if keys is None else real_path("keys", keys)
+    calls = ClusterCalls(client, client._request_timeout_s)
+    await calls.describe()
+    with closing(ThreadWorker(_THREADS)) as worker, typed_errors(path):
+        ring = await worker.run(partial(key_files, key_path))
+        _check_can_copy(calls, ring)
+        begun: list[_Copy] = []
+        try:
+            begin = partial(_Copy, path, key_path, ring, worker)
+            copy = await finish(worker.run(begin), begun.append)
+            await finish(worker.run(copy.create_archive))
+            await copy_cluster(calls, copy.archive, Options(keys=ring), SystemRandom())
+            # A restore blocks on the disk, so it gets a thread with an event loop of its own.
+            await finish(worker.run(lambda: asyncio.run(copy.restore())))
+        finally:
+            for each in begun:
+                await finish(worker.run(each.end))
+
+
+def _check_can_copy(calls: ClusterCalls, keys: KeyFiles | None) -> None:
+    if calls.is_encrypted and (keys is None or not keys.active):
+        raise ConfigError(
+            "the data is encrypted, so its backup must be too: pass the path of a key file with an "
+            "active key as `keys`"
+        )
+    for topic in calls.metadata.topics():
+        if topic.config._is_tiered:
+            raise _needs_bucket(f"topic {topic.name!r} moves")
+
+
+def _needs_bucket(subject: str) -> ConfigError:
+    return ConfigError(
+        f"{subject} records to object storage, which a directory cannot hold: use "
+        "`quorumlog cluster backup LOCATION --server ADDRESS`"
+    )
+
+
+class _Copy:
+    """The new directory, which is locked until :meth:`end`. Its methods block."""
+
+    def __init__(
+        self, path: str, key_path: str | None, keys: KeyFiles | None, worker: ThreadWorker
+    ) -> None:
+        self._disk = SystemDisk()
+        self._key_path = key_path
+        self._keys = keys
+        try:
+            self._destination = Destination(self._disk, path, replaces=False)
+        except OwnedByNode as error:
+            raise UnusableDirectory(
+                f"{path} belongs to a store, such as an earlier backup: choose a new directory"
+            ) from error
+        self._draft = self._destination.path
+        folder = f"{self._draft}/{_ARCHIVE}"
+        # A local disk that fails is not worth waiting for.
+        self.archive = Archive(FolderBucket(folder, self._disk, worker), folder, timeout_s=0)
+
+    def create_archive(self) -> None:
+        self._disk.make_directory(self.archive.location)
+
+    async def restore(self) -> None:
+        point = await Point.find(self.archive, self._keys)
+        plan = Plan.new(point.last.id, 0, SystemClock().wall_ms(), 1, SystemRandom())
+        try:
+            await restore_cluster(
+                point, plan, self._disk, self._destination, self._keys, on_end=self._complete
+            )
+        except ConfigError as error:
+            raise _needs_bucket("a topic has moved") from error
+
+    def end(self) -> None:
+        """Remove the directory if it is not complete."""
+        self._destination.__exit__()
+
+    def _complete(self, restored: RestoredNode) -> None:
+        if not restored.is_consistent or restored.left_out:
+            raise Unavailable(
+                f"no backup was made, because the copy is not consistent: try again "
+                f"({'; '.join(restored.notes)})"
+            )
+        self._disk.remove_directory(f"{self._draft}/{_ARCHIVE}")
+        if self._key_path is not None:
+            with closing(self._disk.open(f"{self._draft}/{SETTINGS_NAME}", create=True)) as file:
+                quoted = json.dumps(self._key_path, ensure_ascii=False)
+                file.write_at(0, [f"keys = {quoted}\n".encode()])
+                file.sync()

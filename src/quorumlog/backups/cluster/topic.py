@@ -1,0 +1,211 @@
+"""Restores one topic into a running cluster.
+
+A leader would give the batches new times and offsets. So each replica gets the log itself, while
+the topic is staged (:mod:`quorumlog.broker.backups.staging`).
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import asdict, replace
+from typing import Final
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.api.backup_service import origin_message
+from quorumlog.backups.cluster.calls import ClusterCalls
+from quorumlog.backups.cluster.catalogs import last_command, start_command_in, with_command
+from quorumlog.backups.cluster.fencing import TokenLimit
+from quorumlog.backups.cluster.partition import PartitionAtPoint, check_complete
+from quorumlog.backups.cluster.point import Point, time_text
+from quorumlog.broker.metadata.growth import count_machines, with_target
+from quorumlog.broker.metadata.model import PartitionInfo, Topic
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.partition.machine import PartitionMachine
+from quorumlog.broker.partition.producers import ProducerTable
+from quorumlog.broker.partition.snapshot import PartitionState
+from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.broker.tiering.objects import Block
+from quorumlog.client.client import AsyncClient
+from quorumlog.errors import InvalidArgument, NotFound, QuorumlogError
+from quorumlog.log.format.batch import Batch, Draft, Kind, iterate_batches, join_batches
+from quorumlog.log.state_snapshot import StateSnapshot, encode_snapshot
+from quorumlog.protocol._pb import backup_pb2 as pb
+from quorumlog.protocol.topic_id import text_of, topic_id_of
+from quorumlog.replication.core.members import Members
+from quorumlog.runtime.tasks import for_each
+
+WRITE_BYTES: Final = 2 * 1024 * 1024
+"""A request ends with the batch that reaches this size."""
+
+OBJECT_BYTES: Final = 8 * 1024 * 1024
+"""The same for an object. With its last batch, it has to fit into one request."""
+
+_PURGE_S: Final = 10.0
+
+
+@dataclass(frozen=True, slots=True)
+class RestoredTopic:
+    end_offsets: Sequence[int]
+    notes: Sequence[str]
+
+
+async def restore_topic(
+    client: AsyncClient,
+    calls: ClusterCalls,
+    point: Point,
+    name: str,
+    new_name: str,
+    replicas: int = 0,
+    on_start: Callable[[Sequence[str]], None] = lambda shortfalls: None,
+) -> RestoredTopic:
+    """Create the topic ``new_name`` from the topic ``name`` at ``point``. It appears complete or
+    not at all.
+
+    Args:
+        replicas: 0: as many as it had.
+        on_start: gets a line for everything that will be left out, before the first write.
+
+    Raises:
+        NotFound: the backup does not have the topic, or lacks some of its records.
+        ConfigError: it had records in object storage, and the nodes have none.
+        TopicExists, InvalidArgument, Unavailable, Corrupt
+    """
+    metadata, _ = await point.metadata()
+    topic = with_target(_find(metadata, name, point), count_machines(metadata.nodes()))
+    sources = [
+        PartitionAtPoint(point, it.group, f"{name}/{it.partition}") for it in topic.partitions
+    ]
+    await for_each(sources, PartitionAtPoint.survey)
+    check_complete(point, sources)
+    on_deleted = [] if metadata.has_topic(name) else point.notes_on_deleted(topic)
+    on_start([line for it in sources for line in (*it.lacking, *it.shortfalls)] + on_deleted)
+    await calls.describe()
+    request = pb.StageTopicRequest(
+        name=new_name,
+        partitions=len(topic.partitions),
+        replicas=replicas or topic.target_replicas,
+        config=asdict(topic.config),
+        owner=topic.owner,
+    )
+    first_group = (await calls.call("StageTopic", request, pb.StagedTopic)).first_group
+    await calls.describe()
+    kept = [each for each in calls.metadata.deleted_topics() if each.first_group == first_group]
+    if not kept:
+        raise NotFound("the unfinished topic was purged at once: check that no disk is full")
+    staged = kept[0].topic
+    tokens = TokenLimit(point.last.cluster_id, calls.metadata)
+    try:
+        await for_each(
+            staged.partitions,
+            lambda each: _upload(calls, sources[each.partition], each, tokens),
+        )
+        activation = pb.ActivateTopicRequest(name=new_name, first_group=first_group)
+        await calls.call("ActivateTopic", activation, pb.Done)
+    except (QuorumlogError, asyncio.CancelledError):
+        # It has no effect on a topic that was activated after all.
+        topic_id = text_of(topic_id_of(calls.cluster_id, first_group))
+        with suppress(QuorumlogError, TimeoutError):
+            async with asyncio.timeout(_PURGE_S):
+                await client.purge_topic(staged.name, topic_id=topic_id)
+        raise
+    notes = [note for each in sources for note in each.notes] + tokens.notes + on_deleted
+    return RestoredTopic([each.log.end.next_offset for each in sources], notes)
+
+
+def _find(metadata: MetadataState, name: str, point: Point) -> Topic:
+    """The topic with this name, or else the one that was deleted last."""
+    deleted = [each.topic for each in metadata.deleted_topics() if each.topic.name == name]
+    if metadata.has_topic(name):
+        topic = metadata.topic(name)
+    elif deleted and all(point.has(each.group) for each in deleted[-1].partitions):
+        topic = deleted[-1]
+    else:
+        raise NotFound(
+            f"the backup has no topic {name!r} at {time_text(point.time_ms)}: choose a time at "
+            "which it existed, with --at"
+        )
+    if topic.config.table:
+        raise InvalidArgument(
+            f"{name!r} is a table, whose transactions and leases depend on the rest of its "
+            "cluster: restore the cluster elsewhere, and copy the keys"
+        )
+    return topic
+
+
+async def _upload(
+    calls: ClusterCalls, source: PartitionAtPoint, staged: PartitionInfo, tokens: TokenLimit
+) -> None:
+    log = source.log
+
+    async def write(batches: Sequence[Batch], state: bytes = b"", *, is_last: bool = False) -> None:
+        request = pb.WriteLogRequest(
+            cluster_id=calls.cluster_id,
+            group=staged.group,
+            origin=origin_message(log.start.origin),
+            batches=join_batches(batches),
+            state=state,
+            is_last=is_last,
+        )
+        await for_each(staged.replicas, lambda node: calls.write(node, request))
+
+    catalog = await _upload_objects(calls, source, staged)
+    machine = PartitionMachine()
+    async for part in source.parts():
+        batches = [tokens.of_batch(_without_producer(batch)) for batch in part]
+        for batch in batches if source.has_uploads else ():
+            machine.apply(batch)
+        for each in _in_requests(batches, WRITE_BYTES):
+            await write(each)
+    state = await source.state()
+    index, offset, term, timestamp_ms = log.end
+    drafts = [Draft.of(Members(staged.replicas).encode(), kind=Kind.CONFIG)]
+    if source.has_uploads:
+        drafts.append(last_command(machine, catalog, log.start.origin))
+    await write(
+        [it.stamp(at, term + 1, offset, timestamp_ms) for at, it in enumerate(drafts, index)],
+        encode_snapshot(tokens.of_snapshot(_without_producers(state)), "the state")
+        if state
+        else b"",
+        is_last=True,
+    )
+
+
+async def _upload_objects(
+    calls: ClusterCalls, source: PartitionAtPoint, staged: PartitionInfo
+) -> Catalog | None:
+    """Through a node, which has the bucket and the keys of the running cluster."""
+    catalog = None
+    for each in source.history():
+        blocks = [each] if isinstance(each, Block) else await each.blocks()
+        stored = (it.batches for it in source.within_history(blocks))
+        batches = [_without_producer(it) for data in stored for it in iterate_batches(data)]
+        for part in _in_requests(batches, OBJECT_BYTES):
+            catalog = await calls.write_object(staged, catalog, join_batches(part))
+    return catalog and catalog.starting_at(source.first_offset)
+
+
+def _in_requests(batches: Sequence[Batch], limit_bytes: int) -> Iterator[Sequence[Batch]]:
+    first = size_bytes = 0
+    for end, batch in enumerate(batches, start=1):
+        size_bytes += batch.size_bytes
+        if size_bytes >= limit_bytes or end == len(batches):
+            yield batches[first:end]
+            first, size_bytes = end, 0
+
+
+def _without_producer(batch: Batch) -> Batch:
+    """A producer of the running cluster may have the same id. Its first batches for the new topic
+    would count as duplicates."""
+    header, body = batch.header, batch.body
+    if header.producer_id:
+        header = replace(header, producer_id=0, producer_epoch=0, sequence=0)
+        return Batch(header, header.encode(), body)
+    if (command := start_command_in(batch)) is None:
+        return batch
+    return with_command(batch, replace(command, forgotten_through=0, producers={}))
+
+
+def _without_producers(snapshot: StateSnapshot) -> StateSnapshot:
+    state = PartitionState.decode(snapshot.state)
+    state = replace(state, forgotten_through=0, producers=ProducerTable().snapshot())
+    return replace(snapshot, state=state.encode())

@@ -1,0 +1,117 @@
+"""Reads what the backup of a node contains: its manifest, its metadata and its snapshots."""
+
+from collections.abc import Mapping
+from contextlib import closing, suppress
+from typing import Any, Final
+
+from quorumlog.backups.new_cluster import GROUPS
+from quorumlog.broker.metadata.levels import LEVEL_0_3
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.errors import (
+    UnusableDirectory,
+)
+from quorumlog.log.backup.destination import read_manifest
+from quorumlog.log.backup.log_copy import LogCopy
+from quorumlog.log.config import LogConfig
+from quorumlog.log.format.batch import Kind
+from quorumlog.log.log import Log
+from quorumlog.log.state_snapshot import (
+    LogOrigin,
+    load_newest,
+    snapshot_index_of,
+)
+from quorumlog.node.workers.directories import directory_of
+from quorumlog.ports import Clock, Disk
+from quorumlog.protocol.releases import release_of
+from quorumlog.types import METADATA_GROUP, Offset
+
+KIND: Final = "node"
+SCRATCH: Final = "metadata"
+
+
+def manifest_of(disk: Disk, backup: str) -> dict[str, Any]:
+    """Read the manifest of the backup of a node. Raises UnusableDirectory if it is not one."""
+    manifest = read_manifest(disk, backup)
+    if manifest.get("kind") != KIND:
+        raise UnusableDirectory(f"{backup} is not the backup of a node")
+    return manifest
+
+
+def had_bucket(manifest: Mapping[str, Any]) -> bool:
+    """Whether the node may have used object storage. Release 0.3 did not record that."""
+    is_of_0_3 = release_of(manifest.get("release", "")) == LEVEL_0_3
+    return bool(manifest.get("has_used_object_storage", is_of_0_3))
+
+
+def with_workers(disk: Disk, backup: str) -> list[str]:
+    """Return ``backup``, and those of the further workers in it. Raises as :func:`manifest_of`."""
+    further = manifest_of(disk, backup).get("workers", ())
+    return [directory_of(backup, number) for number in (0, *further)]
+
+
+def read_metadata(
+    disk: Disk, source: str, scratch: str, config: LogConfig, clock: Clock
+) -> tuple[MetadataState, LogOrigin]:
+    """Return the metadata at the end of the copied log in ``source``, and the position of that end.
+
+    This opens a temporary copy in ``scratch``, because opening a log writes to it.
+    """
+    disk.make_directory(scratch)
+    LogCopy(disk, source, scratch).run()
+    log = Log.open(disk, scratch, config, clock, is_complete=True)
+    try:
+        metadata = MetadataState()
+        state = load_newest(disk, source, log.last_index).snapshot
+        if state is not None:
+            metadata.restore(state.state)
+        begin = log.start_index if state is None else state.index + 1
+        for batch in log.batches(begin):
+            if batch.header.kind is Kind.COMMAND:
+                metadata.apply(bytes(batch.body), batch.header.index)
+        end = LogOrigin(
+            log.next_index, log.end_offset, log.last_term, log.last_timestamp_ms, Offset(0)
+        )
+    finally:
+        log.close()
+    disk.remove_directory(scratch)
+    return metadata, end
+
+
+def names_in(
+    disk: Disk, backup: str, scratch: str, config: LogConfig, clock: Clock
+) -> dict[str, int]:
+    """Return the group of each partition in the backup, by name. As :func:`read_metadata`."""
+    metadata, _ = read_metadata(disk, f"{backup}/{GROUPS}/{METADATA_GROUP}", scratch, config, clock)
+    return {
+        f"{topic.name}/{each.partition}": each.group
+        for topic in metadata.topics()
+        for each in topic.partitions
+        if disk.exists(f"{backup}/{GROUPS}/{each.group}")
+    }
+
+
+def copy_states(disk: Disk, source: str, target: str) -> None:
+    """Give ``target`` the snapshots that ``source`` has, and no others. Durable on return."""
+    wanted, present = _states_in(disk, source), _states_in(disk, target)
+    for name in sorted(present - wanted):
+        disk.remove(f"{target}/{name}")
+    for name in sorted(wanted - present):
+        with suppress(FileNotFoundError):
+            with closing(disk.open_readonly(f"{source}/{name}")) as read:
+                content = read.read_at(0, read.size_bytes())
+            with closing(disk.open(f"{target}/{name}", create=True)) as written:
+                written.write_at(0, [content])
+                written.sync()
+    if wanted != present:
+        disk.sync_directory(target)
+
+
+def remove_states_after(disk: Disk, directory: str, index: int) -> None:
+    """Remove the snapshots that have batches after ``index``."""
+    for name in sorted(_states_in(disk, directory)):
+        if (snapshot_index_of(name) or 0) > index:
+            disk.remove(f"{directory}/{name}")
+
+
+def _states_in(disk: Disk, directory: str) -> set[str]:
+    return {name for name in disk.list_directory(directory) if snapshot_index_of(name) is not None}

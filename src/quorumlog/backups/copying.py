@@ -1,0 +1,340 @@
+"""Backs up the data directory of a node.
+
+Logs are copied one after the other, which can take hours. So further passes copy what was appended
+meanwhile, until a pass is short. Every copy then has all batches from before the start of the last
+pass, and a restore can go back to that moment (:mod:`.cut`).
+
+Each pass copies the metadata after the partitions. So a partition that the metadata names and the
+backup lacks was not deleted: it is new. A backup has no ``node.json``, so a node cannot start on
+it. The backup of each further worker is in ``workers/<number>``, as its data is.
+"""
+
+from collections.abc import Mapping
+from dataclasses import field, replace
+from typing import TYPE_CHECKING, Any, Final
+
+import quorumlog
+from quorumlog._dataclasses import dataclass
+from quorumlog.backups.contents import KIND, SCRATCH, copy_states, names_in
+from quorumlog.backups.new_cluster import GROUPS
+from quorumlog.backups.uploads import find_uploads, warn_of
+from quorumlog.embedded.directory import typed_errors
+from quorumlog.embedded.options import key_ring
+from quorumlog.errors import (
+    KeyMissing,
+    UnusableDirectory,
+)
+from quorumlog.log.backup.destination import (
+    FORMAT,
+    MANIFEST_NAME,
+    Destination,
+    read_manifest,
+    write_manifest,
+)
+from quorumlog.log.backup.left_out import LeftOut
+from quorumlog.log.backup.log_backup import check_unchanged, describe
+from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
+from quorumlog.log.config import LogConfig
+from quorumlog.log.state_snapshot import (
+    load_newest,
+)
+from quorumlog.node.identity import Identity, IdentityFile
+from quorumlog.node.storage import has_used_bucket
+from quorumlog.node.workers.directories import WORKERS, directory_of, further_workers_in
+from quorumlog.ports import Clock, Disk
+from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.replication.catch_up.replica_removal import removed_at
+from quorumlog.replication.catch_up.resync import is_recovering
+from quorumlog.replication.group_list import groups_in
+from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
+from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
+
+_MAX_ATTEMPTS: Final = 20
+
+MAX_PASSES: Final = 5
+SHORT_PASS_S: Final = 5.0
+"""Well below the age at which compaction begins to remove records, by default."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeBackup:
+    """The result of a backup of a node.
+
+    Attributes:
+        partitions: the number of partitions in the backup.
+        skipped: the groups of partitions that are missing, because this node is recovering them.
+        copied_bytes: size of the data that was copied.
+        reused_bytes: size of the data that was taken from the previous backup.
+        left_out: the records in object storage, which the backup does not have.
+    """
+
+    node_id: NodeId
+    cluster_id: str
+    partitions: int
+    skipped: tuple[GroupId, ...]
+    copied_bytes: int
+    reused_bytes: int
+    left_out: tuple[LeftOut, ...] = field(default=(), kw_only=True)
+
+
+def is_node(disk: Disk, directory: str) -> bool:
+    """Whether ``directory`` is the data directory of a node."""
+    return disk.exists(f"{directory}/{IDENTITY_NAME}")
+
+
+def back_up_node(
+    data_dir: PathArgument, target: PathArgument, *, keys: "KeyRing | PathArgument | None" = None
+) -> NodeBackup:
+    """Copy the metadata and all partitions of the node in ``data_dir``. The node may be running.
+
+    A node has only the partitions that it replicates, and followers may be slightly behind. So back
+    up all nodes of a cluster: :func:`restore_node` uses the newest copy of each partition.
+    Otherwise this works like :func:`quorumlog.backup`.
+
+    Records in object storage are not copied. The function logs a warning for each partition that
+    has some, and returns them as ``left_out``. ``quorumlog cluster backup`` copies them.
+
+    Args:
+        keys: the keys of an encrypted node, or the path of their file. They only serve to tell
+            records in object storage from deleted ones.
+    """
+    source, path = real_path("data_dir", data_dir), real_path("target", target)
+    with typed_errors(path):
+        return copy_node(SystemDisk(), source, path, SystemClock(), key_ring(keys))
+
+
+def copy_node(
+    disk: Disk, source: str, target: str, clock: Clock, keys: "KeyRing | None" = None
+) -> NodeBackup:
+    """Implement :func:`back_up_node` with the given disk and clock."""
+    identity = identity_in(disk, source)
+    with Destination(disk, target) as destination:
+        if destination.manifest:
+            _check_is_of(identity, target, destination.manifest)
+        workers = {
+            number: _Copies(
+                disk, *(directory_of(it, number) for it in (source, destination.path, target))
+            )
+            for number in joined_workers_in(disk, source)
+        }
+        times = {"started_ms": clock.wall_ms()}
+        for count in range(MAX_PASSES):
+            times["point_ms"], begin_s = clock.wall_ms(), clock.monotonic_s()
+            earlier = {number: dict(copies.logs) for number, copies in workers.items()}
+            # Each pass covers all workers, because a transaction may span them.
+            for copies in workers.values():
+                copies.catch_up()
+            if count and clock.monotonic_s() - begin_s < SHORT_PASS_S:
+                break
+        times["created_ms"] = clock.wall_ms()
+        first, *further = (workers[it].manifest(earlier[it], clock) | times for it in workers)
+        if further:
+            first["workers"] = list(workers)[1:]
+            for number, manifest in zip(first["workers"], further, strict=True):
+                path = directory_of(destination.path, number)
+                write_manifest(disk, path, {"format": FORMAT, **manifest})
+            disk.sync_directory(f"{destination.path}/{WORKERS}")
+        found = (each for copies in workers.values() for each in copies.left_out(keys, clock))
+        # Two workers have a partition while it moves between them.
+        left_out = tuple(dict.fromkeys(found))
+        # Before the earlier backup is replaced, which may have these records.
+        warn_of(left_out)
+        destination.finish(first)
+        logs = [each for copies in workers.values() for each in copies.logs.items()]
+        copied_groups = {group for group, _ in logs}
+        recovering = {group for copies in workers.values() for group in copies.recovering()}
+        return NodeBackup(
+            identity.node_id,
+            identity.cluster_id,
+            len(copied_groups) - 1,
+            tuple(sorted(recovering - copied_groups)),
+            sum(copied.copied_bytes for _, copied in logs),
+            sum(copied.reused_bytes for _, copied in logs),
+            left_out=left_out,
+        )
+
+
+def joined_workers_in(disk: Disk, data_dir: str) -> list[int]:
+    """The numbers of the workers that can have data, beginning with 0."""
+    further = ((it, directory_of(data_dir, it)) for it in further_workers_in(disk, data_dir))
+    return [
+        0,
+        *(number for number, path in further if disk.exists(f"{path}/{GROUPS}/{METADATA_GROUP}")),
+    ]
+
+
+def _names_in(
+    disk: Disk, backup: str, clock: Clock, keys: "KeyRing | None" = None
+) -> dict[str, int]:
+    """Return the group of each partition in the backup, by name. Empty if the metadata is
+    encrypted, and ``keys`` lacks its key."""
+    scratch = f"{backup}/{SCRATCH}"
+    try:
+        return names_in(disk, backup, scratch, LogConfig(keys=keys), clock)
+    except KeyMissing:
+        disk.remove_directory(scratch)
+        return {}
+
+
+def identity_in(disk: Disk, source: str) -> Identity:
+    """Return the identity of a node that is in a cluster. Raises UnusableDirectory."""
+    if not is_node(disk, source):
+        raise UnusableDirectory(f"{source} is not the data directory of a node")
+    identity = IdentityFile(disk, source).load_or_create()
+    if "." in identity.node_id:
+        raise UnusableDirectory(
+            f"{source} belongs to a node of a quorumlog.Replicated state machine, which cannot be "
+            "restored from a backup: copy only its log, with "
+            f"`quorumlog backup {source}/groups/0 BACKUP`"
+        )
+    if not identity.cluster_id:
+        raise UnusableDirectory(f"the node of {source} is in no cluster yet: it has no data")
+    return identity
+
+
+def _check_is_of(identity: Identity, target: str, manifest: Mapping[str, Any]) -> None:
+    if manifest.get("kind") != KIND or manifest.get("node_id") != identity.node_id:
+        raise UnusableDirectory(f"{target} is not a backup of this node: name another directory")
+
+
+class _Copies:
+    """The copies of the replicas of one worker.
+
+    Attributes:
+        skipped: the groups without a copy, because the node is recovering them, or because they
+            have moved away.
+    """
+
+    def __init__(self, disk: Disk, source: str, target: str, previous: str) -> None:
+        """``previous`` may have an earlier backup."""
+        self._identity = identity_in(disk, source)
+        self._directories = source, target
+        self._had_bucket = has_used_bucket(disk, source)
+        self.logs: dict[GroupId, CopiedLog] = {}
+        self.skipped: set[GroupId] = set()
+        self._disk = disk
+        self._source = f"{source}/{GROUPS}"
+        self._target = f"{target}/{GROUPS}"
+        self._previous = f"{previous}/{GROUPS}"
+        self._previous_logs: Mapping[str, Any] = {}
+        if disk.exists(f"{previous}/{MANIFEST_NAME}"):
+            before = read_manifest(disk, previous)
+            # The number of a worker that was removed may be that of a new one.
+            if before["node_id"] == self._identity.node_id:
+                self._previous_logs = before["logs"]
+        for name, described in self._previous_logs.items():
+            check_unchanged(disk, f"{self._previous}/{name}", described)
+        self._copies: dict[GroupId, LogCopy] = {}
+        disk.make_directory(self._target)
+
+    def catch_up(self) -> None:
+        """Make one pass. A replica that is gone, or is being recovered, keeps its earlier copy."""
+        groups = groups_in(self._disk, self._source)
+        for group in sorted(groups, key=lambda each: each == METADATA_GROUP):
+            self._update(group)
+        for group in sorted({*groups_in(self._disk, self._source)} - {*groups}):
+            self._update(group)
+
+    def recovering(self) -> list[GroupId]:
+        """The ``skipped`` groups, without those that have moved away, or are only moving back. They
+        have the marker of a recovery too, but their partitions do not count on this worker."""
+        return [group for group in self.skipped if not self._has_moved_away(group)]
+
+    def _has_moved_away(self, group: GroupId) -> bool:
+        try:
+            return removed_at(self._disk, f"{self._source}/{group}") is not None
+        except FileNotFoundError:
+            return False  # the marker was removed just now, and the backup still has no copy
+
+    def left_out(self, keys: "KeyRing | None", clock: Clock) -> list[LeftOut]:
+        """The records that the copies lack, because they are in object storage."""
+        found: dict[GroupId, list[LeftOut]] = {}
+        for group, copied in sorted(self.logs.items()):
+            if group == METADATA_GROUP or not (copied.start_offset or self._had_bucket):
+                continue
+            uploads = find_uploads(self._disk, f"{self._target}/{group}", keys, copied.last_index)
+            name, log_start = f"group {group}", copied.start_offset
+            found[group] = uploads.left_out(name, log_start, had_bucket=self._had_bucket)
+        if not any(found.values()):
+            return []
+        _, target = self._directories
+        names = _names_in(self._disk, target, clock, keys)
+        if not names:
+            return [each for records in found.values() for each in records]
+        # A group without a name belongs to a deleted topic, which no restore brings back.
+        return [
+            replace(each, partition=name)
+            for name, group in names.items()
+            for each in found.get(GroupId(group), ())
+        ]
+
+    def manifest(self, earlier: Mapping[GroupId, CopiedLog], clock: Clock) -> dict[str, Any]:
+        """Sync the copies, and describe them. ``earlier`` are those before the last pass."""
+        source, target = self._directories
+        if METADATA_GROUP not in self.logs:
+            raise UnusableDirectory(
+                f"{source} has no complete copy of the cluster's metadata: wait until the node "
+                "has joined its cluster and recovered"
+            )
+        self._disk.sync_directory(self._target)
+        return {
+            "kind": KIND,
+            "source": source,
+            "node_id": self._identity.node_id,
+            "cluster_id": self._identity.cluster_id,
+            "release": quorumlog.__version__,
+            "partitions": _names_in(self._disk, target, clock),
+            "has_used_object_storage": self._had_bucket,
+            "skipped": sorted(self.skipped),
+            "logs": {
+                str(group): describe(copied)
+                | {"point_index": earlier[group].last_index if group in earlier else 0}
+                for group, copied in sorted(self.logs.items())
+            },
+        }
+
+    def _update(self, group: GroupId) -> None:
+        disk, source, target = self._disk, f"{self._source}/{group}", f"{self._target}/{group}"
+        if not is_recovering(disk, source):
+            try:
+                self.logs[group] = self._copy(group, source, target)
+            except (UnusableDirectory, FileNotFoundError):
+                # The partition is being created or deleted. The metadata always exists.
+                if group == METADATA_GROUP:
+                    raise
+            else:
+                if not is_recovering(disk, source):
+                    self.skipped.discard(group)
+                    return
+            disk.remove_directory(target)
+            self.logs.pop(group, None)
+            del self._copies[group]
+        if group not in self.logs and is_recovering(disk, source):
+            self.skipped.add(group)
+
+    def _copy(self, group: GroupId, source: str, target: str) -> CopiedLog:
+        """Copy the log and the snapshots of one replica.
+
+        The metadata can be read only with a snapshot for the beginning of its log. A running node
+        changes both, so this is repeated until they match.
+        """
+        disk = self._disk
+        if group not in self._copies:
+            previous = f"{self._previous}/{group}" if str(group) in self._previous_logs else ""
+            disk.make_directory(target)
+            self._copies[group] = LogCopy(disk, source, target, previous)
+        for _ in range(_MAX_ATTEMPTS):
+            copy_states(disk, source, target)
+            copied = self._copies[group].run()
+            if group != METADATA_GROUP or copied.start_index == 1:
+                return copied
+            state = load_newest(disk, target, copied.last_index).snapshot
+            if state is not None and state.index >= copied.start_index - 1:
+                return copied
+        raise UnusableDirectory(
+            f"{source}: no snapshot matches the log, because the node is still catching up with "
+            "the metadata, or replaces its snapshots faster than they can be copied: try again"
+        )

@@ -1,0 +1,269 @@
+"""Reads the log of a partition once, and notes what it says about other partitions.
+
+=========================================  ====================================================
+this batch                                 refers to
+=========================================  ====================================================
+``position/``, ``redrive/`` of a group     the partition, up to that offset
+the part of a transaction, in its target   the table that has committed it, up to its revision
+a transaction, in its table                the metadata, which has to know the targets
+=========================================  ====================================================
+
+The states of a queue and its dead letters are before its position, so they need no reference.
+Outputs of groups, ids for deduplication and the marker of an outbox are transactions.
+"""
+
+from collections import deque
+from typing import Final
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.backups.cut import UNKNOWN, Outline, Place, Reference
+from quorumlog.backups.selection import Copy
+from quorumlog.broker.metadata.model import Topic
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.partition.client_state import ClientState, delivery_source
+from quorumlog.broker.partition.client_state_commands import (
+    SetCheckpoint,
+    SetCheckpointWithRecords,
+    decode_client_state_command,
+    is_client_state_command,
+)
+from quorumlog.broker.partition.machine import PartitionMachine
+from quorumlog.broker.partition.start_command import StartCommand
+from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader, Kind
+from quorumlog.log.key_index.truncation import truncation_of
+from quorumlog.log.log import Log
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.group_keys import Source
+from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
+from quorumlog.protocol.topic_id import TopicId, first_group_of, topic_id_of
+from quorumlog.tables._pb import stored_pb2 as stored
+from quorumlog.tables.rows import DELIVERED, PARTS, RESTORED, decode_rows, number_in
+from quorumlog.types import GroupId
+
+_POSITIONS: Final = keys.POSITION.encode(), keys.REDRIVE.encode()
+
+_IDLE_MS: Final = 60_000
+"""Only the next batch stores that a batch is committed. So a last batch of this age counts as
+committed: a running replica does not keep an uncommitted one for so long."""
+
+
+@dataclass(frozen=True, slots=True)
+class Moment:
+    """What all logs of one restore share.
+
+    Attributes:
+        cluster_id: that of the old cluster.
+        oldest_ms: no batch from before this time is removed.
+        point_ms: all copies have the batches from before this time. 0: it is not known.
+    """
+
+    metadata: MetadataState
+    cluster_id: str
+    oldest_ms: int
+    point_ms: int
+
+    def group_of(self, first_group: int, partition: int) -> int | None:
+        """The group of a partition. UNKNOWN: it does not exist yet. None: it was deleted."""
+        if first_group >= self.metadata.next_group:
+            return UNKNOWN
+        if self.metadata.group(GroupId(first_group)) is None:
+            return None
+        partitions = self.metadata.topic_of(GroupId(first_group)).partitions
+        return partitions[partition].group if partition < len(partitions) else UNKNOWN
+
+    def target_of(self, part: pb.Part) -> int | None:
+        return self.group_of(first_group_of(TopicId(part.topic_id)), part.partition)
+
+    def sender_of(self, group: int) -> int:
+        """The ``DeliverRequest.source`` of a table's transactions in the old cluster."""
+        return topic_id_of(self.cluster_id, group)
+
+    def table_of(self, sender: int) -> int | None:
+        """As :meth:`group_of`. Also None if an earlier cluster has committed the transactions."""
+        group = first_group_of(TopicId(sender))
+        return self.group_of(group, 0) if sender == self.sender_of(group) else None
+
+
+def sender_of_part(table: int, part: pb.Part) -> int:
+    """The ``DeliverRequest.source`` with which the table in this group delivers ``part``."""
+    return table + part.topic_id - first_group_of(TopicId(part.topic_id))
+
+
+class History:
+    """One log. The attributes describe its end.
+
+    Attributes:
+        positions: of a group, the highest offset of each source that a key names.
+        received: by sender, the revision of the last part that this partition has.
+        sent: by sender and target, the revision of the last part that this table has committed.
+        earlier_checkpoints: where checkpoints were at ``Moment.point_ms``, if they moved later.
+        last_start: the last command that deletes or compacts, and its index.
+        compacted: the last batch from which compaction has removed something.
+    """
+
+    def __init__(self, log: Log, group: GroupId, copy: Copy, moment: Moment) -> None:
+        """Read ``log``, which was made from ``copy``."""
+        self.group = group
+        self.topic: Topic = moment.metadata.topic_of(group)
+        self.outline = Outline(Place(log.next_index, log.end_offset), log.end_offset)
+        is_idle = log.last_timestamp_ms + _IDLE_MS < (copy.point_ms or copy.created_ms)
+        self.committed_end: int = log.end_offset if is_idle else log.find_committed_offset()
+        self.received: dict[int, int] = {}
+        self.sent: dict[tuple[int, int], int] = {}
+        self.earlier_checkpoints: dict[str, int] = {}
+        self.last_start: tuple[StartCommand, int] | None = None
+        self.compacted: BatchHeader | None = None
+        self._copy = copy
+        self._start_offset = log.start_offset
+        self._moment = moment
+        self._is_group = self.topic.config.table and self.topic.name.startswith(
+            (GROUP_TABLE, QUEUE_TABLE)
+        )
+        self._machine = PartitionMachine()
+        self._positions: dict[bytes, tuple[Source, int]] = {}
+        self._old: dict[tuple[bytes, int], Reference] = {}
+        """Of the references before ``oldest_ms``, only the last one of each key matters."""
+        self._starts: deque[Place] = deque()
+        """The commands that repeat the client state, and that the log can end with."""
+        self._point: Place | None = None
+        self._rewound: Place | None = None
+        self._read(log)
+
+    @property
+    def client_state(self) -> ClientState:
+        return self._machine.client_state
+
+    @property
+    def first_offset(self) -> int:
+        """The records before it are deleted. Later ones may be in object storage."""
+        catalog = self._machine.catalog
+        return catalog.start_offset if catalog and catalog.has_records else self._start_offset
+
+    @property
+    def positions(self) -> dict[Source, int]:
+        return dict(sorted(self._positions.values()))
+
+    def _read(self, log: Log) -> None:
+        outline, moment, follows_command = self.outline, self._moment, False
+        for batch in log.batches(log.start_index):
+            header = batch.header
+            if header.timestamp_ms < moment.oldest_ms:
+                outline.fixed_index = header.next_index - 1
+            elif header.timestamp_ms > moment.point_ms > 0:
+                self._note_late(header)
+            if header.kind is Kind.GAP or header.flags & SPARSE:
+                self.compacted, outline.fixed_index = header, header.next_index - 1
+                self._starts.clear()
+            if header.kind is Kind.COMMAND:
+                self._read_command(batch)
+            elif self.topic.config.table:
+                self._read_rows(batch)
+            if follows_command or header.kind is Kind.COMMAND:
+                self._machine.apply(batch)
+                follows_command = header.kind is Kind.COMMAND
+        # The commands that were removed from the log exist only in the next one of these.
+        if self._starts and (self.compacted is not None or log.start_index > 1):
+            outline.fixed_index = max(outline.fixed_index, self._starts[0].index)
+        outline.fixed_offset = max(outline.fixed_offset, log.start_offset)
+        outline.references[:0] = sorted(self._old.values())
+        outline.wanted = [each for each in (self._point, self._rewound) if each is not None]
+        for name, revision in self.client_state.checkpoints.items():
+            if (sender := delivery_source(name)) is not None:
+                self.received[sender] = revision
+
+    def _note_late(self, header: BatchHeader) -> None:
+        """Other copies may lack what has caused this batch."""
+        if self._point is None and header.index > self._copy.point_index:
+            self._point = _before(header)
+        if self._rewound is None and self._is_group and self._is_ahead(header):
+            self._rewound = _before(header)
+
+    def _is_ahead(self, header: BatchHeader) -> bool:
+        """Whether the batch is newer than the backup of another node."""
+        return 0 < self._moment.point_ms < min(self._copy.point_ms, header.timestamp_ms)
+
+    def _refer(self, header: BatchHeader, key: bytes, group: int | None, end: int) -> None:
+        if group is not None:
+            reference = Reference(_before(header), group, end)
+            if header.timestamp_ms < self._moment.oldest_ms:
+                self._old[key, group] = reference
+            else:
+                self.outline.references.append(reference)
+
+    # -- commands ------------------------------------------------------------------------------
+
+    def _read_command(self, batch: Batch) -> None:
+        header = batch.header
+        if is_client_state_command(batch.body):
+            command = decode_client_state_command(batch.body)
+            if isinstance(command, SetCheckpointWithRecords):
+                self.earlier_checkpoints.pop(command.name, None)
+                self._read_checkpoint(header, command.name, command.offset)
+            elif isinstance(command, SetCheckpoint) and self._is_ahead(header):
+                before = self.client_state.checkpoints.get(command.name, command.offset)
+                self.earlier_checkpoints.setdefault(command.name, before)
+        elif truncation_of(batch.body) is None:
+            self._read_start(header, StartCommand.decode(batch.body))
+
+    def _read_checkpoint(self, header: BatchHeader, name: str, offset: int) -> None:
+        if (sender := delivery_source(name)) is not None:
+            self._refer(header, name.encode(), self._moment.table_of(sender), offset)
+
+    def _read_start(self, header: BatchHeader, command: StartCommand) -> None:
+        outline, compaction = self.outline, command.compaction
+        self.last_start = command, header.index
+        outline.fixed_offset = max(
+            outline.fixed_offset, command.start_offset, compaction.compacted_to
+        )
+        if compaction.scavenged_to:
+            # Also a truncation after that offset makes scavenging remove records.
+            outline.fixed_index = header.index
+        self._starts.append(_before(header))
+        while self._starts and self._starts[0].offset < outline.fixed_offset:
+            self._starts.popleft()
+        known = self.client_state.checkpoints
+        for name, offset in command.client_state.checkpoints.items():
+            if name not in known or known[name] != offset:
+                self._read_checkpoint(header, name, offset)
+
+    # -- rows ----------------------------------------------------------------------------------
+
+    def _read_rows(self, batch: Batch) -> None:
+        header, moment = batch.header, self._moment
+        for key, row, *_ in decode_rows(batch, 0):
+            if key == RESTORED:
+                # That restore has repaired what was dangling.
+                self._old.clear()
+                self.outline.references.clear()
+            elif key.startswith(DELIVERED) and row.value is not None:
+                sender = number_in(key[len(DELIVERED) :], max_digits=20)  # any 64 bits
+                revision = self.received[sender] = number_in(row.value)
+                self._refer(header, key, moment.table_of(sender), revision)
+            elif key.startswith(PARTS) and row.value is not None:
+                self._read_parts(header, number_in(key[len(PARTS) :]), row.value)
+            elif self._is_group and key.startswith(_POSITIONS):
+                self._read_position(header, key, keys.number_of(row.value))
+
+    def _read_parts(self, header: BatchHeader, revision: int, value: bytes) -> None:
+        self._rewound = None  # the targets would lose records
+        for part in stored.Parts.FromString(value).parts:
+            if (target := self._moment.target_of(part)) is not None:
+                at = sender_of_part(self.group, part), target
+                self.sent[at] = max(self.sent.get(at, 0), revision)
+                if target == UNKNOWN:
+                    self._refer(header, PARTS, UNKNOWN, 0)
+
+    def _read_position(self, header: BatchHeader, key: bytes, offset: int | None) -> None:
+        source = Source.parse(key.decode().partition("/")[2])
+        if source is None:
+            return
+        if self._positions.pop(key, None) is None:
+            self._rewound = None  # without a position, a group may begin at the end
+        if offset is not None:
+            self._positions[key] = source, offset
+        self._refer(header, key, self._moment.group_of(*source[1:]), offset or 0)
+
+
+def _before(header: BatchHeader) -> Place:
+    return Place(header.index, header.base_offset)

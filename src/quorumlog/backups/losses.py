@@ -1,0 +1,115 @@
+"""Finds what a restore from backups of nodes, or a recovery, will lack, before it writes a log."""
+
+from collections.abc import Callable, Sequence
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.backups.old_bucket import OldBucket
+from quorumlog.backups.selection import Backups
+from quorumlog.backups.uploads import Uploads, find_uploads, summary_of, warn_of
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.errors import UnusableDirectory
+from quorumlog.log.backup.key_files import KeyFiles
+from quorumlog.log.backup.left_out import LeftOut
+from quorumlog.ports import Disk
+from quorumlog.runtime.logger import get_logger
+
+_log = get_logger(__name__)
+
+
+def partial_note(partition: str) -> str:
+    return f"{partition}: may be far behind, because it was being copied"
+
+
+@dataclass(frozen=True, slots=True)
+class Losses:
+    """
+    Attributes:
+        left_out, needed_folders: as in ``RestoredNode``.
+        partial: the partitions of which the backups have only a copy that a move had not completed.
+        deleted: the deleted topics that the old cluster could have brought back.
+    """
+
+    left_out: tuple[LeftOut, ...]
+    needed_folders: tuple[str, ...]
+    partial: Sequence[str]
+    deleted: Sequence[str]
+
+    @property
+    def notes(self) -> list[str]:
+        deleted = [
+            f"{name}: was deleted, and cannot be brought back in the new cluster"
+            for name in self.deleted
+        ]
+        return [*map(partial_note, self.partial), *deleted]
+
+    def refuse_if_any(self) -> None:
+        """Raises UnusableDirectory, unless all records of the existing topics are restored."""
+        if self.left_out:
+            raise UnusableDirectory(
+                "nothing was restored, because the new cluster may not be able to read these "
+                f"records: {summary_of(self.left_out)}. Name the bucket of the old cluster with "
+                "--object-storage, and its key file last with --keys, or restore the other records "
+                "with --allow-missing"
+            )
+        if self.partial:
+            raise UnusableDirectory(
+                f"nothing was restored, because {', '.join(self.partial)} had not finished moving "
+                "to the nodes of these backups: add the backups of more nodes, or restore the "
+                "partial copies with --allow-missing"
+            )
+
+    def warn(self) -> None:
+        warn_of(self.left_out)
+        for name in self.partial:
+            _log.warning("partial_copy_restored", partition=name)
+
+
+def find_losses(
+    disk: Disk,
+    backups: Backups,
+    metadata: MetadataState,
+    metadata_in: Callable[[str], MetadataState],
+    keys: KeyFiles | None,
+    object_storage: str | None,
+) -> Losses:
+    """With ``object_storage``, this checks each object. Blocks. Raises ConfigError.
+
+    Args:
+        metadata: the newest one in ``backups``.
+        metadata_in: reads another copy of the metadata's log.
+    """
+    catalogs: dict[str, Catalog] = {}
+    left_out: list[LeftOut] = []
+    partial: list[str] = []
+    for topic in metadata.topics():
+        for partition in topic.partitions:
+            name, copy = f"{topic.name}/{partition.partition}", backups.newest.get(partition.group)
+            if copy is None:
+                continue  # the restore names it as missing
+            if backups.has_only_partial_copies(partition, metadata_in):
+                partial.append(name)
+            if not copy.start_offset and not copy.had_bucket:
+                continue
+            uploads = find_uploads(disk, copy.path, keys, copy.last_index)
+            left_out += uploads.unexplained(name, copy.start_offset, had_bucket=copy.had_bucket)
+            if uploads.catalog is not None and uploads.catalog.has_records:
+                catalogs[name] = uploads.catalog
+    folders = sorted({folder for each in catalogs.values() for folder in _cluster_folders(each)})
+    if catalogs and object_storage:
+        # Unlike segments, objects are not encrypted again for the last key file.
+        bucket = OldBucket(object_storage, None if keys is None else keys.last)
+        left_out += bucket.find_unreadable(catalogs)
+        folders = [f"{bucket.location}/{folder}" for folder in folders]
+    else:
+        for name, catalog in catalogs.items():
+            left_out += Uploads(catalog).listed(name)
+    deleted = sorted({each.topic.name for each in metadata.deleted_topics()})
+    return Losses(tuple(left_out), tuple(folders), partial, deleted)
+
+
+def _cluster_folders(catalog: Catalog) -> set[str]:
+    """The folders of the clusters that have written the objects which are still needed."""
+    later = [folder for first, folder in catalog.folders if first > catalog.first_number]
+    folders = [catalog.folder_of(catalog.first_number), *later]
+    return {folder.partition("/")[0] for folder in folders}

@@ -1,0 +1,66 @@
+"""Checks before a recovery that the other nodes of the cluster do not respond."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+from quorumlog.api.peers.calls import GrpcPeerCalls
+from quorumlog.errors import QuorumlogError, UnsafeChange
+from quorumlog.net.addresses import parse_address
+from quorumlog.net.tls.certificates import outgoing
+from quorumlog.node.config import NodeConfig
+from quorumlog.node.identity import Seat
+from quorumlog.node.joining.gossip_settings import load_gossip_keys
+from quorumlog.node.ports.access import Access
+from quorumlog.node.ports.server import load_certificates
+
+_CONNECT_TIMEOUT_S: Final = 3.0
+
+
+def check_lost(
+    config: NodeConfig, assume_lost: Sequence[str], cluster_id: str, nodes: Sequence[Seat]
+) -> None:
+    """Raise UnsafeChange if one of ``nodes`` may be running. This blocks for some seconds.
+
+    A process that accepts connections and cannot be identified may be a paused node, or one with
+    other credentials. It counts as running, unless ``assume_lost`` has the node's name or id.
+    """
+    certificates = load_certificates(config)
+    tokens = Access(config, certificates, load_gossip_keys(config)).tokens
+    calls = GrpcPeerCalls(lambda _: None, outgoing(certificates), tokens.metadata)
+    ids = {each.node_id for each in nodes}
+
+    async def objection_to(node: Seat) -> str:
+        try:
+            found = await calls.identify(node.address)
+        except QuorumlogError as error:
+            if {node.name, node.node_id} & {*assume_lost} or not await _accepts(node.address):
+                return ""
+            return (
+                f"a process listens at {node.address}, the address of {node.name}, and cannot be "
+                f"identified ({error}): stop it, pass the settings of this node with --config, or "
+                f"add --assume-lost {node.name} if it is no node"
+            )
+        # A node that is starting does not name its cluster yet.
+        if found.cluster_id != cluster_id and found.node not in ids:
+            return ""
+        return (
+            f"{node.name} still responds at {node.address}: start this node again if that makes "
+            f"a majority, and otherwise stop {node.name} for good"
+        )
+
+    async def ask_all() -> list[str]:
+        return await asyncio.gather(*map(objection_to, nodes))
+
+    if objections := [each for each in asyncio.run(ask_all()) if each]:
+        raise UnsafeChange("; ".join(objections))
+
+
+async def _accepts(address: str) -> bool:
+    try:
+        async with asyncio.timeout(_CONNECT_TIMEOUT_S):
+            _, writer = await asyncio.open_connection(*parse_address("address", address))
+    except OSError:
+        return False
+    writer.close()
+    return True

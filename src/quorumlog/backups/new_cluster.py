@@ -1,0 +1,170 @@
+"""Writes the data directory of one of the first nodes of a new cluster, which has topics already.
+
+The ids are new. The metadata group begins with a snapshot in which these nodes have all partitions.
+The node then starts like any other: it registers its name and address, and more nodes can join.
+The feature level is that of this release.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from hashlib import sha256
+from typing import Final
+
+from quorumlog.broker.metadata import snapshot as metadata_snapshot
+from quorumlog.broker.metadata.capacity import PartitionCapacity, descriptors_of
+from quorumlog.broker.metadata.growth import count_machines, with_target
+from quorumlog.broker.metadata.levels import NEWEST
+from quorumlog.broker.metadata.model import (
+    FIRST_KEEP_DELETED_S,
+    LOCAL_ADDRESS,
+    NodeInfo,
+    PartitionInfo,
+    Topic,
+)
+from quorumlog.log.config import LogConfig
+from quorumlog.log.hard_state import HardState, HardStateFile
+from quorumlog.log.opening.install import create_first_segment
+from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, save_snapshot
+from quorumlog.node.identity import Identity, IdentityFile, Seat, random_id
+from quorumlog.ports import Clock, Disk
+from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
+from quorumlog.replication.core.members import Members
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.system import descriptor_limit
+from quorumlog.types import METADATA_GROUP, Buffer, GroupId, Index, NodeId, Term
+
+GROUPS: Final = "groups"
+
+_log = get_logger(__name__)
+
+
+class NewCluster:
+    """Create the log of each partition in :meth:`path_of` its group, and call :meth:`save_term`.
+    Then call :meth:`finish`. All calls block."""
+
+    def __init__(
+        self,
+        disk: Disk,
+        clock: Clock,
+        config: LogConfig,
+        data_dir: str,
+        nodes: Sequence[NodeId] = (),
+        node_id: NodeId | None = None,
+    ) -> None:
+        """``data_dir`` is empty. ``nodes`` are all first nodes, and ``node_id`` is one of them.
+        Without them, there is one node."""
+        self.node_id = node_id or NodeId(random_id())
+        self.cluster_id = random_id()
+        """If ``nodes`` are given, :meth:`finish` replaces it."""
+        self._is_planned = bool(nodes)
+        self._nodes = tuple(nodes) or (self.node_id,)
+        self._agreed = sha256()
+        self._disk = disk
+        self._clock = clock
+        self._config = config
+        self._data_dir = data_dir
+
+    def path_of(self, group: GroupId) -> str:
+        return f"{self._data_dir}/{GROUPS}/{group}"
+
+    def replicas_of(self, topic: Topic, group: GroupId) -> tuple[NodeId, ...]:
+        """The nodes of a partition. ``topic`` has a target of replicas."""
+        nodes = self._nodes
+        count = min(topic.target_replicas, len(nodes))
+        return tuple(nodes[(group + at) % len(nodes)] for at in range(count))
+
+    def agree_on(self, data: Buffer) -> None:
+        """The id of a cluster with given nodes depends on ``data``. So nodes that have written
+        different batches refuse each other, instead of serving different records."""
+        self._agreed.update(data)
+
+    def save_term(self, group: GroupId, term: Term) -> None:
+        """Save the term of the last batch, so that the node votes only in later ones."""
+        file = HardStateFile(self._disk, f"{self.path_of(group)}/{HARD_STATE_NAME}")
+        try:
+            file.save(HardState(term))
+        finally:
+            file.close()
+
+    def finish(
+        self, metadata: metadata_snapshot.Contents, end: LogOrigin, removed: Iterable[NodeId] = ()
+    ) -> None:
+        """Write the metadata and the identity of the node. The files are durable on return.
+
+        Args:
+            metadata: has the topics. Its nodes are dropped, and the new ones get all replicas.
+                The topics grow to their previous number of replicas as other nodes join.
+            end: the log of the metadata begins here.
+            removed: nodes of the earlier cluster that must never return.
+        """
+        disk, directory = self._disk, self.path_of(METADATA_GROUP)
+        disk.make_directory(directory)
+        create_first_segment(disk, directory, self._clock, self._config, end)
+        index = Index(end.start_index - 1)
+
+        def owned(topic: Topic) -> Topic:
+            return self._owned(with_target(topic, count_machines(metadata.nodes)))
+
+        contents = replace(
+            metadata,
+            applied_index=index,
+            nodes=(),
+            removed=tuple(sorted(removed)),
+            voters=(),
+            voters_index=0,
+            level=NEWEST,
+            last_backup=None,
+            deleted=tuple(replace(each, topic=owned(each.topic)) for each in metadata.deleted),
+            topics=tuple(map(owned, metadata.topics)),
+        )
+        if [each.address for each in metadata.nodes] == [LOCAL_ADDRESS]:
+            contents = self._copy_of_directory(contents, metadata.nodes[0])
+        configuration = Members(self._nodes).encode()
+        state = metadata_snapshot.encode(contents)
+        if self._is_planned:
+            self.agree_on(configuration + state)
+            self.cluster_id = self._agreed.hexdigest()[:32]
+        save_snapshot(
+            disk,
+            directory,
+            StateSnapshot(
+                index, end.prev_term, end.base_offset, end.prev_timestamp_ms, configuration, state
+            ),
+        )
+        self.save_term(METADATA_GROUP, end.prev_term)
+        disk.sync_directory(f"{self._data_dir}/{GROUPS}")
+        # The node completes its seat when it starts, and finds the others by gossip.
+        seats = tuple(Seat(node, "", "") for node in self._nodes)
+        identity = Identity(self.node_id, self.cluster_id, seats, level=NEWEST)
+        IdentityFile(disk, self._data_dir).save(identity)
+        _warn_of_open_files(contents.topics)
+
+    def _copy_of_directory(
+        self, contents: metadata_snapshot.Contents, original: NodeInfo
+    ) -> metadata_snapshot.Contents:
+        """A directory of ``file:`` begins to keep deleted topics when it becomes a cluster, and so
+        must its copy. One node may still be opened with ``file:``, so it keeps that address."""
+        if len(self._nodes) == 1:
+            own = replace(original, id=self.node_id, name=f"node-{self.node_id[:8]}")
+            return replace(contents, nodes=(own,))
+        keep_s = contents.settings.keep_deleted_s or FIRST_KEEP_DELETED_S
+        return replace(contents, settings=replace(contents.settings, keep_deleted_s=keep_s))
+
+    def _owned(self, topic: Topic) -> Topic:
+        partitions = tuple(
+            PartitionInfo(each.partition, each.group, self.replicas_of(topic, each.group))
+            for each in topic.partitions
+        )
+        return replace(topic, replicas=len(partitions[0].replicas), partitions=partitions)
+
+
+def _warn_of_open_files(topics: Iterable[Topic]) -> None:
+    """Not an error, because the node may run with a higher limit than this process."""
+    needed = sum(len(topic.partitions) * descriptors_of(topic.config) for topic in topics)
+    if needed > PartitionCapacity(descriptor_limit()).stored:
+        _log.warning(
+            "open_files_needed",
+            partitions_take=needed,
+            remedy=f"start the node with a limit of at least {2 * needed + 96} open files "
+            "(`ulimit -n`, LimitNOFILE in a systemd unit), or some partitions stay closed",
+        )

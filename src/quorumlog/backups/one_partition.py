@@ -1,0 +1,155 @@
+"""Restores one partition from the backup of a node, as an embedded log."""
+
+from collections.abc import Sequence
+from contextlib import closing
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from quorumlog.backups.contents import SCRATCH, manifest_of, names_in, with_workers
+from quorumlog.backups.new_cluster import GROUPS
+from quorumlog.backups.old_bucket import OldBucket
+from quorumlog.backups.rewriting import Rewriter
+from quorumlog.backups.selection import Backups, Copy
+from quorumlog.backups.uploads import find_uploads, summary_of, warn_of
+from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.embedded.directory import typed_errors
+from quorumlog.embedded.options import key_files
+from quorumlog.errors import NotFound, UnusableDirectory
+from quorumlog.log.backup.destination import Destination
+from quorumlog.log.backup.key_files import KeyFiles, check_keys
+from quorumlog.log.backup.left_out import LeftOut
+from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
+from quorumlog.log.config import FSYNC_NEVER, LogConfig
+from quorumlog.log.log import Log
+from quorumlog.ports import Disk
+from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
+from quorumlog.types import METADATA_GROUP
+
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
+
+_LOCAL_PART: Final = "local"
+_WHOLE: Final = "whole"
+
+
+def restore_partition(
+    backup: PathArgument,
+    partition: str,
+    target: PathArgument,
+    *,
+    keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
+    object_storage: str | None = None,
+    allow_missing: bool = False,
+) -> CopiedLog:
+    """Create the new directory ``target`` as a log with the records of one partition.
+
+    :func:`quorumlog.open` opens the log, with the keys of the node if it is encrypted. The offsets
+    are those of the partition.
+
+    Args:
+        backup: the backup of a node that had the partition.
+        partition: ``TOPIC/NUMBER``, or the number of its group.
+        keys: as in :func:`restore_node`. Without them, the partitions of an encrypted node have
+            only numbers.
+        object_storage: the bucket of the node. The records in it are copied into the log.
+        allow_missing: leave out the records in object storage that cannot be read.
+
+    Raises:
+        NotFound: the backup does not contain the partition.
+        UnusableDirectory: also if records would be left out.
+        Unavailable: the bucket fails.
+        Corrupt, KeyMissing, WrongKey, DiskFull, StorageError
+    """
+    disk, path = SystemDisk(), real_path("backup", backup)
+    workers = with_workers(disk, path)
+    directory, ring = real_path("target", target), key_files(keys)
+    bucket = OldBucket(object_storage, ring) if object_storage else None
+    with typed_errors(directory), Destination(disk, directory, replaces=False) as destination:
+        source = _find_copy(disk, workers, partition, ring, f"{destination.path}/{SCRATCH}")
+        if ring is not None:
+            check_keys(disk, source.path, ring)
+        restore = _PartitionRestore(disk, partition, ring, allow_missing=allow_missing)
+        uploads = find_uploads(disk, source.path, ring, source.last_index)
+        unexplained = uploads.unexplained(
+            partition, source.start_offset, had_bucket=source.had_bucket
+        )
+        catalog = uploads.catalog
+        if bucket is not None and catalog is not None and catalog.has_records:
+            restore.leave_out(unexplained)
+            copied = restore.with_objects(source.path, bucket, catalog, destination.path)
+        else:
+            restore.leave_out([*uploads.listed(partition), *unexplained])
+            copied = LogCopy(disk, source.path, destination.path).run()
+            if ring is not None:
+                ring.adopt(disk, destination.path)
+        destination.finish()
+        return replace(copied, left_out=tuple(restore.left_out))
+
+
+def _find_copy(
+    disk: Disk, workers: Sequence[str], partition: str, ring: KeyFiles | None, scratch: str
+) -> Copy:
+    """The newest copy of ``partition`` in the backups of the ``workers`` of one node."""
+    names: dict[str, int] = {}
+    for each in workers:
+        names |= manifest_of(disk, each).get("partitions", {})
+        if ring is not None:
+            check_keys(disk, f"{each}/{GROUPS}/{METADATA_GROUP}", ring)
+            names |= names_in(disk, each, scratch, LogConfig(keys=ring), SystemClock())
+    newest = Backups(disk, workers).newest
+    copies = {str(group): copy for group, copy in newest.items() if group != METADATA_GROUP}
+    found = copies.get(str(names.get(partition, partition)))
+    if found is None:
+        known = ", ".join(names) or "none by name: if the node is encrypted, add --keys"
+        raise NotFound(f"{workers[0]} has no partition {partition!r}; it has {known}")
+    return found
+
+
+class _PartitionRestore:
+    """Joins the records in the bucket and in the backup, and notes those that it leaves out."""
+
+    def __init__(
+        self, disk: Disk, partition: str, ring: KeyFiles | None, *, allow_missing: bool
+    ) -> None:
+        self.left_out: list[LeftOut] = []
+        self._disk = disk
+        self._partition = partition
+        self._allow_missing = allow_missing
+        # Closing a log syncs all of it.
+        self._config = LogConfig(fsync=FSYNC_NEVER, keys=ring)
+
+    def leave_out(self, records: Sequence[LeftOut]) -> None:
+        """Raises UnusableDirectory, unless the caller has agreed."""
+        if records and not self._allow_missing:
+            raise UnusableDirectory(
+                f"nothing was restored, because records would be missing: {summary_of(records)}. "
+                "Name the bucket of the node with --object-storage and its key file with --keys, "
+                "or restore the other records with --allow-missing"
+            )
+        warn_of(records)
+        self.left_out += records
+
+    def with_objects(
+        self, source: str, bucket: OldBucket, catalog: Catalog, target: str
+    ) -> CopiedLog:
+        """Write the records of ``catalog``, and then those of the log in ``source``."""
+        disk, local, whole = self._disk, f"{target}/{_LOCAL_PART}", f"{target}/{_WHOLE}"
+        disk.make_directory(local)
+        disk.make_directory(whole)
+        # Opening a log writes to it, so the backup itself is not opened.
+        LogCopy(disk, source, local).run()
+        with closing(self._open(local)) as tail, closing(self._open(whole)) as log:
+            rewriter = Rewriter(log)
+            bucket.download(self._partition, catalog, rewriter.add, self.leave_out)
+            rewriter.finish_with(tail)
+            log.advance_commit_floor(log.last_index)
+            log.advance_start(catalog.start_offset)
+        disk.remove_directory(local)
+        # This checks the batches, and links the sealed segments instead of copying them.
+        copied = LogCopy(disk, whole, target, whole).run()
+        disk.remove_directory(whole)
+        size_bytes = copied.copied_bytes + copied.reused_bytes
+        return replace(copied, copied_bytes=size_bytes, reused_bytes=0)
+
+    def _open(self, directory: str) -> Log:
+        return Log.open(self._disk, directory, self._config, SystemClock(), is_complete=True)

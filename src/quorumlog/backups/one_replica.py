@@ -1,0 +1,71 @@
+"""Tells the tools that work on the files of one replica which records these files lack."""
+
+import os
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from quorumlog.backups.uploads import find_uploads, summary_of, warn_of
+from quorumlog.errors import UnusableDirectory
+from quorumlog.log.backup.left_out import LeftOut
+from quorumlog.log.backup.log_copy import CopiedLog
+from quorumlog.log.inspection.verify import verify
+from quorumlog.log.ownership import node_of
+from quorumlog.node.storage import has_used_bucket
+from quorumlog.runtime.system import SystemDisk
+
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
+
+
+def uploaded_records(directory: str, log_start: int, keys: "KeyRing | None") -> list[LeftOut]:
+    """The records before ``log_start`` that are in object storage, or may be."""
+    node = node_of(os.path.realpath(directory))
+    if node is None or not log_start:
+        return []
+    disk = SystemDisk()
+    uploads = find_uploads(disk, directory, keys)
+    return uploads.left_out(directory, log_start, had_bucket=has_used_bucket(disk, node))
+
+
+def listed_records(directory: str, keys: "KeyRing | None") -> list[LeftOut]:
+    """The records that are known to be in object storage. It does not read the whole log."""
+    if node_of(os.path.realpath(directory)) is None:
+        return []
+    return find_uploads(SystemDisk(), directory, keys).listed(directory)
+
+
+def unlisted_records(directory: str, keys: "KeyRing | None") -> list[LeftOut]:
+    """The records that may be in object storage, while nothing readable in the replica lists
+    them. A node finds objects only by that list."""
+    node = node_of(os.path.realpath(directory))
+    if node is None:
+        return []
+    disk = SystemDisk()
+    log_start = verify(disk, directory, ring=keys, with_records=False)[0].start_offset
+    uploads = find_uploads(disk, directory, keys)
+    return uploads.unexplained(directory, log_start, had_bucket=has_used_bucket(disk, node))
+
+
+def left_out_of_backup(source: str, keys: "KeyRing | None", copied: CopiedLog) -> list[LeftOut]:
+    """What a copy of the replica in ``source`` lacks. It logs a warning for that."""
+    left_out = uploaded_records(source, copied.start_offset, keys)
+    warn_of(left_out)
+    return left_out
+
+
+def left_out_of_restore(
+    backup: str, manifest: Mapping[str, Any], keys: "KeyRing | None", *, allow_missing: bool
+) -> list[LeftOut]:
+    """What the backup of a replica lacks. Raises UnusableDirectory, unless ``allow_missing``."""
+    left_out = [LeftOut(**each) for each in manifest.get("left_out", ())]
+    if not left_out:
+        # Release 0.3 did not record that.
+        left_out = find_uploads(SystemDisk(), backup, keys).listed(backup)
+    if left_out and not allow_missing:
+        raise UnusableDirectory(
+            f"nothing was restored, because records would be missing: {summary_of(left_out)}. "
+            "Restore the partition from a backup of its node, or the other records with "
+            "--allow-missing"
+        )
+    warn_of(left_out)
+    return left_out

@@ -1,0 +1,370 @@
+"""Turns the data directory of a surviving node into that of a new cluster, in place.
+
+This is a restore whose only backup is the stopped node (docs/decisions/0051):
+
+1. Each log is sealed, and restored to ``groups.recovered`` with hard links. The node can still
+   start as it was, and a new attempt begins again.
+2. ``node.json`` gets the new identity, marked as in recovery. This is the commit point: no node
+   starts on the directory, and a new attempt continues with step 3.
+3. ``groups.recovered`` replaces ``groups``, and the mark is removed.
+
+The new node has one worker, with the partitions of all earlier ones.
+"""
+
+import os
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from typing import Final, NamedTuple
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.backups.contents import read_metadata
+from quorumlog.backups.copying import identity_in, is_node, joined_workers_in
+from quorumlog.backups.losses import partial_note
+from quorumlog.backups.lost_nodes import check_lost
+from quorumlog.backups.new_cluster import GROUPS
+from quorumlog.backups.restore import RestoredNode, restore_survivor
+from quorumlog.backups.selection import Backups
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.embedded.directory import typed_errors
+from quorumlog.embedded.options import key_files
+from quorumlog.errors import Corrupt, LogLocked, UnusableDirectory
+from quorumlog.log.backup.key_files import KeyFiles
+from quorumlog.log.config import LogConfig
+from quorumlog.log.log import Log
+from quorumlog.log.ownership import ReplicaOwner
+from quorumlog.log.segments.paths import LOCK_NAME as INNER_LOCK_NAME
+from quorumlog.log.segments.paths import first_indexes_of
+from quorumlog.log.state_snapshot import load_newest
+from quorumlog.node.config import NodeConfig
+from quorumlog.node.identity import Identity, IdentityFile, Seat
+from quorumlog.node.storage import LOCK_NAME, has_used_bucket
+from quorumlog.node.workers.directories import WORKERS, directory_of, further_workers_in
+from quorumlog.ports import Clock, Disk
+from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.protocol.workers import is_part_of
+from quorumlog.replication.catch_up.resync import is_recovering
+from quorumlog.replication.group_list import groups_in
+from quorumlog.runtime.system import SystemClock, SystemDisk, real_path
+from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+
+_SCRATCH: Final = f"{GROUPS}.recovery"
+_RECOVERED: Final = f"{GROUPS}.recovered"
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What a recovery keeps and gives up.
+
+    Attributes:
+        last_write_ms: the time of the newest batch that the survivor has.
+        end_offsets: where the survivor's replicas end, by partition.
+    """
+
+    old_cluster_id: str
+    lost_nodes: tuple[Seat, ...]
+    last_write_ms: int
+    end_offsets: Mapping[str, int]
+    result: RestoredNode
+
+
+class Outcome(NamedTuple):
+    """``identity`` is that of the directory now. There is no ``plan`` if an earlier attempt has
+    passed the commit point, or if the cluster has no other node."""
+
+    identity: Identity
+    plan: Plan | None
+    is_done: bool
+
+
+class _Worker(NamedTuple):
+    path: str
+    node_id: NodeId
+
+    def path_of(self, group: GroupId) -> str:
+        return f"{self.path}/{GROUPS}/{group}"
+
+
+class _End(NamedTuple):
+    last_term: int
+    last_index: int
+    start_offset: int
+    end_offset: int
+    time_ms: int
+
+
+def recover_node(
+    config: NodeConfig, confirm: Callable[[Plan], bool], assume_lost: Sequence[str] = ()
+) -> Outcome:
+    """Recover the stopped node that has the settings ``config``, if ``confirm`` agrees. Blocks.
+
+    Raises:
+        LogLocked: the node is running.
+        UnsafeChange: another node of the cluster responds. See :func:`check_lost`.
+        UnusableDirectory, Corrupt, KeyMissing, WrongKey, DiskFull, StorageError
+    """
+    path = real_path("data_dir", config.data_dir)
+    check = partial(check_lost, config, assume_lost)
+    with typed_errors(path):
+        _check_can_replace_files(path)
+        keys = key_files(config.keys or None)
+        recovery = Recovery(SystemDisk(), SystemClock(), path, keys, config.object_storage)
+        return recovery.run(check, confirm)
+
+
+def _check_can_replace_files(path: str) -> None:
+    with suppress(FileNotFoundError):
+        if (owner := os.stat(f"{path}/{IDENTITY_NAME}").st_uid) != os.geteuid():
+            raise UnusableDirectory(
+                f"{path} belongs to user {owner}, who could not write to the new files: run this "
+                "command as that user"
+            )
+    if os.path.islink(groups := f"{path}/{GROUPS}") or os.path.ismount(groups):
+        raise UnusableDirectory(
+            f"{groups} is a link or a mount point, which cannot be replaced: use `quorumlog "
+            "backup` and `quorumlog restore --keep-all` instead"
+        )
+
+
+class Recovery:
+    """Implements :func:`recover_node` with the given disk and clock."""
+
+    def __init__(
+        self,
+        disk: Disk,
+        clock: Clock,
+        path: str,
+        key_file: KeyFiles | None,
+        object_storage: str = "",
+    ) -> None:
+        self._disk = disk
+        self._clock = clock
+        self._path = path
+        self._key_file = key_file
+        self._object_storage = object_storage
+        self._config = LogConfig(keys=key_file)
+        self._file = IdentityFile(disk, path)
+        self._groups = f"{path}/{GROUPS}"
+        self._scratch = f"{path}/{_SCRATCH}"
+        self._recovered = f"{path}/{_RECOVERED}"
+
+    def run(
+        self, check_lost: Callable[[str, Sequence[Seat]], None], confirm: Callable[[Plan], bool]
+    ) -> Outcome:
+        """``check_lost`` gets the id of the cluster and its other nodes, and raises if one runs."""
+        with self._locked():
+            if (begun := self._file.load()).in_recovery:
+                return Outcome(self._finish(begun), None, is_done=True)
+            old = identity_in(self._disk, self._path)
+            self._discard()
+            try:
+                paths = (
+                    directory_of(self._path, it) for it in joined_workers_in(self._disk, self._path)
+                )
+                workers = [_Worker(path, identity_in(self._disk, path).node_id) for path in paths]
+                newest, metadata = self._read_metadata(workers)
+                if not (others := _others(old, metadata)):
+                    self._discard()
+                    return Outcome(old, None, is_done=True)
+                check_lost(old.cluster_id, others)
+                plan, new = self._prepare(old, workers, newest, metadata, others)
+                if not confirm(plan):
+                    self._discard()
+                    return Outcome(old, plan, is_done=False)
+                # A node may have returned while the operator was deciding.
+                check_lost(old.cluster_id, others)
+            except BaseException:
+                with suppress(OSError):
+                    self._discard()
+                raise
+            self._file.save(replace(new, in_recovery=True))
+            return Outcome(self._finish(new), plan, is_done=True)
+
+    @contextmanager
+    def _locked(self) -> Iterator[None]:
+        """Take the locks that a node takes."""
+        disk = self._disk
+        if not is_node(disk, self._path):
+            raise UnusableDirectory(
+                f"{self._path} is not the data directory of a node: name it with --data-dir or "
+                "--config"
+            )
+        with ExitStack() as locks:
+            try:
+                for number in (0, *further_workers_in(disk, self._path)):
+                    lock = f"{directory_of(self._path, number)}/{LOCK_NAME}"
+                    locks.callback(disk.lock(lock).release)
+                    if disk.exists(inner := f"{lock}/{INNER_LOCK_NAME}"):
+                        locks.callback(disk.lock(inner).release)
+            except BlockingIOError as error:
+                raise LogLocked(
+                    f"{self._path} is in use by another quorumlog process: stop the node first"
+                ) from error
+            yield
+
+    # -- before the commit point ---------------------------------------------------------------
+
+    def _discard(self) -> None:
+        for name in self._disk.list_directory(self._path):
+            # The restore has its own drafts, whose names begin with that of its target.
+            if name.startswith(_SCRATCH) or name == _RECOVERED:
+                self._disk.remove_directory(f"{self._path}/{name}")
+        self._disk.sync_directory(self._path)
+
+    def _read_metadata(self, workers: Sequence[_Worker]) -> tuple[_Worker, MetadataState]:
+        """Return the newest complete copy, and the worker that has it."""
+        disk, ends = self._disk, dict[_Worker, tuple[int, int]]()
+        for worker in workers:
+            source = worker.path_of(METADATA_GROUP)
+            if _has_log(disk, source) and not is_recovering(disk, source):
+                with closing(self._open(worker, METADATA_GROUP)) as log:
+                    state = load_newest(disk, source, log.last_index).snapshot
+                    if (0 if state is None else state.index) >= log.start_index - 1:
+                        ends[worker] = log.last_term, log.last_index
+        if ends:
+            newest = max(ends, key=ends.__getitem__)
+            source = newest.path_of(METADATA_GROUP)
+            return newest, read_metadata(disk, source, self._scratch, self._config, self._clock)[0]
+        raise UnusableDirectory(
+            f"{self._path} has no complete copy of the cluster's metadata: recover another node, "
+            "or restore a backup"
+        )
+
+    def _open(self, worker: _Worker, group: GroupId) -> Log:
+        """This completes what a crash has interrupted, as the start of the node would."""
+        directory = worker.path_of(group)
+        way_out = "recover another node, or restore a backup"
+        if group != METADATA_GROUP:
+            way_out = f"to give up this partition, move {directory} out of {self._path}"
+        if ReplicaOwner(self._disk, directory, group, worker.node_id).is_copy():
+            raise UnusableDirectory(f"{directory} is a copy of another replica: {way_out}")
+        try:
+            return Log.open(self._disk, directory, self._config, self._clock, is_complete=True)
+        except Corrupt as error:
+            raise UnusableDirectory(f"{directory} is damaged ({error}): {way_out}") from error
+
+    def _seal(self, worker: _Worker, group: GroupId) -> _End:
+        """Begin a new segment, because only sealed ones can be linked instead of copied."""
+        with closing(self._open(worker, group)) as log:
+            if group != METADATA_GROUP:
+                log.roll()
+            return _End(
+                log.last_term,
+                log.last_index,
+                log.start_offset,
+                log.end_offset,
+                log.last_timestamp_ms,
+            )
+
+    def _prepare(
+        self,
+        old: Identity,
+        workers: Sequence[_Worker],
+        newest: _Worker,
+        metadata: MetadataState,
+        others: tuple[Seat, ...],
+    ) -> tuple[Plan, Identity]:
+        disk, ends = self._disk, {worker: dict[GroupId, _End]() for worker in workers}
+        ends[newest][METADATA_GROUP] = self._seal(newest, METADATA_GROUP)
+        offsets: dict[str, int] = {}
+        notes: list[str] = []
+        for topic in metadata.topics():
+            for each in topic.partitions:
+                name, group = f"{topic.name}/{each.partition}", each.group
+                for worker in workers:
+                    if (
+                        _has_log(disk, worker.path_of(group))
+                        and (end := self._seal(worker, group)).last_index
+                    ):
+                        ends[worker][group] = end
+                if copies := [(ends[it][group], it) for it in workers if group in ends[it]]:
+                    end, worker = max(copies)
+                    offsets[name] = end.end_offset
+                    if (
+                        is_recovering(disk, worker.path_of(group))
+                        or worker.node_id not in each.replicas
+                    ):
+                        notes.append(partial_note(name))
+        last_write_ms = max(end.time_ms for logs in ends.values() for end in logs.values())
+        manifests = {
+            worker.path: {
+                "node_id": worker.node_id,
+                "cluster_id": old.cluster_id,
+                "started_ms": last_write_ms,
+                "created_ms": last_write_ms,
+                "has_used_object_storage": has_used_bucket(disk, worker.path),
+                "logs": {str(group): end._asdict() for group, end in logs.items()},
+            }
+            for worker, logs in ends.items()
+        }
+        survivor = Backups(disk, list(manifests), lambda _, path: manifests[path])
+        lost = [each.node_id for each in others]
+        result = restore_survivor(
+            disk, survivor, self._scratch, self._clock, self._key_file, lost, self._object_storage
+        )
+        new = IdentityFile(disk, self._scratch).load()
+        disk.rename(f"{self._scratch}/{GROUPS}", self._recovered)
+        disk.remove_directory(self._scratch)
+        disk.sync_directory(self._path)
+        result = replace(result, notes=tuple(dict.fromkeys([*notes, *result.notes])))
+        return Plan(old.cluster_id, others, last_write_ms, offsets, result), new
+
+    # -- after the commit point ----------------------------------------------------------------
+
+    def _finish(self, new: Identity) -> Identity:
+        """Each step can be repeated. Old logs without a successor are kept."""
+        disk, unused = self._disk, unused_path(self._path, new)
+        if disk.exists(self._recovered):
+            if disk.exists(self._groups):
+                disk.rename(self._groups, unused)
+                disk.sync_directory(self._path)
+            disk.rename(self._recovered, self._groups)
+        disk.sync_directory(self._path)
+        if disk.exists(f"{self._path}/{WORKERS}"):
+            disk.make_directory(unused)
+            disk.rename(f"{self._path}/{WORKERS}", f"{unused}/{WORKERS}")
+            disk.sync_directory(unused)
+            disk.sync_directory(self._path)
+        if disk.exists(unused):
+            for number in further_workers_in(disk, unused):
+                worker = directory_of(unused, number)
+                if not disk.exists(f"{worker}/{GROUPS}") or self._prune(f"{worker}/{GROUPS}"):
+                    disk.remove_directory(worker)
+            if disk.exists(f"{unused}/{WORKERS}") and not further_workers_in(disk, unused):
+                disk.remove_directory(f"{unused}/{WORKERS}")
+            if self._prune(unused):
+                disk.remove_directory(unused)
+                disk.sync_directory(self._path)
+        new = replace(new, in_recovery=False)
+        self._file.save(new)
+        return new
+
+    def _prune(self, groups: str) -> bool:
+        """Remove the old logs that have a successor. Returns whether nothing is left."""
+        disk = self._disk
+        for group in groups_in(disk, groups):
+            old = f"{groups}/{group}"
+            if disk.exists(f"{self._groups}/{group}") or not _has_log(disk, old):
+                disk.remove_directory(old)
+        disk.sync_directory(groups)
+        return not disk.list_directory(groups)
+
+
+def unused_path(data_dir: str, new: Identity) -> str:
+    """The directory with what a recovery has not used, such as quarantined replicas."""
+    return f"{data_dir}/{GROUPS}.before-{new.cluster_id[:8]}"
+
+
+def _has_log(disk: Disk, directory: str) -> bool:
+    return disk.exists(directory) and bool(first_indexes_of(disk.list_directory(directory)))
+
+
+def _others(identity: Identity, metadata: MetadataState) -> tuple[Seat, ...]:
+    """The first voters count too, because they may not have registered yet."""
+    seats = {
+        each.node_id: each for each in identity.voters if not metadata.is_removed(each.node_id)
+    }
+    seats |= {each.id: Seat(each.id, each.name, each.address) for each in metadata.nodes()}
+    others = (each for each in seats.values() if not is_part_of(each.node_id, identity.node_id))
+    return tuple(sorted(others, key=lambda each: (each.name, each.node_id)))

@@ -1,0 +1,330 @@
+"""Brings the copied logs of a restore into a state that the cluster could have had.
+
+First the logs are cut (:mod:`.cut`). Then batches are appended:
+
+- A table gets back the transactions whose parts a target lacks, so it delivers them again. That is
+  a true state too: one in which the delivery was slow.
+- What still dangles is repaired towards repeating: a group moves back to the end of its partition.
+  Then the state is not a true one, and the result says so.
+
+docs/decisions/0008 has the reasons.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from dataclasses import replace
+from typing import Final
+
+from quorumlog.backups.contents import remove_states_after
+from quorumlog.backups.cut import UNKNOWN, Outline, Place, cut
+from quorumlog.backups.history import History, Moment, sender_of_part
+from quorumlog.backups.selection import Backups
+from quorumlog.broker.groups.rewinding import rewinding_writes
+from quorumlog.broker.metadata.growth import count_machines
+from quorumlog.broker.metadata.model import PartitionInfo
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.partition.client_state_commands import SetCheckpoint, client_state_draft
+from quorumlog.broker.partition.start_command import StartCommand
+from quorumlog.errors import Corrupt, KeyMissing, ProtocolError, WrongKey
+from quorumlog.log.backup.log_copy import shorten
+from quorumlog.log.format.batch import Draft, Kind
+from quorumlog.log.log import Log
+from quorumlog.ports import Disk
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.tables._pb import stored_pb2 as stored
+from quorumlog.tables.changes import Changes
+from quorumlog.tables.rows import PARTS, decode_rows, number_in, numbered
+from quorumlog.tables.state import TableState
+from quorumlog.types import GroupId, Index, Offset
+
+_CLOCK_DIFFERENCE_MS: Final = 60_000
+"""A batch counts as written before the first backup if its time is this much earlier."""
+
+_BATCH_BYTES: Final = 512 * 1024
+
+
+class Repair:
+    """Call :meth:`cut`, and then append :meth:`drafts` to each log. All calls block.
+
+    Attributes:
+        notes: what was changed or could not be repaired, for the operator.
+        is_consistent: False if the result is known not to be a state that the cluster could have
+            had, or cannot be checked.
+        went_back: whether the backups have records or checkpoints that the result lacks.
+    """
+
+    def __init__(
+        self,
+        disk: Disk,
+        backups: Backups,
+        metadata: MetadataState,
+        path_of: Callable[[GroupId], str],
+        open_log: Callable[[GroupId], Log],
+        *,
+        keep_all: bool,
+    ) -> None:
+        """Each partition of ``metadata`` that has a copy was copied to ``path_of`` its group."""
+        self.notes: list[str] = []
+        self.is_consistent = True
+        self.went_back = False
+        self._keep_all = keep_all
+        self._disk = disk
+        self._backups = backups
+        self._path_of = path_of
+        self._open_log = open_log
+        self._partitions: dict[int, PartitionInfo] = {}
+        self._names: dict[int, str] = {}
+        for topic in metadata.topics():
+            for each in topic.partitions:
+                self._partitions[each.group] = each
+                suffix = "" if topic.config.table else f"/{each.partition}"
+                self._names[each.group] = topic.name + suffix
+        copies = [copy for group, copy in backups.newest.items() if group in self._partitions]
+        self._moment = Moment(
+            metadata,
+            backups.cluster_id,
+            backups.started_ms
+            - (_CLOCK_DIFFERENCE_MS if count_machines(metadata.nodes()) > 1 else 0),
+            min((each.point_ms for each in copies if each.point_ms), default=0),
+        )
+        self._histories: dict[int, History] = {}
+        self._ends: dict[int, int] = dict.fromkeys(self._partitions, 0)
+        self._unknown: set[int] = set()
+        """Partitions whose history is not known: they are missing, or cannot be read."""
+        self._removed_starts: dict[int, StartCommand] = {}
+
+    # -- the cut -------------------------------------------------------------------------------
+
+    def cut(self) -> None:
+        """Read all logs. Unless ``keep_all``, remove their batches after the cut."""
+        outlines: dict[int, Outline] = {}
+        for group, partition in self._partitions.items():
+            if group in self._backups.newest:
+                if (history := self._read(partition.group)) is not None:
+                    majority_end = self._backups.majority_end(partition)
+                    history.outline.trusted_end = max(history.committed_end, majority_end)
+                    outlines[group] = history.outline
+            elif self._backups.is_new(partition):
+                outlines[group] = Outline(Place(1, 0), 0)
+                self._note(group, "is empty, because it is newer than the backups of its nodes")
+            else:
+                self._unknown.add(group)
+                self.is_consistent = False
+        ends = {group: outline.end for group, outline in outlines.items()}
+        if not self._keep_all:
+            for outline in outlines.values():
+                self._keep_forgotten_parts(outline)
+            cut(outlines)
+        for group, outline in outlines.items():
+            if outline.end < ends[group]:
+                self._shorten(GroupId(group), outline.end, ends[group])
+        self._report_parts()
+
+    def _keep_forgotten_parts(self, target: Outline) -> None:
+        """A table cannot deliver the parts again that compaction has removed from it."""
+        for place, group, revision in target.references:
+            table = self._histories.get(group)
+            if table is None or not table.topic.config.table or table.compacted is None:
+                continue
+            if revision <= table.compacted.next_offset:
+                target.fixed_offset = max(target.fixed_offset, place.offset + 1)
+
+    def _read(self, group: GroupId) -> History | None:
+        with closing(self._open_log(group)) as log:
+            self._ends[group] = log.end_offset
+            try:
+                history = History(log, group, self._backups.newest[group], self._moment)
+            except (Corrupt, KeyMissing, WrongKey, ProtocolError) as error:
+                self._unknown.add(group)
+                self._warn(group, f"was not checked against other partitions: {error}")
+                return None
+        self._histories[group] = history
+        return history
+
+    def _shorten(self, group: GroupId, end: Place, before: Place) -> None:
+        start = self._histories[group].last_start
+        if start is not None and start[1] >= end.index:
+            self._removed_starts[group] = start[0]
+        remove_states_after(self._disk, self._path_of(group), end.index - 1)
+        shorten(self._disk, self._path_of(group), end.index - 1)
+        self._read(group)
+        if end.offset < before.offset:
+            self.went_back = True
+            self._note(
+                group,
+                f"left out offsets [{end.offset}, {before.offset}), which are newer than the "
+                "copies of other partitions",
+            )
+
+    def _report_parts(self) -> None:
+        """Report the transactions that stay incomplete."""
+        senders = {group: set(history.received) for group, history in self._histories.items()}
+        for history in self._histories.values():
+            for sender, target in history.sent:
+                senders.get(target, set()).add(sender)
+        for group, history in self._histories.items():
+            for sender, revision in history.received.items():
+                table = self._moment.table_of(sender)
+                if table == UNKNOWN:
+                    self._warn(group, "has parts of transactions of a table that no backup knows")
+                elif table is not None and revision > self._ends[table]:
+                    self._warn(
+                        group,
+                        f"has parts of transactions that {self._names[table]} lacks, up to its "
+                        f"revision {revision}. If they are repeated, their records appear twice",
+                    )
+            for sender in sorted(senders[group]):
+                if self._may_have_forgotten(sender, history):
+                    self._warn(
+                        group,
+                        "may lack parts of transactions: it was copied so much earlier than "
+                        f"{self._names[self._moment.table_of(sender) or 0]} that compaction has "
+                        "removed them there",
+                    )
+
+    def _may_have_forgotten(self, sender: int, target: History) -> bool:
+        table = self._histories.get(self._moment.table_of(sender) or 0)
+        if table is None or table.compacted is None:
+            return False
+        copy = self._backups.newest[target.group]
+        is_behind = target.received.get(sender, 0) < table.compacted.next_offset
+        return is_behind and table.compacted.timestamp_ms > (copy.point_ms or copy.created_ms)
+
+    # -- what is appended ----------------------------------------------------------------------
+
+    def drafts(self, group: GroupId, log: Log) -> Iterator[Draft]:
+        """The batches for the end of ``log``. Append each before taking the next."""
+        history = self._histories.get(group)
+        if history is None:
+            return
+        if (start := self._removed_starts.get(group)) is not None:
+            # The files may already be as this command has ordered.
+            last = Index(log.last_index)
+            compaction = start.compaction
+            command = replace(
+                start,
+                free_index=min(start.free_index, last),
+                client_state=history.client_state,
+                compaction=compaction._replace(
+                    commands_through=min(compaction.commands_through, last)
+                ),
+            )
+            yield Draft.of(command.encode(), kind=Kind.COMMAND)
+        for name, earlier in history.earlier_checkpoints.items():
+            offset = max(earlier, history.first_offset)
+            present = history.client_state.checkpoints.get(name, 0)
+            if offset < present and not self._keep_all:
+                self.went_back = True
+                self._note(
+                    group,
+                    f"moved checkpoint {name!r} back from {present} to {offset}, where it was when "
+                    "other partitions were copied",
+                )
+                yield client_state_draft(SetCheckpoint(name, Offset(offset), rewind=True))
+        if self._needs_rows(history):
+            yield from self._rows(history, log)
+
+    def _needs_rows(self, history: History) -> bool:
+        return any(
+            target == UNKNOWN or self._lacks(target, sender, revision)
+            for (sender, target), revision in history.sent.items()
+        ) or any(offset > self._end_of(*at[1:]) for at, offset in history.positions.items())
+
+    def _lacks(self, target: int | None, sender: int, revision: int) -> bool:
+        if target is None or target == UNKNOWN or target in self._unknown:
+            return False
+        history = self._histories.get(target)
+        return history is None or history.received.get(sender, 0) < revision
+
+    def _end_of(self, first_group: int, partition: int) -> float:
+        group = self._moment.group_of(first_group, partition)
+        return float("inf") if group is None else self._ends.get(group, 0)
+
+    def _rows(self, history: History, log: Log) -> Iterator[Draft]:
+        state, forgotten, time_ms, stamp = self._load(history.group, log)
+        writes = {
+            **self._undelivered(history.group, state, forgotten),
+            **self._rewound(history, state),
+        }
+        changes = None
+        for key, value in writes.items():
+            if changes is None:
+                changes = Changes(state, time_ms, stamp)
+                changes.begin()
+            changes.write(key, value)
+            if changes.size_bytes >= _BATCH_BYTES:
+                yield changes.take_draft()
+                changes = None
+        if changes is not None:
+            yield changes.take_draft()
+
+    def _load(
+        self, table: GroupId, log: Log
+    ) -> tuple[TableState, dict[int, list[pb.Part]], int, bytes]:
+        """The state of a table, the parts that it has forgotten and their targets lack, and the
+        time and the stamp with which its clock continues."""
+        state, time_ms, stamp = TableState(), 0, b""
+        forgotten: dict[int, list[pb.Part]] = {}
+        for batch in log.batches(log.start_index):
+            if rows := list(decode_rows(batch, 0)):
+                time_ms, stamp = rows[0].time_ms, rows[0].stamp
+            for key, row, *_ in rows:
+                if key.startswith(PARTS) and row.value is None and key in state.rows:
+                    revision = number_in(key[len(PARTS) :])
+                    is_recent = batch.header.timestamp_ms >= self._moment.oldest_ms
+                    parts = state.parts[revision].parts
+                    if lacking := [
+                        part for part in parts if self._is_owed(table, revision, part, is_recent)
+                    ]:
+                        forgotten[revision] = lacking
+                state.set(key, row)
+            state.changed_leases.clear()
+        state.end = log.end_offset
+        return state, forgotten, time_ms, stamp
+
+    def _is_owed(self, table: GroupId, revision: int, part: pb.Part, is_recent: bool) -> bool:
+        sender = sender_of_part(table, part)
+        # A part that the restore of an earlier release has lost would now overwrite newer values.
+        if not is_recent and sender != self._moment.sender_of(table):
+            return False
+        return self._lacks(self._moment.target_of(part), sender, revision)
+
+    def _undelivered(
+        self, table: GroupId, state: TableState, forgotten: dict[int, list[pb.Part]]
+    ) -> dict[bytes, bytes | None]:
+        """The rows with which the table delivers all parts that have a target, and no others."""
+        wanted = {
+            revision: each for revision, each in forgotten.items() if revision not in state.parts
+        }
+        if wanted:
+            self._note(table, f"delivers the parts of {len(wanted)} of its transactions again")
+        for revision, pending in state.parts.items():
+            known = [each for each in pending.parts if self._moment.target_of(each) != UNKNOWN]
+            if len(known) < len(pending.parts):
+                wanted[revision] = known
+        if any(target == UNKNOWN for _, target in self._histories[table].sent):
+            self._warn(table, "has transactions with parts for partitions that no backup knows")
+        return {
+            numbered(PARTS, revision): stored.Parts(parts=parts).SerializeToString() or None
+            for revision, parts in sorted(wanted.items())
+        }
+
+    def _rewound(self, history: History, state: TableState) -> dict[bytes, bytes | None]:
+        writes: dict[bytes, bytes | None] = {}
+        for source, offset in history.positions.items():
+            if offset > (end := self._end_of(source.number, source.partition)):
+                self._warn(
+                    history.group,
+                    f"moved the position in {source.topic}/{source.partition} back from {offset} "
+                    f"to {end}, the end of that partition",
+                )
+                for key, value in rewinding_writes(state, source, int(end)).items():
+                    writes[key.encode()] = value
+        return writes
+
+    def _note(self, group: int, text: str) -> None:
+        self.notes.append(f"{self._names[group]}: {text}")
+
+    def _warn(self, group: int, text: str) -> None:
+        self._note(group, text)
+        self.is_consistent = False

@@ -1,0 +1,362 @@
+"""Restores a new cluster from the backups of nodes.
+
+A restore creates the data directory of one node of a *new* cluster, with new ids
+(:mod:`quorumlog.backups.new_cluster`). If a copy returned with its old id, it could vote twice in
+the same term, and other nodes would be ahead of it. In the log of each partition, a configuration
+with only new nodes follows the copied batches, in a new term.
+"""
+
+import os
+from collections.abc import Sequence
+from contextlib import closing
+from dataclasses import field, replace
+from functools import cache, partial
+from itertools import chain
+from typing import TYPE_CHECKING
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.backups.contents import (
+    SCRATCH,
+    copy_states,
+    read_metadata,
+    remove_states_after,
+    with_workers,
+)
+from quorumlog.backups.losses import find_losses
+from quorumlog.backups.new_cluster import NewCluster
+from quorumlog.backups.repair import Repair
+from quorumlog.backups.selection import Backups
+from quorumlog.broker.metadata import snapshot as metadata_snapshot
+from quorumlog.broker.metadata.deleted import DeletedTopic
+from quorumlog.broker.metadata.growth import count_machines, with_target
+from quorumlog.broker.metadata.model import Topic
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.embedded.directory import typed_errors
+from quorumlog.embedded.options import key_files
+from quorumlog.errors import (
+    ConfigError,
+    UnusableDirectory,
+)
+from quorumlog.log.backup.destination import Destination
+from quorumlog.log.backup.key_files import KeyFiles, check_keys
+from quorumlog.log.backup.left_out import LeftOut
+from quorumlog.log.backup.log_copy import LogCopy
+from quorumlog.log.config import LogConfig
+from quorumlog.log.format.batch import Draft, Kind
+from quorumlog.log.log import Log
+from quorumlog.log.state_snapshot import LogOrigin
+from quorumlog.ports import Clock, Disk
+from quorumlog.protocol.restore_info import RestoreInfo
+from quorumlog.replication.core.members import Members
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
+from quorumlog.tables.restoring import SKIPPED_GROUPS, LostTime, skip_lost_revisions
+from quorumlog.types import METADATA_GROUP, GroupId, NodeId, Term
+
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
+
+_log = get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class RestoredNode:
+    """The result of a restore.
+
+    Attributes:
+        missing: the partitions that are empty, because no backup contains them.
+        is_consistent: whether groups, queues and transactions are in a state that the cluster
+            could have had. Otherwise ``missing`` and ``notes`` tell why not.
+        notes: what the restore has left out, moved back or found incomplete, one line each.
+        left_out: the records in object storage that the new cluster cannot read, or that were not
+            checked.
+        needed_folders: the folders of the bucket that have records of the new cluster. The cluster
+            that has written them removes objects there for as long as it runs.
+    """
+
+    node_id: NodeId
+    cluster_id: str
+    topics: int
+    partitions: int
+    missing: tuple[str, ...]
+    is_consistent: bool = field(default=True, kw_only=True)
+    notes: tuple[str, ...] = field(default=(), kw_only=True)
+    left_out: tuple[LeftOut, ...] = field(default=(), kw_only=True)
+    needed_folders: tuple[str, ...] = field(default=(), kw_only=True)
+
+
+def restore_node(
+    backups: Sequence[PathArgument],
+    data_dir: PathArgument,
+    *,
+    keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
+    allow_missing: bool = False,
+    keep_all: bool = False,
+    object_storage: str | None = None,
+) -> RestoredNode:
+    """Create the new directory ``data_dir`` for the first node of a new cluster.
+
+    ``backups`` must be of nodes of the same cluster. The result is the newest state in them that
+    the cluster could have had. It has every record that was acknowledged before the first of them
+    started. Start the node with :class:`quorumlog.Node` or ``quorumlog serve``. As other nodes
+    join, the topics return to the number of replicas that they had.
+
+    Args:
+        keys: encryption keys, or the path of their file. Required if the logs are encrypted. If
+            the nodes had different ones, pass a list. The new node needs only the last of them.
+        allow_missing: create partitions that are missing in all backups as empty ones, keep
+            older segments whose key is missing, and restore even if records in object storage
+            cannot be read or a partition has only a partial copy.
+        keep_all: leave out no record and move no checkpoint back, even if the result is then not
+            consistent.
+        object_storage: the bucket of the old cluster, with which the new one has to run. The
+            restore checks that it has the records that are not in the backups.
+
+    Raises:
+        UnusableDirectory: a directory is not the backup of a node, the backups are of different
+            clusters, a partition or records are missing, or ``data_dir`` is not empty.
+        Corrupt, KeyMissing, WrongKey, DiskFull, StorageError
+    """
+    if not backups or isinstance(backups, str | bytes | os.PathLike):
+        raise ConfigError(f"backups must be a list of at least one directory, not {backups!r}")
+    paths, target = [real_path("backup", each) for each in backups], real_path("data_dir", data_dir)
+    ring = key_files(keys)
+    with typed_errors(target):
+        return restore(
+            SystemDisk(),
+            paths,
+            target,
+            SystemClock(),
+            keys=ring,
+            allow_missing=allow_missing,
+            keep_all=keep_all,
+            object_storage=object_storage,
+        )
+
+
+def restore(
+    disk: Disk,
+    backups: Sequence[str],
+    data_dir: str,
+    clock: Clock,
+    *,
+    keys: KeyFiles | None = None,
+    allow_missing: bool = False,
+    keep_all: bool = False,
+    object_storage: str | None = None,
+) -> RestoredNode:
+    """Implement :func:`restore_node` with the given disk and clock."""
+    paths = [path for each in backups for path in with_workers(disk, each)]
+    return _Restore(disk, clock, Backups(disk, paths), keys, allow_missing=allow_missing).run(
+        data_dir, object_storage, keep_all=keep_all
+    )
+
+
+def restore_survivor(
+    disk: Disk,
+    survivor: Backups,
+    data_dir: str,
+    clock: Clock,
+    key_file: KeyFiles | None,
+    lost_nodes: Sequence[NodeId],
+    object_storage: str | None,
+) -> RestoredNode:
+    """Restore all records of a stopped node, with hard links to its sealed segments.
+
+    The links are safe because these files are changed only by a cut, or with several key files.
+    """
+    return _Restore(disk, clock, survivor, key_file, allow_missing=True, links=True).run(
+        data_dir, object_storage, keep_all=True, removed=lost_nodes
+    )
+
+
+def restore_copies(
+    disk: Disk,
+    copies: Backups,
+    cluster: NewCluster,
+    clock: Clock,
+    keys: KeyFiles | None,
+    metadata: tuple[MetadataState, LogOrigin],
+    deleted: Sequence[DeletedTopic],
+) -> RestoredNode:
+    """Write the directory of ``cluster`` from ``copies``, which may change, and must be discarded.
+
+    ``metadata`` has the end of its log. The ``deleted`` topics can be brought back in the result.
+    """
+    restore = _Restore(disk, clock, copies, keys, allow_missing=False, links=True)
+    return restore.write(cluster, *metadata, deleted=deleted)[0]
+
+
+class _Restore:
+    _lost: LostTime
+    """Set when the metadata has been read."""
+
+    def __init__(
+        self,
+        disk: Disk,
+        clock: Clock,
+        backups: Backups,
+        keys: KeyFiles | None,
+        *,
+        allow_missing: bool,
+        links: bool = False,
+    ) -> None:
+        self._disk = disk
+        self._clock = clock
+        self._config = LogConfig(keys=keys)
+        self._keys = keys
+        self._allow_missing = allow_missing
+        self._links = links
+        self._backups = backups
+        self._newest = {group: copy.path for group, copy in self._backups.newest.items()}
+
+    def run(
+        self,
+        data_dir: str,
+        object_storage: str | None,
+        *,
+        keep_all: bool,
+        removed: Sequence[NodeId] = (),
+    ) -> RestoredNode:
+        disk = self._disk
+        for source in self._newest.values():
+            check_keys(disk, source, self._keys, only_last=self._allow_missing)
+        with Destination(disk, data_dir, replaces=False) as destination:
+            path = destination.path
+            cluster = NewCluster(disk, self._clock, self._config, path)
+            scratch = f"{path}/{SCRATCH}"
+
+            @cache
+            def metadata_in(source: str) -> MetadataState:
+                return read_metadata(disk, source, scratch, self._config, self._clock)[0]
+
+            newest = self._newest[METADATA_GROUP]
+            metadata, end = read_metadata(disk, newest, scratch, self._config, self._clock)
+            losses = find_losses(
+                disk, self._backups, metadata, metadata_in, self._keys, object_storage
+            )
+            if not self._allow_missing:
+                losses.refuse_if_any()
+            losses.warn()
+            restored, went_back = self.write(
+                cluster, metadata, end, keep_all=keep_all, removed=removed
+            )
+            destination.finish()
+        restored = replace(
+            restored,
+            is_consistent=restored.is_consistent and not losses.partial,
+            notes=(*losses.notes, *restored.notes),
+            left_out=losses.left_out,
+            needed_folders=losses.needed_folders,
+        )
+        if not went_back:
+            return restored
+        advice = "to keep all records and checkpoints, restore again with --keep-all"
+        note = f"{gap}: {advice}" if (gap := self._backups.gap) else advice
+        # A program that was written for release 0.2 does not read the notes.
+        _log.warning("restore_went_back", hint=note)
+        return replace(restored, notes=(*restored.notes, note))
+
+    def write(
+        self,
+        cluster: NewCluster,
+        metadata: MetadataState,
+        end: LogOrigin,
+        *,
+        keep_all: bool = False,
+        removed: Sequence[NodeId] = (),
+        deleted: Sequence[DeletedTopic] = (),
+    ) -> tuple[RestoredNode, bool]:
+        """Write the directory of ``cluster``. Also return :attr:`Repair.went_back`."""
+        disk, topics = self._disk, metadata.topics()
+        missing = self._find_missing(topics)
+        topic_of = {
+            each.group: with_target(topic, count_machines(metadata.nodes()))
+            for topic in (*topics, *(each.topic for each in deleted))
+            for each in topic.partitions
+        }
+        self._lost = LostTime(self._backups.created_ms(topic_of), self._clock.wall_ms())
+        for group in topic_of:
+            if group in self._newest:
+                self._copy_partition(group, cluster)
+        open_log = partial(self._open, cluster)
+        repair = Repair(disk, self._backups, metadata, cluster.path_of, open_log, keep_all=keep_all)
+        repair.cut()
+        for group, topic in topic_of.items():
+            if group in self._newest or topic.config.table:
+                self._take_over(group, topic, cluster, repair)
+        # The time for which a deleted topic is kept continues, as times to live do.
+        lost_ms = max(self._lost.restore_ms - self._lost.backup_ms, 0)
+        kept = tuple(replace(it, kept_until_ms=it.kept_until_ms + lost_ms) for it in deleted)
+        contents = self._continued(metadata_snapshot.decode(metadata.snapshot()))
+        cluster.finish(replace(contents, deleted=kept), end, removed)
+        restored = RestoredNode(
+            cluster.node_id,
+            cluster.cluster_id,
+            len(topics),
+            sum(len(topic.partitions) for topic in topics),
+            missing,
+            is_consistent=repair.is_consistent,
+            notes=tuple(sorted(repair.notes)),
+        )
+        return restored, repair.went_back
+
+    def _find_missing(self, topics: Sequence[Topic]) -> tuple[str, ...]:
+        """Name the partitions that had a replica and have no copy. Raises UnusableDirectory."""
+        missing = tuple(
+            f"{topic.name}/{partition.partition}"
+            for topic in topics
+            for partition in topic.partitions
+            if partition.group not in self._newest and not self._backups.is_new(partition)
+        )
+        if missing and not self._allow_missing:
+            raise UnusableDirectory(
+                "no backup contains partitions "
+                f"{', '.join(missing[:10])}{' and others' if len(missing) > 10 else ''}: "
+                "add the backups of more nodes, or create these partitions as empty ones "
+                "with --allow-missing"
+            )
+        return missing
+
+    def _continued(self, metadata: metadata_snapshot.Contents) -> metadata_snapshot.Contents:
+        """``metadata`` without the numbers that the old cluster may have given out since."""
+        return replace(
+            metadata,
+            next_group=max(metadata.next_group, max(self._newest) + 1) + SKIPPED_GROUPS,
+            next_producer_id=self._lost.number_after(metadata.next_producer_id),
+            restored=RestoreInfo(self._backups.cluster_id, *self._lost),
+        )
+
+    def _copy_partition(self, group: GroupId, cluster: NewCluster) -> None:
+        disk, source, directory = self._disk, self._newest[group], cluster.path_of(group)
+        disk.make_directory(directory)
+        copy_states(disk, source, directory)
+        copied = LogCopy(disk, source, directory, source if self._links else "").run()
+        # A replica that was catching up has a state of its leader, whose batches never arrive.
+        remove_states_after(disk, directory, copied.last_index)
+        if self._keys is not None:
+            self._keys.adopt(disk, directory)
+
+    def _open(self, cluster: NewCluster, group: GroupId) -> Log:
+        directory = cluster.path_of(group)
+        return Log.open(self._disk, directory, self._config, self._clock, is_complete=True)
+
+    def _take_over(self, group: GroupId, topic: Topic, cluster: NewCluster, repair: Repair) -> None:
+        """Make the new nodes the only members of a group. A table that has no log gets one."""
+        replicas = cluster.replicas_of(topic, group)
+        self._disk.make_directory(cluster.path_of(group))
+        with closing(self._open(cluster, group)) as log:
+            term, first_index = Term(log.last_term + 1), log.next_index
+            now_ms = max(self._clock.wall_ms(), log.last_timestamp_ms)
+            members = Draft.of(Members(replicas).encode(), kind=Kind.CONFIG)
+            for draft in chain([members], repair.drafts(group, log)):
+                log.append([draft.stamp(log.next_index, term, log.end_offset, now_ms)])
+            if topic.config.table:
+                skip_lost_revisions(log, term, self._lost)
+            log.advance_commit_floor(log.last_index)
+            for header in log.headers(first_index):
+                cluster.agree_on(header.encode())
+        if cluster.node_id in replicas:
+            cluster.save_term(group, term)
+        else:
+            self._disk.remove_directory(cluster.path_of(group))

@@ -1,0 +1,63 @@
+"""Writes the records of a partition to a new log, without the terms, members and producers of its
+cluster. Offsets, times and bodies stay the same."""
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Final
+
+from quorumlog.log.format.batch import MAX_GAP, Batch, Kind, gap_batch
+from quorumlog.log.key_index.truncation import truncation_of
+from quorumlog.log.log import Log
+from quorumlog.types import Term
+
+EMBEDDED_TERM: Final = Term(1)
+"""The term of all batches of an embedded log."""
+
+
+class Rewriter:
+    """Appends records and truncations to an empty log. Offsets without a record become gaps."""
+
+    def __init__(self, log: Log) -> None:
+        self._log = log
+        self._next_index = 0
+        """Of the partition. Earlier batches are written."""
+
+    def add(self, batches: Iterable[Batch]) -> None:
+        """Write those of ``batches`` that follow the ones of earlier calls."""
+        for batch in batches:
+            header = batch.header
+            if header.index < self._next_index:
+                continue
+            self._next_index = header.next_index
+            is_truncation = header.kind is Kind.COMMAND and truncation_of(batch.body) is not None
+            if header.kind is Kind.RECORDS or is_truncation:
+                self._fill(header.base_offset, header.timestamp_ms)
+                self._append(batch)
+        self._log.flush()
+
+    def finish_with(self, source: Log) -> None:
+        """Write the batches of ``source``, and end at the same offset."""
+        for batches in source.stream(source.start_index):
+            self.add(batches)
+        self._fill(source.end_offset, source.last_timestamp_ms)
+
+    def _fill(self, end_offset: int, timestamp_ms: int) -> None:
+        """Append gaps up to ``end_offset``."""
+        log = self._log
+        while log.end_offset < end_offset:
+            count = min(end_offset - log.end_offset, MAX_GAP)
+            gap = gap_batch(log.next_index, 1, log.end_offset, count, EMBEDDED_TERM, timestamp_ms)
+            log.append([gap])
+
+    def _append(self, batch: Batch) -> None:
+        """Append it with the next index. Its producer is unknown in a new cluster, which assigns
+        the same ids to others."""
+        header = replace(
+            batch.header,
+            index=self._log.next_index,
+            term=EMBEDDED_TERM,
+            producer_id=0,
+            sequence=0,
+            producer_epoch=0,
+        )
+        self._log.append([Batch(header, header.encode(), batch.body)])

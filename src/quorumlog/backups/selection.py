@@ -1,0 +1,146 @@
+"""Tells from the manifests of backups which copy of each partition to use, and how far to trust it.
+
+docs/reference/format.md describes the manifest. Those of release 0.2 lack some fields.
+"""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from quorumlog.backups.contents import had_bucket, manifest_of
+from quorumlog.backups.new_cluster import GROUPS
+from quorumlog.broker.metadata.model import PartitionInfo
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.errors import UnusableDirectory
+from quorumlog.ports import Disk
+from quorumlog.types import METADATA_GROUP, GroupId
+
+_UNKNOWN_DURATION_MS: Final = 3_600_000
+"""How long a backup is assumed to have taken if its manifest has only its end."""
+
+_NO_LIMIT: Final = 1 << 64
+
+
+class Copy(NamedTuple):
+    """The copy of one log. The newest one is the greatest, as Raft compares logs.
+
+    Attributes:
+        point_ms: the backup has all batches that its node had at this time. 0: it is not known.
+        point_index: the node had at least the batches through this one at that time.
+        created_ms: the end of the backup.
+        had_bucket: whether its node may have used object storage.
+    """
+
+    last_term: int
+    last_index: int
+    point_ms: int
+    created_ms: int
+    point_index: int
+    path: str
+    start_offset: int
+    had_bucket: bool
+
+
+class Backups:
+    """Backups of nodes of one cluster.
+
+    Attributes:
+        newest: the newest copy of each group.
+        started_ms: the start of the first backup.
+        gap: names the first and the last backup, if they are a minute or more apart.
+    """
+
+    def __init__(
+        self,
+        disk: Disk,
+        paths: Sequence[str],
+        read_manifest: Callable[[Disk, str], Mapping[str, Any]] = manifest_of,
+    ) -> None:
+        """Raises UnusableDirectory."""
+        manifests = self._manifests = {path: read_manifest(disk, path) for path in paths}
+        clusters = {manifest["cluster_id"]: path for path, manifest in manifests.items()}
+        if len(clusters) > 1:
+            raise UnusableDirectory(
+                f"{', '.join(clusters.values())} are backups of different clusters: restore the "
+                "backups of one cluster"
+            )
+        by_time = sorted(manifests, key=lambda path: manifests[path]["created_ms"])
+        self._by_node: dict[str, Mapping[str, Any]] = {
+            manifests[path]["node_id"]: manifests[path] for path in by_time
+        }
+        first, last = by_time[0], by_time[-1]
+        self.cluster_id: str = manifests[first]["cluster_id"]
+        minutes = (manifests[last]["created_ms"] - manifests[first]["created_ms"]) // 60_000
+        self.gap = f"{first} is {minutes:,} min older than {last}" if minutes else ""
+        self.started_ms: int = min(
+            each.get("started_ms", each["created_ms"] - _UNKNOWN_DURATION_MS)
+            for each in self._by_node.values()
+        )
+        self._next_groups = {
+            node: max(*map(int, each["logs"]), *each["skipped"], 0) + 1
+            for node, each in self._by_node.items()
+            if "skipped" in each
+        }
+        """A node creates groups in the order of their numbers. Earlier releases copy the metadata
+        first, so a partition that their backups lack may have been deleted."""
+        self.newest: dict[GroupId, Copy] = {}
+        for path, manifest in manifests.items():
+            for name, log in manifest["logs"].items():
+                copy = Copy(
+                    log["last_term"],
+                    log["last_index"],
+                    manifest.get("point_ms", 0),
+                    manifest["created_ms"],
+                    log.get("point_index", log["last_index"]),
+                    f"{path}/{GROUPS}/{name}",
+                    log.get("start_offset", 0),
+                    had_bucket(manifest),
+                )
+                group = GroupId(int(name))
+                self.newest[group] = max(self.newest.get(group, copy), copy)
+
+    def created_ms(self, groups: Iterable[GroupId]) -> int:
+        """The end of the oldest backup that supplies the metadata or one of ``groups``."""
+        used = self.newest.keys() & {METADATA_GROUP, *groups}
+        return min(self.newest[group].created_ms for group in used)
+
+    def is_new(self, partition: PartitionInfo) -> bool:
+        """Whether a partition without a copy was created after the backups of its nodes."""
+        if partition.reassignment_index or partition.config_index:
+            return False
+        return all(
+            self._next_groups.get(node, _NO_LIMIT) <= partition.group for node in partition.holders
+        )
+
+    def has_only_partial_copies(
+        self, partition: PartitionInfo, metadata_in: Callable[[str], MetadataState]
+    ) -> bool:
+        """Whether all nodes with a copy of ``partition`` were still receiving it from a move.
+
+        Args:
+            partition: as the newest metadata has it. It must have a copy.
+            metadata_in: reads the copy of the metadata's log in a directory.
+        """
+        is_older_than_move = self.newest[partition.group].last_index < partition.config_index
+        if not partition.pending_replicas and not is_older_than_move:
+            return False
+        for path, manifest in self._manifests.items():
+            if str(partition.group) not in manifest["logs"]:
+                continue
+            # The move may have ended between this backup and the newest one.
+            then: PartitionInfo | None = partition
+            if str(METADATA_GROUP) in manifest["logs"]:
+                then = metadata_in(f"{path}/{GROUPS}/{METADATA_GROUP}").group(partition.group)
+            if then is None or manifest["node_id"] in then.replicas:
+                return False
+        return True
+
+    def majority_end(self, partition: PartitionInfo) -> int:
+        """No majority of the replicas had the records from this offset on when they were copied.
+        So a later leader may have replaced them."""
+        if partition.pending_replicas:
+            return _NO_LIMIT
+        logs = (self._by_node.get(node, {}).get("logs", {}) for node in partition.replicas)
+        ends: list[int] = sorted(
+            each.get(str(partition.group), {}).get("end_offset", _NO_LIMIT) for each in logs
+        )
+        return ends[(len(ends) - 1) // 2]

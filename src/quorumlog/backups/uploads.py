@@ -1,0 +1,121 @@
+"""Finds out from the files of a replica which of its records are in object storage.
+
+Such records are in no copy of these files. So everything that copies, restores or checks them asks
+here first, and names what it leaves out. It needs no bucket, and changes nothing.
+"""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.broker.partition.snapshot import PartitionState
+from quorumlog.broker.partition.start_command import StartCommand
+from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.errors import ProtocolError
+from quorumlog.log.backup.left_out import LeftOut
+from quorumlog.log.format.batch import Kind
+from quorumlog.log.inspection.dump import DumpedBatch, dump
+from quorumlog.log.state_snapshot import load_newest
+from quorumlog.ports import Disk
+from quorumlog.runtime.logger import get_logger
+
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
+
+ONLY_UPLOADED: Final = "are only in object storage"
+MAYBE_UPLOADED: Final = (
+    "may be only in object storage: the commands that tell are damaged, or need --keys"
+)
+
+_ANY_INDEX: Final = 1 << 64
+_MAX_NAMED: Final = 10
+
+_log = get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Uploads:
+    """What the readable snapshots and commands of a replica say about the start of its log.
+
+    Attributes:
+        catalog: the newest one. None: they have none.
+        explained_to: the records before it are deleted, or are in ``catalog``. If the log begins
+            later, a command could not be read.
+    """
+
+    catalog: Catalog | None = None
+    explained_to: int = 0
+
+    def listed(self, partition: str) -> list[LeftOut]:
+        """The records in the catalog that are not deleted."""
+        catalog = self.catalog
+        if catalog is None or not catalog.has_records:
+            return []
+        end_offset = catalog.recent[-1].next_offset
+        return [LeftOut(partition, catalog.start_offset, end_offset, ONLY_UPLOADED)]
+
+    def unexplained(self, partition: str, log_start: int, *, had_bucket: bool) -> list[LeftOut]:
+        """The records before ``log_start`` that may have been uploaded, or else deleted.
+
+        Args:
+            had_bucket: whether the node may have run with object storage.
+        """
+        if log_start <= self.explained_to or not (had_bucket or self.catalog):
+            return []
+        return [LeftOut(partition, self.explained_to, log_start, MAYBE_UPLOADED)]
+
+    def left_out(self, partition: str, log_start: int, *, had_bucket: bool) -> list[LeftOut]:
+        """All that a copy of the log lacks, or may lack."""
+        unexplained = self.unexplained(partition, log_start, had_bucket=had_bucket)
+        return [*self.listed(partition), *unexplained]
+
+
+def find_uploads(
+    disk: Disk, directory: str, keys: "KeyRing | None", last_index: int = _ANY_INDEX
+) -> Uploads:
+    """Read the newest snapshot through ``last_index``, and the log after it. The log may be in use,
+    damaged, or encrypted with other ``keys``. Blocks.
+
+    Raises:
+        UnusableDirectory: there is no log in ``directory``.
+    """
+    catalog, explained_to, first_offset = None, 0, 0
+    snapshot = load_newest(disk, directory, last_index).snapshot
+    if snapshot is not None:
+        # The logs of the metadata and of other state machines have other states.
+        with suppress(ProtocolError):
+            state = PartitionState.decode(snapshot.state)
+            catalog, explained_to = state.catalog, state.start.offset
+        first_offset = snapshot.next_offset
+    for item in dump(disk, directory, first_offset, keys):
+        command = _start_command_in(item) if isinstance(item, DumpedBatch) else None
+        if command is None:
+            continue
+        explained_to = max(explained_to, command.start_offset)
+        if command.catalog is not None:
+            catalog = command.catalog.merged(catalog)
+    return Uploads(catalog, explained_to)
+
+
+def _start_command_in(batch: DumpedBatch) -> StartCommand | None:
+    if batch.plain is None or batch.plain.header.kind is not Kind.COMMAND:
+        return None
+    try:
+        return StartCommand.decode(batch.plain.body)
+    except ProtocolError:
+        return None  # another kind of command
+
+
+def summary_of(left_out: Sequence[LeftOut]) -> str:
+    """For an error: the first ones, and the number of the others."""
+    text = "; ".join(map(str, left_out[:_MAX_NAMED]))
+    more = len(left_out) - _MAX_NAMED
+    return f"{text}; and {more:,} more like these" if more > 0 else text
+
+
+def warn_of(left_out: Sequence[LeftOut]) -> None:
+    """Call this before the result appears. A program that was written for an earlier release does
+    not look for them in the result."""
+    for each in left_out:
+        _log.warning("records_left_out", records=str(each))

@@ -1,0 +1,1 @@
+"""Keeps the objects in the bucket as the settings of topics and the metadata require."""

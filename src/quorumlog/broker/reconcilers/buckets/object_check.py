@@ -1,0 +1,314 @@
+"""Finds lost objects before a reader does, and the keys that objects use (decision 0072).
+
+A node checks the partitions that it leads, and those of deleted topics of which it has the newest
+files. It checks a partition quickly when it begins to lead it, which includes every start with
+another bucket. After that, the stored bytes set the pace.
+"""
+
+from collections.abc import Iterator
+from dataclasses import field
+from typing import Final
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.partition.uploaded import catalog_of
+from quorumlog.broker.reconcilers.buckets.identity import BucketIdentity
+from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.broker.tiering.page_check import LostObject, PageFindings, check_page
+from quorumlog.broker.tiering.reader import BucketReader
+from quorumlog.broker.tiering.registry import fingerprint_of
+from quorumlog.errors import Closed, LogFenced, NotLeader, Unavailable
+from quorumlog.replication.host import GroupHost
+from quorumlog.runtime.backoff import Backoff
+from quorumlog.runtime.logger import get_logger
+from quorumlog.types import METADATA_GROUP, GroupId
+
+_log = get_logger(__name__)
+
+_DAY_S: Final = 86_400
+_BYTES_PER_DAILY_REQUEST: Final = 16 * 1024 * 1024
+"""So an object of full size is checked once a day, and small objects cost no more."""
+_SLOWEST_S: Final = 60.0
+"""The longest time for each request. A node with little data still checks it soon."""
+_FASTEST_S: Final = 0.01
+"""The time for each request of a quick check."""
+_LOST_AGAIN_S: Final = 5.0
+_LOST_REQUEST_S: Final = 1.0
+"""One page with lost objects is checked again after the first time, and the second one for each
+request of the check before."""
+_REMEMBERED_S: Final = 120.0
+"""A former leader still reports the keys for this time. Otherwise two nodes that lack a key would
+pass the leadership back and forth."""
+_TICK_S: Final = 1.0
+_ATTEMPTS: Final = 3
+
+
+@dataclass(slots=True)
+class _Checked:
+    """What this node has found out about one partition.
+
+    Attributes:
+        term: in which it leads the partition; 0 for a deleted one.
+        quick_from: the next page of a quick check; None: none is due.
+        quick_after_s: the quick check has failed, and continues at this time.
+        slow_from: the next page of the slow check.
+        keys: by page, the ``key_ends`` of its last check.
+        lost: by page, for the pages that have lost objects.
+        seen_s: when this node was last responsible for the partition.
+    """
+
+    term: int
+    catalog: Catalog
+    seen_s: float
+    quick_from: int | None = 0
+    quick_after_s: float = 0.0
+    slow_from: int = 0
+    keys: dict[int, dict[str, int]] = field(default_factory=dict)
+    lost: dict[int, list[LostObject]] = field(default_factory=dict)
+
+    def still_lost(self) -> Iterator[LostObject]:
+        """Without those whose records have been deleted since."""
+        for page, objects in self.lost.items():
+            if page in self.catalog.pages and self.catalog.has_records:
+                start = self.catalog.start_offset
+                yield from (each for each in objects if not 0 < each.next_offset <= start)
+
+
+class ObjectCheck:
+    """One for each node that has a bucket. It makes one check at a time."""
+
+    def __init__(
+        self,
+        host: GroupHost,
+        metadata: MetadataState,
+        reader: BucketReader,
+        identity: BucketIdentity,
+    ) -> None:
+        self._host = host
+        self._metadata = metadata
+        self._reader = reader
+        self._storage = reader.storage
+        self._identity = identity
+        self._checked: dict[GroupId, _Checked] = {}
+        self._former: dict[GroupId, _Checked] = {}
+        """The partitions for which this node was responsible until recently."""
+        self._missing_keys: set[str] = set()
+        self._keys: dict[str, str] = {}
+        self._listed_s = self._slow_s = self._lost_s = self._retry_s = 0.0
+        self._slow_group = GroupId(0)
+        self._lost_turn = 0
+        self._backoff = Backoff(_TICK_S, _SLOWEST_S)
+        identity.keys_in_use = lambda: self._keys
+        self._storage.on_lost = self._suspect
+
+    def count_lost(self) -> int:
+        """The objects that this node has missed, and whose records are still needed."""
+        return sum(1 for checked in self._checked.values() for _ in checked.still_lost())
+
+    async def check(self, group: GroupId, page: int) -> tuple[PageFindings, int | None]:
+        """Check the first page of a partition from ``page`` on. Returns the findings, and the next
+        page or None.
+
+        Raises:
+            NotLeader: another node is responsible for the partition.
+            Unavailable: the bucket has failed, or may not be the cluster's.
+        """
+        catalog = await self._newest_catalog(group)
+        for _ in range(_ATTEMPTS):
+            if catalog is None or not catalog.has_records or page > catalog.recent_page:
+                return PageFindings(), None
+            if not self._identity.is_confirmed:
+                raise Unavailable(f"this node {self._identity.reason}")
+            page = max(page, catalog.pages.start)
+            found = await check_page(self._reader, catalog, page)
+            checked = catalog
+            if found.lost:
+                await self._identity.check_is_unchanged()
+                catalog = await self._newest_catalog(group)
+            if not found.lost or _lists_the_same(catalog, checked):
+                self._record(group, page, found)
+                return found, page + 1 if page < checked.recent_page else None
+        raise Unavailable("objects are being removed or replaced: try again")
+
+    async def _newest_catalog(self, group: GroupId) -> Catalog | None:
+        kept = self._identity.kept.get(group)
+        if kept is not None and self._identity.has_newest_files(group):
+            return kept.catalog
+        replica = self._host.replicas.get(group)
+        if replica is None or not replica.serving or group == METADATA_GROUP:
+            raise NotLeader("this node does not lead the partition")
+        try:
+            await replica.read_barrier()
+        except (Closed, LogFenced) as error:
+            raise NotLeader("this node does not lead the partition") from error
+        return catalog_of(replica)
+
+    def _record(self, group: GroupId, page: int, found: PageFindings) -> None:
+        checked = self._checked.get(group)
+        if checked is None:
+            return  # the next turn finds the partition, and checks all of it
+        known = {each.name for each in checked.lost.pop(page, ())}
+        if found.lost:
+            checked.lost[page] = found.lost
+        if new := [each for each in found.lost if each.name not in known]:
+            _log.error("objects_lost", count=len(new), first=new[0].name, cause=new[0].cause)
+        elif known and not found.lost:
+            _log.info("objects_found_again", group=group, page=page)
+        # A key is known to be unused only if all objects could be read.
+        before = checked.keys.get(page, {}) if found.lost else {}
+        checked.keys[page] = before | found.key_ends
+        self._missing_keys |= found.missing_keys
+        if found.missing_keys or not found.key_ends.keys() <= {"", *self._keys}:
+            self._update_keys()
+
+    def _suspect(self, group: GroupId) -> None:
+        """A reader could not read an object."""
+        checked = self._checked.get(group)
+        if checked is not None and checked.quick_from is None and not checked.lost:
+            checked.quick_from = 0
+
+    # -- in the background -----------------------------------------------------------------------
+
+    async def reconcile(self) -> float | None:
+        now_s = self._host.clock.monotonic_s()
+        if now_s >= self._listed_s + _TICK_S or not self._checked:
+            self._listed_s = now_s
+            self._follow_partitions(now_s)
+            self._update_keys()
+        if not self._identity.is_confirmed or now_s < self._retry_s:
+            return None
+        try:
+            pause_s = await self._take_turn(now_s)
+        except NotLeader:
+            return None
+        except Unavailable as error:
+            self._storage.failed(error)
+            self._retry_s = self._host.clock.monotonic_s() + self._backoff.next_s()
+            return None
+        self._backoff.reset()
+        return pause_s
+
+    def _follow_partitions(self, now_s: float) -> None:
+        before, self._checked = self._checked, {}
+        for group, term, catalog in self._own_catalogs():
+            checked = before.pop(group, None) or self._former.pop(group, None)
+            if checked is None:
+                checked = _Checked(term, catalog, now_s)
+            elif checked.term != term:
+                checked.term, checked.quick_from = term, 0
+            elif catalog.next_number > checked.catalog.next_number:
+                self._note_own_upload(checked, catalog)
+            checked.catalog, checked.seen_s = catalog, now_s
+            self._checked[group] = checked
+        self._former = {
+            group: checked
+            for group, checked in (self._former | before).items()
+            if now_s < checked.seen_s + _REMEMBERED_S and self._may_have_objects(group)
+        }
+
+    def _own_catalogs(self) -> Iterator[tuple[GroupId, int, Catalog]]:
+        """The group, term and catalog of each partition with objects that this node checks."""
+        for group, replica in self._host.replicas.items():
+            catalog = catalog_of(replica)
+            if catalog is not None and catalog.has_records and replica.serving:
+                yield group, replica.core.term, catalog
+        for group, kept in self._identity.kept.loaded.items():
+            catalog = kept.catalog
+            if catalog and catalog.has_records and self._identity.has_newest_files(group):
+                yield group, 0, catalog
+
+    def _may_have_objects(self, group: GroupId) -> bool:
+        replica = self._host.replicas.get(group)
+        if replica is not None and (catalog := catalog_of(replica)) is not None:
+            return catalog.has_records
+        return self._metadata.group(group) is not None or self._metadata.is_kept(group)
+
+    def _note_own_upload(self, checked: _Checked, catalog: Catalog) -> None:
+        ring = self._storage.config.keys
+        if ring is not None and ring.active:
+            ends = checked.keys.setdefault(catalog.recent_page, {})
+            ends[ring.active] = catalog.recent[-1].next_offset
+
+    def _update_keys(self) -> None:
+        ring = self._storage.config.keys
+        names = {
+            name
+            for checked in (*self._checked.values(), *self._former.values())
+            for page, ends in checked.keys.items()
+            if page in checked.catalog.pages
+            for name, next_offset in ends.items()
+            if name and next_offset > checked.catalog.start_offset
+        }
+        self._missing_keys &= names
+        keys = {
+            name: "" if ring is None or name in self._missing_keys else fingerprint_of(ring, name)
+            for name in sorted(names)
+        }
+        if keys != self._keys:
+            self._keys = keys
+            self._identity.update()
+
+    async def _take_turn(self, now_s: float) -> float | None:
+        """Check at most one page. Returns the time until the next turn, if that is soon."""
+        for group, checked in self._checked.items():
+            if checked.quick_from is not None and now_s >= checked.quick_after_s:
+                try:
+                    found, checked.quick_from = await self.check(group, checked.quick_from)
+                except Unavailable:
+                    # The store may refuse only this partition's objects, and for a long time.
+                    checked.quick_after_s = now_s + _SLOWEST_S
+                    raise
+                self._slow_s = max(self._slow_s, now_s + self._request_interval_s())
+                return max(found.requests, 1) * _FASTEST_S
+        if now_s >= self._lost_s:
+            self._lost_s = now_s + _LOST_AGAIN_S
+            await self._look_for_lost()
+        if self._checked and now_s >= self._slow_s:
+            requests = await self._continue_slowly()
+            pause_s = max(requests, 1) * self._request_interval_s()
+            self._slow_s = now_s + pause_s
+            return min(pause_s, _TICK_S)
+        return None
+
+    def _request_interval_s(self) -> float:
+        size_bytes = sum(each.catalog.size_bytes for each in self._checked.values())
+        interval_s = _DAY_S * _BYTES_PER_DAILY_REQUEST / max(size_bytes, 1)
+        return min(max(interval_s, _FASTEST_S), _SLOWEST_S)
+
+    async def _continue_slowly(self) -> int:
+        """Check the next page, and return the number of requests."""
+        group = min(self._checked, key=lambda each: (each < self._slow_group, each))
+        checked = self._checked[group]
+        # First, so that a partition whose check fails does not stop that of the others.
+        self._slow_group = GroupId(group + 1)
+        found, next_page = await self.check(group, checked.slow_from)
+        checked.slow_from = next_page or 0
+        if next_page is not None:
+            self._slow_group = group
+        return found.requests
+
+    async def _look_for_lost(self) -> None:
+        """Check one page with lost objects, each time another one."""
+        pages = [(group, page) for group, checked in self._checked.items() for page in checked.lost]
+        if not pages:
+            return
+        self._lost_turn += 1
+        group, page = pages[self._lost_turn % len(pages)]
+        checked = self._checked[group]
+        if page not in checked.catalog.pages:
+            del checked.lost[page]
+            return
+        found, _ = await self.check(group, page)
+        self._lost_s += found.requests * _LOST_REQUEST_S
+        if not found.lost:
+            # An operator has probably brought back the others too.
+            for each in self._checked.values():
+                if each.lost and each.quick_from is None:
+                    each.quick_from = min(each.lost)
+
+
+def _lists_the_same(newer: Catalog | None, older: Catalog) -> bool:
+    """Whether no object has been removed or replaced between the two."""
+    if newer is None:
+        return False
+    return (newer.generation, newer.first_number) == (older.generation, older.first_number)

@@ -1,0 +1,473 @@
+"""Moves the old records of the partitions that this node leads to the bucket (decision 0057).
+
+The leader uploads committed batches. Then one command adds the objects to the catalog and moves the
+start of the local logs. Deletion takes the reverse order: a command, then the objects.
+
+Age alone seals and uploads fewer than ``min_upload_bytes`` only in the partition's turn
+(:mod:`quorumlog.broker.tiering.small_uploads`), or if the disk is short of space.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import field, replace
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Final
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.partition.catalog_writer import CatalogWriter
+from quorumlog.broker.partition.key_index import PartitionKeyIndex
+from quorumlog.broker.partition.uploaded import catalog_of
+from quorumlog.broker.reconcilers.buckets.holders import Holders
+from quorumlog.broker.reconcilers.cleaning.partition_ages import PartitionAges
+from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
+from quorumlog.broker.reconcilers.open_partitions import OpenPartition, OpenPartitions
+from quorumlog.broker.tiering.catalog import (
+    NOT_ERASED,
+    Catalog,
+    Generation,
+    page_folder,
+    partition_folder,
+)
+from quorumlog.broker.tiering.objects import Extent, encode_object, encode_page
+from quorumlog.broker.tiering.reader import BY_OFFSET, BucketReader
+from quorumlog.broker.tiering.registry import Registry
+from quorumlog.broker.tiering.small_uploads import SmallUploads
+from quorumlog.errors import (
+    Closed,
+    ConfigError,
+    Corrupt,
+    IndexOutOfRange,
+    LogFenced,
+    NotLeader,
+    OffsetOutOfRange,
+    OutcomeUnknown,
+    StorageError,
+    Unavailable,
+)
+from quorumlog.log.cleaning.retention import Reason, find_deletable
+from quorumlog.log.format.batch import Batch, gap_batch
+from quorumlog.log.log import Log, SegmentInfo
+from quorumlog.protocol.topic_config import SCAVENGE
+from quorumlog.replication.host import GroupHost
+from quorumlog.replication.replica import Replica
+from quorumlog.replication.state_machine import LogStart
+from quorumlog.runtime.backoff import Backoff
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import Tasks, together
+from quorumlog.types import GroupId, Index, Offset
+
+if TYPE_CHECKING:
+    from quorumlog.broker.reconcilers.buckets.erasure import (
+        ErasureContext,
+        ErasureStatus,
+        PartitionErasure,
+    )
+
+_log = get_logger(__name__)
+
+_LOCAL: Final = "local retention"
+_INTERVAL_S: Final = 1.0
+_GIVE_UP_S: Final = 30.0
+"""Between the attempts of an unfit leader, each of which may delay producers."""
+_MAX_UPLOADS: Final = 4
+"""The objects that a node has in memory at a time."""
+
+
+@dataclass(slots=True)
+class _Progress:
+    """What this node knows of the work on one replica."""
+
+    replica: Replica
+    backoff: Backoff
+    log_start: LogStart
+    writer: CatalogWriter
+    erasure: "PartitionErasure" = field(init=False)
+    is_working: bool = False
+    is_registered: bool = False
+    seen: tuple[object, ...] = ()
+    """What the last turn has decided by. Without a change, only ages can make work due."""
+    due_s: float = 0.0
+    retry_s: float = 0.0
+    give_up_s: float = 0.0
+    wants_turn: bool = False
+    is_held_back: bool = False
+    """Sealed records are due, but they are too few."""
+    granted_offset: int = 0
+    """The records before it have had their turn."""
+    removed_number: int = 0
+    oldest: Sequence[Extent] = ()
+    oldest_generation: Generation | None = None
+    """The positions in ``oldest`` are valid only for catalogs of this generation."""
+
+
+class UploadReconciler:
+    """Each partition has a task of its own, so nothing here waits for the bucket."""
+
+    def __init__(
+        self,
+        *,
+        host: GroupHost,
+        metadata: MetadataState,
+        holders: Holders,
+        partitions: OpenPartitions,
+        ages: PartitionAges,
+        indexes: Mapping[GroupId, PartitionKeyIndex],
+        reader: BucketReader,
+        config: RetentionConfig,
+        on_moved: Callable[[], None],
+    ) -> None:
+        """``on_moved`` is called when retention has new work."""
+        self._host = host
+        self._metadata = metadata
+        self._holders = holders
+        self._partitions = partitions
+        self._ages = ages
+        self._indexes = indexes
+        self._reader = reader
+        self._storage = reader.storage
+        self._interval_s = config.interval_s
+        self._max_lag_s = config.max_lag_s
+        self._min_upload_bytes = config.min_upload_bytes
+        self._small_uploads = SmallUploads(config.interval_s, host.clock.monotonic_s())
+        self._on_moved = on_moved
+        self._progress: dict[GroupId, _Progress] = {}
+        self._slots = asyncio.Semaphore(_MAX_UPLOADS)
+        self._tasks = Tasks()
+        self._config = config
+
+    @cached_property
+    def _erasure(self) -> "ErasureContext":
+        from quorumlog.broker.reconcilers.buckets.erasure import ErasureContext
+
+        return ErasureContext(
+            self._host,
+            self._metadata,
+            self._partitions,
+            self._indexes,
+            self._reader,
+            self._config,
+            self._tasks,
+        )
+
+    async def close(self) -> None:
+        await self._tasks.close()
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a partition uploads or removes objects, or checks if it has to."""
+        return any(each.is_working for each in self._progress.values())
+
+    def oldest_objects(self, group: GroupId) -> Sequence[Extent]:
+        """At the leader: some objects from the start of the partition on, if they are loaded."""
+        progress = self._progress.get(group)
+        catalog = catalog_of(progress.replica) if progress else None
+        if progress is None or catalog is None or catalog.generation != progress.oldest_generation:
+            return ()
+        return progress.oldest
+
+    def unscavenged_objects(self, group: GroupId) -> Sequence[Extent]:
+        """At the leader: some objects from ``scavenged_to`` on, if they are loaded."""
+        progress = self._progress.get(group)
+        return progress.erasure.unscavenged_objects if progress else ()
+
+    def erasure_status(self, group: GroupId) -> "ErasureStatus | None":
+        """At the leader. None: the cleanup of the partition does not concern the bucket."""
+        progress = self._progress.get(group)
+        catalog = catalog_of(progress.replica) if progress else None
+        if progress is None or catalog is None:
+            return None
+        return progress.erasure.status(catalog, self._metadata.topic_of(group).config.cleanup)
+
+    async def reconcile(self) -> float | None:
+        self._ages.update()
+        # A task stays the only one of its group until it ends. And an open replica keeps its
+        # writer, also while its topic is deleted: a second lock would not hold an erasure back.
+        before = self._progress
+        self._progress = {
+            group: each
+            for group, each in before.items()
+            if each.is_working or self._host.replicas.get(group) is each.replica
+        }
+        for partition in self._partitions:
+            _, config, replica, machine = partition
+            if not config._is_tiered and machine.catalog is None:
+                continue
+            progress = before.get(replica.group)
+            if progress is None or (progress.replica is not replica and not progress.is_working):
+                # Imported here, because most nodes upload nothing.
+                from quorumlog.broker.reconcilers.buckets.erasure import PartitionErasure
+
+                backoff = Backoff(min(self._interval_s, _INTERVAL_S), self._interval_s)
+                writer = CatalogWriter(replica, machine, self._host.clock, self._max_lag_s)
+                progress = _Progress(replica, backoff, machine.log_start, writer)
+                prepare_writes = partial(self._prepare_writes, progress)
+                progress.erasure = PartitionErasure(self._erasure, writer, prepare_writes)
+                replica.declines_leadership = partial(self._declines_leadership, replica)
+            self._progress[replica.group] = progress
+            with self._partitions.isolated(replica, "upload_failed"):
+                self._visit(partition, progress)
+                if progress.replica is replica:
+                    progress.erasure.visit(partition)
+        self._give_turns()
+        return min(self._interval_s, _INTERVAL_S) if self._progress else None
+
+    def _give_turns(self) -> None:
+        wanting = [group for group, each in self._progress.items() if each.wants_turn]
+        for group in self._small_uploads.take_turns(wanting, self._host.clock.monotonic_s()):
+            progress = self._progress[group]
+            replica = progress.replica
+            progress.wants_turn = progress.is_held_back = False
+            progress.granted_offset, progress.due_s = replica.log.end_offset, 0.0
+            with self._partitions.isolated(replica, "upload_failed"):
+                if replica.log.active_base_offset < replica.log.end_offset:
+                    replica.trimmer.roll()
+
+    def _roll_if_due(self, partition: OpenPartition, progress: _Progress) -> None:
+        """Seal the active segment, or ask for a turn to do so."""
+        _, config, replica, machine = partition
+        limits, active = config._local_retention, replica.log.maintenance.active()
+        ages = self._ages.of(replica, _LOCAL)
+        is_due = active.next_offset > active.base_offset and ages.should_roll(active, limits)
+        if is_due and (
+            active.size_bytes >= self._min_upload_bytes
+            or ages.should_roll(active, replace(limits, age_s=None))
+            or replica.is_low_on_space
+            # The leader has had its turn. Only sealed segments can be removed.
+            or active.base_offset < machine.log_start.offset
+        ):
+            replica.trimmer.roll()
+            is_due = False
+        progress.wants_turn = replica.serving and (is_due or progress.is_held_back)
+
+    def _visit(self, partition: OpenPartition, progress: _Progress) -> None:
+        _, config, replica, machine = partition
+        limits, active = config._local_retention, replica.log.maintenance.active()
+        self._ages.is_older(replica, _LOCAL, limits.age_s)
+        self._roll_if_due(partition, progress)
+        if progress.log_start != machine.log_start:
+            progress.log_start = machine.log_start
+            self._on_moved()
+        now_s = self._host.clock.monotonic_s()
+        self._holders.hand_over(replica)
+        if self._lacks_keys(replica) and now_s >= progress.give_up_s:
+            progress.give_up_s = now_s + _GIVE_UP_S
+            if replica.serving:
+                replica.give_up_leadership()
+        if not replica.serving or progress.is_working or now_s < progress.retry_s:
+            return
+        # A segment becomes due as the active one grows.
+        seen = limits, machine.catalog, replica.high_watermark.value, active.first_index
+        if seen != progress.seen or now_s >= progress.due_s:
+            progress.seen, progress.due_s = seen, now_s + self._interval_s
+            progress.is_working = True
+            self._tasks.start(self._work(partition, progress), "uploads")
+
+    def _declines_leadership(self, replica: Replica) -> bool:
+        return self._lacks_keys(replica) or bool(self._holders.better_leaders(replica))
+
+    def _lacks_keys(self, replica: Replica) -> bool:
+        """Whether the replica could not serve the keys of the uploaded records."""
+        catalog, group = catalog_of(replica), replica.group
+        if catalog is None or not catalog.has_records or self._metadata.group(group) is None:
+            return False
+        index = self._indexes.get(group)
+        has_keys = self._metadata.topic_of(group).config.key_index
+        return has_keys and (index is None or index.lacks_uploaded)
+
+    async def _work(self, partition: OpenPartition, progress: _Progress) -> None:
+        has_failed = False
+        try:
+            # A bucket that is full, or that refuses deletions, must not stop the other step.
+            for step in (self._upload_due, self._remove_due):
+                with self._partitions.isolated(partition.replica, "upload_failed"):
+                    try:
+                        await step(partition, progress)
+                    except (NotLeader, OutcomeUnknown, IndexOutOfRange, OffsetOutOfRange):
+                        progress.due_s = 0.0  # the leader has changed, or records were deleted
+                    except (Closed, Corrupt, LogFenced):
+                        raise
+                    except (Unavailable, StorageError, ConfigError, FileNotFoundError) as error:
+                        has_failed = True
+                        self._storage.failed(error)
+        finally:
+            progress.is_working = False
+        if has_failed:
+            progress.due_s = 0.0
+            progress.retry_s = self._host.clock.monotonic_s() + progress.backoff.next_s()
+        else:
+            progress.backoff.reset()
+
+    # -- uploads -------------------------------------------------------------------------------
+
+    async def _upload_due(self, partition: OpenPartition, progress: _Progress) -> None:
+        """Upload what is due now. The next turn finds what has become due meanwhile."""
+        replica = partition.replica
+        end = await self._due_offset(partition, progress)
+        while replica.log.start_offset < end and self._is_unchanged(partition):
+            await self._prepare_writes(progress, partition)
+            async with progress.writer.lock:
+                await self._upload(partition, end, progress.writer)
+            self._on_moved()
+
+    async def _prepare_writes(self, progress: _Progress, partition: OpenPartition) -> None:
+        """Raise unless this node may write objects of the partition."""
+        name, _, replica, _ = partition
+        registry = Registry(self._storage, self._metadata.cluster_id)
+        await self._holders.check(replica.group)
+        if not progress.is_registered:
+            await registry.add_partition(replica.group, name)
+            progress.is_registered = True
+
+    def _is_unchanged(self, partition: OpenPartition) -> bool:
+        group, metadata = partition.replica.group, self._metadata
+        is_led = partition.replica.serving and metadata.group(group) is not None
+        return is_led and metadata.topic_of(group).config == partition.config
+
+    async def _due_offset(self, partition: OpenPartition, progress: _Progress) -> int:
+        """The records before this offset need not stay on the local disks."""
+        _, config, replica, _ = partition
+        limits = config._local_retention
+        if not limits.is_limited:
+            progress.is_held_back = False
+            return 0
+        segments, damage = await replica.trimmer.segments_before_damage()
+        if damage is not None:
+            self._partitions.report_damage(replica, damage)
+        is_older = self._ages.is_older(replica, _LOCAL, limits.age_s)
+        due = find_deletable(segments, limits, is_older, replica.high_watermark.value)
+        start, end = replica.log.start_offset, due.offset
+        progress.is_held_back = (
+            progress.granted_offset <= start < end
+            and Reason.BYTES not in due.reasons
+            and _bytes_between(start, end, segments) < self._min_upload_bytes
+            and not replica.is_low_on_space
+        )
+        if progress.is_held_back:
+            return 0
+        index = self._indexes.get(replica.group)
+        if index is not None and not replica.is_low_on_space:
+            # Otherwise conditional appends would wait for the bucket.
+            unindexed = (each for each in segments if each.next_index - 1 > index.covered_index)
+            end = min(end, next((each.base_offset for each in unindexed), end))
+        return end
+
+    async def _upload(self, partition: OpenPartition, end: int, writer: CatalogWriter) -> None:
+        """Upload some objects with the records before ``end``, and commit them."""
+        name, _, replica, machine = partition
+        config, log = self._storage.config, replica.log
+        before, start, compaction = machine.catalog, log.start_offset, machine.compaction
+        index, offset, term = log.index_of_offset(start), start, replica.core.term
+        if before is not None and before.recent[-1].next_offset == start:
+            # The commands between two objects belong to the history too.
+            index = max(before.recent[-1].next_index, log.start_index)
+        catalog = before or Catalog.before_first(start, config.page_objects)
+        # Erasure removes what was not committed, so such a name must not come again.
+        attempt = 0 if catalog.erasure == NOT_ERASED else writer.attempt
+        folder = partition_folder(self._metadata.cluster_id, replica.group)
+        # A page may list only committed objects.
+        room = catalog.page_objects - len(catalog.recent) % catalog.page_objects
+        async with together() as uploads:
+            for _ in range(min(room, _MAX_UPLOADS)):
+                batches = _batches(log, index, end, replica.applied_index, config.object_bytes)
+                batches = _beginning_at(index, offset, batches)
+                encode = partial(encode_object, batches, config.keys, config.block_bytes, attempt)
+                catalog = await self._start_upload(uploads, catalog, folder, encode)
+                index, offset = catalog.recent[-1].next_index, catalog.recent[-1].next_offset
+                if offset >= end:
+                    break
+        if before is not None and catalog.recent_page > before.recent_page:
+            page = encode_page(before.recent, config.keys)
+            await self._storage.put(catalog.page_name(before.recent_page), page)
+        if replica.core.term != term:
+            raise NotLeader("another leader may have changed the objects meanwhile")
+        # Erasure finds scavenged records in the objects, but nothing finds compacted ones.
+        is_compacted = machine.compaction != compaction and partition.config.cleanup != SCAVENGE
+        if is_compacted or not self._is_unchanged(partition):
+            return
+        await writer.commit(catalog)
+        last = catalog.recent[-1].next_offset
+        _log.info("records_uploaded", partition=name, first_offset=start, next_offset=last)
+
+    async def _start_upload(
+        self,
+        uploads: asyncio.TaskGroup,
+        catalog: Catalog,
+        folder: str,
+        encode: Callable[[], tuple[bytes, Extent]],
+    ) -> Catalog:
+        await self._slots.acquire()
+        try:
+            data, extent = await self._host.worker.run(encode)
+            after = catalog.with_object(folder, extent)
+            name = after.object_name(catalog.next_number, extent)
+            upload = uploads.create_task(self._storage.put(name, data))
+        except BaseException:
+            self._slots.release()
+            raise
+        upload.add_done_callback(lambda _: self._slots.release())
+        return after
+
+    # -- deletions -----------------------------------------------------------------------------
+
+    async def _remove_due(self, partition: OpenPartition, progress: _Progress) -> None:
+        async with progress.writer.lock:
+            await self._remove_deleted(partition, progress)
+
+    async def _remove_deleted(self, partition: OpenPartition, progress: _Progress) -> None:
+        name, config, replica, machine = partition
+        catalog = machine.catalog
+        if catalog is None or not replica.serving:
+            return
+        if catalog.start_offset == 0 and not config.retention.is_limited:
+            return
+        number, oldest = await self._reader.page_with(catalog, BY_OFFSET, catalog.start_offset)
+        if config.retention.is_limited and oldest[:1] != progress.oldest[:1]:
+            self._on_moved()
+        progress.oldest, progress.oldest_generation = oldest, catalog.generation
+        removed = progress.removed_number = max(progress.removed_number, catalog.removed_number)
+        if number > catalog.first_number:
+            position = oldest[0].position if oldest else catalog.recent[-1].next_position
+            catalog = catalog._replace(
+                first_number=number, first_position=position, removed_number=removed
+            )
+            await progress.writer.commit(catalog)
+        if removed == catalog.first_number:
+            return
+        # The objects of the cluster from which this one was restored are not its own.
+        folder = partition_folder(self._metadata.cluster_id, replica.group)
+        size = catalog.page_objects
+        # The page before is written with the first object of this one, so it may have come late.
+        for page in range(max(removed // size - 1, 0), (catalog.first_number - 1) // size + 1):
+            names = await self._storage.names_in(page_folder(folder, page))
+            await self._storage.delete(each for each in names if catalog.is_removable(each, page))
+            progress.removed_number = max(removed, min((page + 1) * size, catalog.first_number))
+        _log.info("objects_removed", partition=name, objects=catalog.first_number - removed)
+
+
+def _bytes_between(start: int, end: int, segments: Sequence[SegmentInfo]) -> int:
+    return sum(each.size_bytes for each in segments if start < each.next_offset <= end)
+
+
+def _beginning_at(index: Index, offset: Offset, batches: Iterator[Batch]) -> Iterator[Batch]:
+    """``batches`` without the part of a GAP that the object before them has. Compaction may have
+    joined the batches on both sides of that object's end."""
+    for batch in batches:
+        header = batch.header
+        if header.index >= index:
+            yield batch
+            continue
+        indexes, records = header.next_index - index, header.next_offset - offset
+        yield gap_batch(index, indexes, offset, records, header.term, header.timestamp_ms)
+
+
+def _batches(log: Log, first: Index, end: int, applied: Index, max_bytes: int) -> Iterator[Batch]:
+    """The batches of an object. It ends before the records from ``end`` on. Blocks."""
+    size_bytes = 0
+    for batch in log.batches(first):
+        header = batch.header
+        is_later = header.record_count and header.base_offset >= end
+        if size_bytes and (is_later or size_bytes >= max_bytes or header.last_index > applied):
+            return
+        size_bytes += batch.size_bytes
+        yield batch

@@ -1,0 +1,1 @@
+"""Decides which records of the partitions are deleted or compacted."""

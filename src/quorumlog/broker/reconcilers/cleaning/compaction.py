@@ -1,0 +1,271 @@
+"""Decides how far the partitions that this node leads are compacted (docs/decisions/0024).
+
+Each decision is a command, and every replica carries it out (:mod:`.local_compaction`). A key is
+deleted in three steps:
+
+1. The records are compacted up to an offset. The tombstone of the key remains.
+2. When every member has done so, the leader commits that offset and the time: the *horizon*.
+3. The tombstones before the horizon are removed when it is ``tombstone_retention_ms`` old and all
+   checkpoints have passed it, or when it is ``max_tombstone_retention_ms`` old.
+
+A partition has one horizon at a time. Otherwise new tombstones would postpone the removal.
+
+The last record of a partition stays, also if it is a tombstone (docs/decisions/0066). The horizon
+then remains, so that the tombstone can be removed as soon as another record follows.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import takewhile
+from typing import Final, NamedTuple
+
+from quorumlog.broker.partition.compaction_state import CompactionState
+from quorumlog.broker.partition.uploaded import start_of
+from quorumlog.broker.reconcilers.cleaning.partition_ages import PartitionAges
+from quorumlog.broker.reconcilers.cleaning.retention import BUSY_INTERVAL_S
+from quorumlog.broker.reconcilers.open_partitions import Deletion, OpenPartition, OpenPartitions
+from quorumlog.broker.tiering.objects import Extent
+from quorumlog.log.cleaning.compaction_plan import clean_point_of, has_tombstones_before
+from quorumlog.log.cleaning.retention import SegmentExtent
+from quorumlog.log.log import SegmentInfo
+from quorumlog.protocol.topic_config import COMPACT, DELETE, SCAVENGE, UNSET
+from quorumlog.replication.host import GroupHost
+from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
+from quorumlog.types import GroupId, Offset
+
+MIN_DIRTY_RATIO: Final = 0.5
+"""A partition is compacted when this share of its sealed segments, by size, never was. So each
+record is read about twice."""
+
+_log = get_logger(__name__)
+
+
+class _Records(NamedTuple):
+    """The records before ``next_offset``, whose age counts from ``last_timestamp_ms``."""
+
+    next_offset: Offset
+    last_timestamp_ms: int
+
+
+class CompactionReconciler:
+    """Proposes one command at a time for each partition."""
+
+    def __init__(
+        self,
+        *,
+        host: GroupHost,
+        partitions: OpenPartitions,
+        ages: PartitionAges,
+        interval_s: float,
+        on_committed: Callable[[], None],
+        erases_objects: Callable[[], bool],
+        unscavenged_objects: Callable[[GroupId], Sequence[Extent]],
+    ) -> None:
+        """
+        Args:
+            on_committed: is called when a command was applied on this node.
+            erases_objects: whether the cluster's feature level lets cleanup ``scavenge`` reach
+                the bucket (:mod:`.erasure`).
+            unscavenged_objects: returns some objects from ``scavenged_to`` on, without a request.
+        """
+        self.is_busy = False
+        """Whether the last call has left further steps for the next one."""
+        self._erases_objects = erases_objects
+        self._unscavenged_objects = unscavenged_objects
+        self._host = host
+        self._partitions = partitions
+        self._ages = ages
+        self._busy_interval_s = min(interval_s, BUSY_INTERVAL_S)
+        self._on_committed = on_committed
+        self._proposed: set[GroupId] = set()
+        self._decided: list[Deletion] = []
+
+    async def reconcile(self) -> float | None:
+        """Take the next step in each partition. The next call is due soon if there was one."""
+        is_busy = False
+        self._ages.update()
+        for partition in self._partitions:
+            replica = partition.replica
+            if partition.config.cleanup == DELETE or replica.group in self._proposed:
+                continue
+            catalog = partition.machine.catalog
+            reaches_bucket = partition.config.cleanup == SCAVENGE and self._erases_objects()
+            if catalog is not None and catalog.has_records and not reaches_bucket:
+                continue  # the removal of a tombstone would bring a record in the bucket back
+            if replica.serving and not replica.is_low_on_space:
+                with self._partitions.isolated(replica, "compaction_failed"):
+                    is_busy |= await self._step(partition)
+        decided, self._decided = self._decided, []
+        await self._partitions.propose_confirmed(decided, "compaction_failed")
+        self.is_busy = is_busy or bool(self._proposed)
+        return self._busy_interval_s if is_busy else None
+
+    async def _step(self, partition: OpenPartition) -> bool:
+        segments, _ = await partition.replica.trimmer.segments_before_damage()
+        state = partition.machine.compaction
+        if partition.config.cleanup == SCAVENGE:
+            return self._advance(partition, segments)
+        if state.scavenged_to:
+            return False  # this node has not applied the change of the setting yet
+        if state.horizon_offset > state.tombstones_before:
+            has_stepped = self._release_tombstones(partition)
+        else:
+            has_stepped = await self._set_horizon(partition, segments)
+        return has_stepped or self._advance(partition, segments)
+
+    # -- records -------------------------------------------------------------------------------
+
+    def _advance(self, partition: OpenPartition, segments: Sequence[SegmentInfo]) -> bool:
+        """Let the replicas compact more records, if that is due."""
+        _, config, replica, machine = partition
+        state, end = machine.compaction, replica.high_watermark.value
+        first = max(state.compacted_to, state.scavenged_to, start_of(replica))
+        if first >= end or not replica.serving:
+            return False
+        parts = self._sealed_parts(partition, segments)
+        is_late = self._ages.is_older(replica, "max lag", _seconds(config.max_compaction_lag_ms))(
+            _Records(Offset(first + 1), _timestamp_at(replica, parts, first))
+        )
+        if is_late and replica.log.active_base_offset <= first:
+            replica.trimmer.roll()
+            return True
+        ready = list(takewhile(lambda each: each.next_offset <= end, parts))
+        if config.min_compaction_lag_ms > 0:
+            age_s = _seconds(config.min_compaction_lag_ms)
+            ready = list(takewhile(self._ages.is_older(replica, "min lag", age_s), ready))
+        if not ready or ready[-1].next_offset <= first:
+            return False
+        if not is_late and _dirty_ratio(ready, first) < MIN_DIRTY_RATIO:
+            return False
+        offset, applied = ready[-1].next_offset, replica.applied_index
+        if config.cleanup == COMPACT:
+            self._decide(partition, CompactionState(compacted_to=offset, commands_through=applied))
+        else:
+            self._decide(partition, CompactionState(scavenged_to=offset, commands_through=applied))
+        return True
+
+    def _sealed_parts(
+        self, partition: OpenPartition, segments: Sequence[SegmentInfo]
+    ) -> Sequence[SegmentExtent]:
+        """The sealed segments, after the objects if the partition has records in the bucket."""
+        catalog = partition.machine.catalog
+        if catalog is None or not catalog.has_records:
+            return segments[:-1]
+        objects = catalog.outline(self._unscavenged_objects(partition.replica.group))
+        local = (each for each in segments[:-1] if each.next_offset > objects[-1].next_offset)
+        return [*objects, *local]
+
+    # -- tombstones ----------------------------------------------------------------------------
+
+    async def _set_horizon(self, partition: OpenPartition, segments: Sequence[SegmentInfo]) -> bool:
+        """Commit a new horizon, if there are tombstones whose older records no member has."""
+        _, config, replica, machine = partition
+        before = machine.compaction.horizon_offset
+        if config.tombstone_retention_ms == UNSET or not _has_new_tombstones(
+            segments, before, clean_point_of(segments)
+        ):
+            return False
+        clean_point = await self._host.clean_points.of_members(replica)
+        if clean_point is None:
+            return False
+        # The clean point of a log without records is its end.
+        offset = min(clean_point, machine.compaction.compacted_to)
+        if not _has_new_tombstones(segments, before, offset):
+            return False
+        now_ms = self._host.clock.wall_ms()
+        self._propose(partition, CompactionState(horizon_offset=offset, horizon_ms=now_ms))
+        return True
+
+    def _release_tombstones(self, partition: OpenPartition) -> bool:
+        """Let the replicas remove the tombstones before the horizon, if that is due."""
+        _, config, replica, machine = partition
+        state = machine.compaction
+        offset = min(state.horizon_offset, _first_kept_offset(partition))
+        if offset <= state.tombstones_before:
+            return False
+        horizon = _Records(state.horizon_offset, state.horizon_ms)
+        is_old, is_overdue = (
+            self._ages.is_older(replica, limit, _seconds(age_ms), state.horizon_offset)(horizon)
+            for limit, age_ms in (
+                ("tombstones", config.tombstone_retention_ms),
+                ("max tombstones", config.max_tombstone_retention_ms),
+            )
+        )
+        behind = _checkpoints_before(partition, offset)
+        if not is_old or (behind and not is_overdue):
+            return False
+        self._decide(partition, CompactionState(tombstones_before=offset), unread_by=behind)
+        return True
+
+    def _decide(
+        self, partition: OpenPartition, state: CompactionState, unread_by: Sequence[str] = ()
+    ) -> None:
+        """Propose ``state`` at the end of this call, if the settings are confirmed then."""
+        propose = partial(self._propose, partition, state, unread_by)
+        self._decided.append(Deletion(partition, partition.replica.core.term, propose))
+
+    def _propose(
+        self, partition: OpenPartition, state: CompactionState, unread_by: Sequence[str] = ()
+    ) -> None:
+        replica, before = partition.replica, state.tombstones_before
+        if not set(_checkpoints_before(partition, before)) <= set(unread_by):
+            return  # a checkpoint was set since the decision
+        outcome = replica.propose(partition.machine.compaction_draft(state))
+        self._proposed.add(replica.group)
+        if unread_by:
+            _log.warning(
+                "tombstones_removed_unread",
+                partition=partition.name,
+                before_offset=before,
+                checkpoints=unread_by,
+            )
+
+        def ended(_: "asyncio.Future[object]") -> None:
+            self._proposed.discard(replica.group)
+            self._on_committed()
+
+        outcome.add_done_callback(ended)
+
+
+def _first_kept_offset(partition: OpenPartition) -> Offset:
+    """The offset from which tombstones stay, however old they are.
+
+    Programs that restore their state through Kafka's protocol wait for the record before the high
+    watermark. They cannot read tables."""
+    end = partition.replica.high_watermark.value
+    return end if partition.config.table else Offset(end - 1)
+
+
+def _seconds(setting_ms: int) -> float | None:
+    return None if setting_ms == UNSET else setting_ms / 1000
+
+
+def _timestamp_at(replica: Replica, parts: Sequence[SegmentExtent], offset: int) -> int:
+    """For a record in the bucket, the time of the end of its part."""
+    log = replica.log
+    if offset < log.start_offset:
+        return next(each.last_timestamp_ms for each in parts if each.next_offset > offset)
+    return next(log.headers(log.index_of_offset(offset))).timestamp_ms
+
+
+def _dirty_ratio(segments: Sequence[SegmentExtent], first: int) -> float:
+    """The share of the bytes of ``segments`` from the offset ``first`` on, as if all records of a
+    segment had the same size."""
+    dirty_bytes = sum(
+        each.size_bytes * min((each.next_offset - first) / (each.next_offset - each.base_offset), 1)
+        for each in segments
+        if each.next_offset > max(first, each.base_offset)
+    )
+    return dirty_bytes / sum(each.size_bytes for each in segments)
+
+
+def _has_new_tombstones(segments: Sequence[SegmentInfo], horizon_offset: int, offset: int) -> bool:
+    """Whether there may be tombstones from ``horizon_offset`` to ``offset``."""
+    return offset > horizon_offset and any(has_tombstones_before(each, offset) for each in segments)
+
+
+def _checkpoints_before(partition: OpenPartition, offset: int) -> list[str]:
+    checkpoints = partition.machine.latest_client_state.checkpoints_of_clients
+    return sorted(name for name, position in checkpoints.items() if position < offset)

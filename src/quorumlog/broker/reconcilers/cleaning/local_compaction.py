@@ -1,0 +1,176 @@
+"""Compacts this node's replicas as far as their committed states say.
+
+The leader decides (:mod:`.compaction`). Each replica removes the same records from its own
+segments, at its own pace. One pass runs at a time.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import field, replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.broker.partition.compaction_state import CompactionState
+from quorumlog.broker.partition.key_index import PartitionKeyIndex
+from quorumlog.broker.reconcilers.cleaning.retention import BUSY_INTERVAL_S, RetentionConfig
+from quorumlog.broker.reconcilers.open_partitions import OpenPartition, OpenPartitions
+from quorumlog.log.cleaning.compaction_plan import Compaction, Order
+from quorumlog.log.format.batch import Batch
+from quorumlog.ports import Worker
+from quorumlog.protocol.retention import Retention
+from quorumlog.protocol.topic_config import TopicConfig
+from quorumlog.replication.host import GroupHost
+from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
+from quorumlog.types import GroupId
+
+if TYPE_CHECKING:
+    from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
+
+_log = get_logger(__name__)
+
+
+@dataclass(slots=True)
+class _Work:
+    """The compaction of one replica.
+
+    Attributes:
+        done: the newest state that was carried out, or None.
+        order: what is to be carried out next, when its segments are sealed; or None.
+        keeps_history: ``order`` scavenges.
+        index: the key index that the present pass uses, or None.
+        compactors: by ``keeps_history``. They remember how far their passes came.
+    """
+
+    replica: Replica
+    done: CompactionState | None = None
+    order: Order | None = None
+    keeps_history: bool = False
+    index: PartitionKeyIndex | None = None
+    compactors: "dict[bool, Compactor]" = field(default_factory=dict)
+
+
+class LocalCompactionReconciler:
+    """A partition that fails is tried again in the next turn."""
+
+    def __init__(
+        self,
+        *,
+        host: GroupHost,
+        partitions: OpenPartitions,
+        indexes: Mapping[GroupId, PartitionKeyIndex],
+        worker: Worker,
+        config: RetentionConfig,
+    ) -> None:
+        """``worker`` is only for compaction, because a pass can take hours."""
+        self.is_busy = False
+        """Whether the last call has left further steps for the next one."""
+        self._host = host
+        self._partitions = partitions
+        self._indexes = indexes
+        self._worker = worker
+        self._config = config
+        self._work: dict[GroupId, _Work] = {}
+
+    async def reconcile(self) -> float | None:
+        """Run at most one pass in each partition. The next call is due soon if there is more."""
+        is_busy = False
+        replicas = self._host.replicas
+        self._work = {
+            group: work for group, work in self._work.items() if replicas.get(group) is work.replica
+        }
+        for partition in self._partitions:
+            replica = partition.replica
+            # A pass needs space for a copy of a segment, and must not take the reserve.
+            may_compact = replica.pending_state is None and not replica.is_low_on_space
+            if partition.machine.is_compacted and replica.takes_part and may_compact:
+                work = self._work.get(replica.group)
+                if work is None or work.replica is not replica:
+                    work = self._work[replica.group] = _Work(replica)
+                with self._partitions.isolated(replica, "compaction_failed"):
+                    is_busy |= await self._step(partition, work)
+        self.is_busy = is_busy
+        return min(self._config.interval_s, BUSY_INTERVAL_S) if is_busy else None
+
+    async def _step(self, partition: OpenPartition, work: _Work) -> bool:
+        if work.order is None and work.done != partition.machine.compaction:
+            await self._choose_order(partition, work)
+        order = work.order
+        if order is None:
+            return False
+        if work.replica.log.maintenance.active().first_index <= order.applied_index:
+            work.replica.trimmer.roll()
+        if not self._has_index_for(partition, work, order):
+            return True
+        compactor = self._compactor(work, work.keeps_history)
+        order = replace(order, kept_from=partition.machine.first_offset)
+        retention = _limits_of_segments(partition.config)
+        report = await work.replica.trimmer.compact(compactor, order, retention, self._worker)
+        if report is not None and report.is_complete:
+            self._partitions.cleaned.compacted_records += report.totals.records_dropped
+            self._partitions.cleaned.compacted_bytes += max(report.totals.freed_bytes, 0)
+            _log_pass(partition, report)
+        segments, _ = await work.replica.trimmer.segments_before_damage()
+        if compactor.has_carried_out(order, segments):
+            work.order = None
+        return True
+
+    async def _choose_order(self, partition: OpenPartition, work: _Work) -> None:
+        """Find the first part of the state that is not carried out."""
+        replica, machine = work.replica, partition.machine
+        segments, damage = await replica.trimmer.segments_before_damage()
+        if damage is not None:
+            raise damage
+        state = machine.compaction
+        for keeps_history, offset in ((False, state.compacted_to), (True, state.scavenged_to)):
+            order = Order(
+                offset, state.tombstones_before, state.commands_through, replica.applied_index
+            )
+            if offset and not self._compactor(work, keeps_history).has_carried_out(order, segments):
+                work.order = replace(order, remembered=machine.producers.remembered_offsets())
+                work.keeps_history = keeps_history
+                return
+        work.done = state
+
+    def _has_index_for(self, partition: OpenPartition, work: _Work, order: Order) -> bool:
+        """Whether the key index is ready, if there has to be one. It must have seen each tombstone
+        before the tombstone is removed."""
+        index = self._indexes.get(work.replica.group)
+        work.index = index if index is not None and index.replica is work.replica else None
+        if work.index is None:
+            return not partition.config.key_index
+        work.index.advance()
+        return work.index.covered_index >= order.applied_index
+
+    def _compactor(self, work: _Work, keeps_history: bool) -> "Compactor":
+        if keeps_history not in work.compactors:
+            work.compactors[keeps_history] = self._host.create_compactor(
+                work.replica,
+                Compaction(bytes_s=self._config.compaction_bytes_s, keeps_history=keeps_history),
+                partial(_forget_compacted, work),
+            )
+        return work.compactors[keeps_history]
+
+
+def _limits_of_segments(config: TopicConfig) -> Retention:
+    """The limits by which segments leave the disk. Joined segments must not delay that."""
+    whole, local = config.retention, config._local_retention
+    ages_s = [each for each in (whole.age_s, local.age_s) if each is not None]
+    sizes = [each for each in (whole.bytes, local.bytes) if each is not None]
+    return replace(whole, age_s=min(ages_s, default=None), bytes=min(sizes, default=None))
+
+
+def _forget_compacted(work: _Work, changed: Sequence[tuple[Batch, Batch | None]]) -> None:
+    if work.index is not None:
+        work.index.forget_compacted(changed)
+
+
+def _log_pass(partition: OpenPartition, report: "CompactionReport") -> None:
+    _log.info(
+        "partition_compacted",
+        partition=partition.name,
+        group=partition.replica.group,
+        before_offset=report.cleaned_to,
+        records=report.totals.records_dropped,
+        bytes=report.totals.freed_bytes,
+    )

@@ -1,0 +1,274 @@
+"""Deletes the old records of this node's partitions: their leaders decide, all replicas follow.
+
+A leader checks its segments and proposes a new start of the log. The committed command moves the
+start on every replica (:mod:`quorumlog.broker.partition.machine`). Each replica seals and removes
+its own segments. The command also names the batches that no replica needs any more: the leader
+waits for a follower that is behind, unless it has not heard from it for ``max_lag_s``. Until then
+the records are deleted for readers, but the files remain.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.reconcilers.cleaning.partition_ages import PartitionAges
+from quorumlog.broker.reconcilers.open_partitions import Deletion, OpenPartition, OpenPartitions
+from quorumlog.broker.tiering.objects import Extent
+from quorumlog.errors import (
+    ConfigError,
+)
+from quorumlog.log.cleaning.record_ages import IsOlder, RecordAges
+from quorumlog.log.cleaning.retention import (
+    ROLLS_PER_LIMIT,
+    Deletable,
+    SegmentExtent,
+    find_deletable,
+)
+from quorumlog.log.log import SegmentInfo
+from quorumlog.ports import MAX_TRANSFER_S, Clock
+from quorumlog.protocol.retention import Retention
+from quorumlog.replication.host import GroupHost
+from quorumlog.replication.log_trimming import free_index_of
+from quorumlog.replication.replica import Replica
+from quorumlog.replication.state_machine import LogStart
+from quorumlog.runtime.logger import get_logger
+from quorumlog.types import GroupId, NodeId, Offset
+
+_log = get_logger(__name__)
+
+_RETENTION: Final = "retention"
+
+BUSY_INTERVAL_S: Final = 1.0
+"""The interval while there is something to delete: each file needs several steps."""
+
+_LOW_SPACE_INTERVAL_S: Final = 0.2
+"""The interval while the disk is almost full: producers wait for free space."""
+
+SEGMENTS_PER_TURN: Final = 64
+"""Segments that one call removes from a partition at most, so that all partitions have their turn.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class RetentionConfig:
+    interval_s: float = 30.0
+    """How often the partitions are checked. A shorter interval deletes records closer to the
+    configured limits, and costs a check of each partition that has limits."""
+    max_lag_s: float = 900.0
+    """Deleted records remain on disk for a follower that still needs them, unless the leader has
+    not heard from it for this time. The follower then starts again from its leader's state. A
+    longer time keeps files for longer."""
+    compaction_bytes_s: int = 16 * 1024 * 1024
+    """The most bytes that compaction reads and writes per second, in all partitions together."""
+    producer_memory_s: float = 24 * 3600.0
+    """A partition recognises a repeated batch for this time, even if its records were deleted or
+    uploaded. A longer time makes the commands larger that delete and upload records."""
+    late_upload_s: float = MAX_TRANSFER_S + 60.0
+    """An upload of a deposed leader may reach the bucket this much later. An erasure is complete
+    only after this time, which is longer than any transfer."""
+    min_upload_bytes: int = 1024 * 1024
+    """Fewer bytes that are due by their age wait for more, or for a turn among the small uploads
+    of the node. More bytes make fewer requests, and take more space on the disks."""
+
+    def __post_init__(self) -> None:
+        if self.interval_s <= 0:
+            raise ConfigError("interval_s must be positive")
+        if self.max_lag_s < 0:
+            raise ConfigError("max_lag_s must not be negative")
+
+
+class RetentionReconciler:
+    """Checks the partitions of this node one after the other, and deletes what is due."""
+
+    def __init__(
+        self,
+        *,
+        node_id: NodeId,
+        host: GroupHost,
+        metadata: MetadataState,
+        clock: Clock,
+        config: RetentionConfig,
+        confirm: Callable[[], Awaitable[bool]],
+        oldest_objects: Callable[[GroupId], Sequence[Extent]] = lambda group: (),
+    ) -> None:
+        """``clock`` must be the clock that timestamps the batches: ``host.clock``. ``confirm``
+        waits until ``metadata`` is up to date, and returns whether it is. ``oldest_objects``
+        returns some objects from the start of a partition on, without a request to the bucket."""
+        self.partitions = OpenPartitions(node_id, host, metadata, confirm)
+        self.ages = PartitionAges(host, clock)
+        self.is_busy = False
+        """Whether the last call has left further steps for the next one."""
+        self._host = host
+        self._clock = clock
+        self._config = config
+        self._oldest_objects = oldest_objects
+        self._proposed: dict[GroupId, asyncio.Future[object]] = {}
+
+    async def reconcile(self) -> float:
+        """Check every partition of this node; the next call is due soon if it deleted something."""
+        interval_s = self._config.interval_s
+        has_stepped = await self.delete_due()
+        self.is_busy = has_stepped or bool(self._proposed)
+        if has_stepped:
+            interval_s = min(interval_s, BUSY_INTERVAL_S)
+        if self._host.space.is_low:
+            interval_s = min(interval_s, _LOW_SPACE_INTERVAL_S)
+        return interval_s
+
+    async def delete_due(self) -> bool:
+        """Take the next steps in all partitions; return whether there were any.
+
+        An error in one partition does not affect the others.
+        """
+        is_busy = False
+        deletions: list[Deletion] = []
+        self.ages.update()
+        for partition in self.partitions:
+            with self.partitions.isolated(partition.replica, "retention_failed"):
+                is_busy |= await self._delete_due_in(partition, deletions)
+        # Partitions accept records without the metadata's leader, but not with a full disk.
+        is_full = self._host.space.is_low
+        await self.partitions.propose_confirmed(deletions, "retention_failed", is_urgent=is_full)
+        return is_busy
+
+    async def _delete_due_in(self, partition: OpenPartition, deletions: list[Deletion]) -> bool:
+        name, config, replica, machine = partition
+        limits = config.retention
+        if not limits.is_limited and machine.log_start.offset == 0:
+            return False
+        segments, damage = await replica.trimmer.segments_before_damage()
+        if damage is not None:
+            # Segments before the damaged one are deleted nevertheless: the disk may be full.
+            self.partitions.report_damage(replica, damage)
+        is_busy = self._roll(replica, self.ages.of(replica, _RETENTION), limits)
+        is_older = self.ages.is_older(replica, _RETENTION, limits.age_s)
+        if replica.serving and replica.group not in self._proposed:
+            is_busy |= self._decide(partition, segments, is_older, deletions)
+        if not _is_deletable(segments[0], machine.log_start):
+            return is_busy
+        next_index = segments[min(len(segments), SEGMENTS_PER_TURN) - 1].next_index
+        if config.key_index and machine.catalog is not None and machine.catalog.has_records:
+            # A command after the last object may truncate a key whose records are in the bucket.
+            next_index = min(next_index, machine.catalog.recent[-1].next_index)
+        removed = await replica.trimmer.remove_deleted(next_index - 1)
+        if removed:
+            removed_segments = segments[:removed]
+            removed_bytes = sum(segment.size_bytes for segment in removed_segments)
+            self.partitions.cleaned.removed_bytes += removed_bytes
+            _log.info(
+                "segments_removed",
+                partition=name,
+                group=replica.group,
+                segments=removed,
+                bytes=removed_bytes,
+                first_offset=removed_segments[0].base_offset,
+                next_offset=removed_segments[-1].next_offset,
+            )
+        return bool(removed) or is_busy
+
+    def _roll(self, replica: Replica, ages: RecordAges, limits: Retention) -> bool:
+        """Seal the active segment if its records are due for deletion soon.
+
+        A segment without records is never sealed: it may contain only the command that deletes the
+        segments before it, and then the next such command would seal it again.
+        """
+        active = replica.log.maintenance.active()
+        has_records = active.next_offset > active.base_offset
+        if not has_records:
+            return False
+        if not ages.should_roll(active, limits):
+            if limits.age_s is not None and active.first_timestamp_ms is not None:
+                self.ages.note_due(active.first_timestamp_ms, limits.age_s / ROLLS_PER_LIMIT)
+            return False
+        replica.trimmer.roll()
+        return True
+
+    def _decide(
+        self,
+        partition: OpenPartition,
+        segments: Sequence[SegmentInfo],
+        is_older: IsOlder,
+        deletions: list[Deletion],
+    ) -> bool:
+        """At the leader: add a later start of the log to ``deletions``, or propose the removal of
+        more files, if due."""
+        _, config, replica, machine = partition
+        start, limits = machine.log_start, config.retention
+        first, expired = machine.first_offset, Deletable(machine.first_offset, ())
+        parts: Sequence[SegmentExtent] = segments
+        if limits.is_limited:
+            if machine.catalog is not None and machine.catalog.has_records:
+                objects = machine.catalog.outline(self._oldest_objects(replica.group))
+                parts = [*objects, *_from(start.offset, segments)]
+            expired = find_deletable(parts, limits, is_older, replica.high_watermark.value)
+        offset = max(first, expired.offset)
+        free_index = free_index_of(replica, self._clock.monotonic_s(), self._config.max_lag_s)
+        after = LogStart(max(offset, start.offset), free_index)
+        frees_segments = any(
+            _is_deletable(each, after) and not _is_deletable(each, start) for each in segments[:-1]
+        )
+        propose = partial(self._propose, partition, parts, LogStart(offset, free_index), expired)
+        if offset > first:
+            deletions.append(Deletion(partition, replica.core.term, propose))
+        elif frees_segments:
+            propose()
+        return offset > first or frees_segments
+
+    def _propose(
+        self,
+        partition: OpenPartition,
+        segments: Sequence[SegmentExtent],
+        after: LogStart,
+        expired: Deletable,
+    ) -> None:
+        name, _, replica, machine = partition
+        first, offset = machine.first_offset, after.offset
+        outcome = replica.propose(machine.start_draft(offset, after.free_index), uses_reserve=True)
+        self._proposed[replica.group] = outcome
+
+        def ended(done: "asyncio.Future[object]") -> None:
+            self._proposed.pop(replica.group, None)
+            if offset > first and not done.cancelled() and done.exception() is None:
+                deleted = [each for each in segments if first < each.next_offset <= offset]
+                size_bytes = sum(segment.size_bytes for segment in deleted)
+                reason = ",".join(each.value for each in expired.reasons)
+                self.partitions.cleaned.expired_records += offset - first
+                log_deletion(name, replica.group, first, offset, reason, bytes=size_bytes)
+
+        outcome.add_done_callback(ended)
+
+
+def log_deletion(
+    partition: str, group: GroupId, first_offset: int, next_offset: int, reason: str, **more: int
+) -> None:
+    """Log at the leader that the records ``[first_offset, next_offset)`` were deleted."""
+    _log.info(
+        "records_deleted",
+        partition=partition,
+        group=group,
+        first_offset=first_offset,
+        next_offset=next_offset,
+        records=next_offset - first_offset,
+        reason=reason,
+        **more,
+    )
+
+
+def _from(start: Offset, segments: Sequence[SegmentInfo]) -> list[SegmentInfo]:
+    """The segments without what is also in the bucket. One that is there in part counts as empty,
+    so that a limit keeps at least what it names."""
+    return [
+        each if each.base_offset >= start else replace(each, base_offset=start, size_bytes=0)
+        for each in segments
+        if each.next_offset > start or each is segments[-1]
+    ]
+
+
+def _is_deletable(segment: SegmentInfo, start: LogStart) -> bool:
+    """Whether ``segment`` is sealed and a log that begins at ``start`` does not need it."""
+    is_deleted = segment.next_offset <= start.offset
+    return is_deleted and segment.next_index - 1 <= start.free_index and not segment.is_active

@@ -1,0 +1,1 @@
+"""Decides which replica leads a partition."""

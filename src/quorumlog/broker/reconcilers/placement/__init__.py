@@ -1,0 +1,1 @@
+"""Decides which nodes have the replicas of a partition, and moves the replicas there."""

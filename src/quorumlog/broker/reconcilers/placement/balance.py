@@ -1,0 +1,195 @@
+"""Spreads replicas and preferred leaders over the nodes (decision 0050).
+
+The metadata's leader makes a plan, and begins a few of its reassignments at a time. The leaders of
+the partitions carry them out as those of an operator.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.metadata.bucket_access import BucketAccess
+from quorumlog.broker.metadata.model import MembershipStatus
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.reconcilers.placement.balance_plan import BalancePlanner, Move
+from quorumlog.broker.reports.led_groups import LedGroups
+from quorumlog.broker.status.gossip_view import GossipView
+from quorumlog.broker.status.safety import check_reassignments, names_of
+from quorumlog.broker.status.usage import UsageSurvey
+from quorumlog.errors import UnsafeChange
+from quorumlog.ports import Clock, MemberState
+from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
+from quorumlog.types import GroupId, NodeId
+
+MAX_COPYING: Final = 4
+"""Partitions that move to other nodes at the same time."""
+MAX_REORDERED: Final = 32
+"""Partitions that get another preferred leader in one command."""
+
+_BUSY_INTERVAL_S: Final = 0.25
+_PLAN_AGE_S: Final = 300.0
+"""The rest of an older plan is dropped, because disks fill and operators move replicas."""
+_IDLE_PLANS: Final = 10
+"""While the metadata stays the same, plans are made this number of times less often."""
+
+_log = get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """``obstacle`` tells why no plan can be made now."""
+
+    moves: Sequence[Move] = ()
+    obstacle: str = ""
+
+
+class BalanceReconciler:
+    """Any node can :meth:`plan`. Only the metadata's leader acts."""
+
+    def __init__(
+        self,
+        *,
+        node_id: NodeId,
+        metadata: MetadataState,
+        gossip: GossipView,
+        usage: UsageSurvey,
+        replica: Callable[[], Replica],
+        is_unreachable: Callable[[NodeId], bool],
+        led_groups: Callable[[Sequence[GroupId], Sequence[NodeId]], Awaitable[LedGroups]],
+        propose: Callable[[metadata_pb2.Command], Awaitable[object]],
+        clock: Clock,
+        calm_s: float,
+        bucket_access: Callable[[], BucketAccess] = BucketAccess,
+    ) -> None:
+        """
+        Args:
+            calm_s: the time for which the same nodes have to be up, and between two plans.
+            The others: as in
+            :class:`~quorumlog.broker.reconcilers.placement.growth.GrowthReconciler`.
+        """
+        self._node_id = node_id
+        self._metadata = metadata
+        self._gossip = gossip
+        self._bucket_access = bucket_access
+        self._usage = usage
+        self._replica = replica
+        self._is_unreachable = is_unreachable
+        self._led_groups = led_groups
+        self._propose = propose
+        self._clock = clock
+        self._calm_s = calm_s
+        self._nodes: list[NodeId] = []
+        self._changed_at_s = 0.0
+        self._planned_at_s = 0.0
+        self._balanced_at = -1
+        """An index of the metadata at which no partition had to move."""
+        self._due: deque[Move] = deque()
+        self._begun: list[GroupId] = []
+
+    async def plan(self) -> Plan:
+        metadata, gossip, up = self._metadata, self._gossip, self._nodes_up()
+        topics, holders, moving = metadata.topics(), set[NodeId](), 0
+        for topic in topics:
+            for partition in topic.partitions:
+                holders.update(partition.replicas)
+                moving += bool(partition.pending_replicas)
+        if down := sorted(holders.difference(up)):
+            return Plan(obstacle=f"nodes with replicas are down: {names_of(metadata, down)}")
+        if moving:
+            return Plan(obstacle=f"partitions are moving already: {moving:,}")
+        nodes = [node for node in self._active(up) if node not in gossip.ineligible()]
+        usage = await self._usage.of(nodes)
+        if silent := [node for node in nodes if node not in usage]:
+            return Plan(obstacle=f"nodes do not report their sizes: {names_of(metadata, silent)}")
+        limits, bucket = gossip.descriptor_limits(), self._bucket_access()
+        steps = BalancePlanner(topics, usage, gossip.racks(), limits, bucket).plan()
+        while True:
+            try:
+                next(steps)
+            except StopIteration as end:
+                return Plan(end.value)
+            await asyncio.sleep(0)
+
+    async def reconcile(self) -> float | None:
+        """Begin the next reassignments. Raises what proposing raises."""
+        metadata, now_s = self._metadata, self._clock.monotonic_s()
+        is_on = metadata.settings.balance and self._replica().serving
+        up = self._nodes_up() if is_on else []
+        if (nodes := self._active(up)) != self._nodes:
+            self._nodes, self._changed_at_s, self._balanced_at = nodes, now_s, -1
+            self._due.clear()
+        if len(nodes) < 2:
+            return None
+        if now_s - self._planned_at_s > _PLAN_AGE_S:
+            self._due.clear()
+        if not self._due:
+            is_idle = self._balanced_at == metadata.applied_index
+            if now_s - self._changed_at_s < self._calm_s * (_IDLE_PLANS if is_idle else 1):
+                return None
+            index, plan = metadata.applied_index, await self.plan()
+            self._changed_at_s = self._planned_at_s = now_s
+            self._balanced_at = -1 if plan.moves or plan.obstacle else index
+            self._due.extend(plan.moves)
+            # The nodes may have changed meanwhile.
+            return _BUSY_INTERVAL_S if plan.moves else None
+        await self._begin(self._take_next(), up)
+        self._changed_at_s = now_s
+        return _BUSY_INTERVAL_S
+
+    def _nodes_up(self) -> list[NodeId]:
+        states = self._gossip.states()
+        return [
+            node.id
+            for node in self._metadata.nodes()
+            if node.id == self._node_id or states.get(node.id) is MemberState.ALIVE
+            if not self._is_unreachable(node.id)
+        ]
+
+    def _active(self, up: Sequence[NodeId]) -> list[NodeId]:
+        nodes = self._metadata.nodes()
+        return [it.id for it in nodes if it.status is MembershipStatus.ACTIVE and it.id in up]
+
+    def _take_next(self) -> list[Move]:
+        found = map(self._metadata.group, self._begun)
+        self._begun = [each.group for each in found if each and each.pending_replicas]
+        taken: list[Move] = []
+        while self._due and len(self._begun) < MAX_COPYING and len(taken) < MAX_REORDERED:
+            taken.append(move := self._due.popleft())
+            if move.copies:
+                self._begun.append(move.partition.group)
+        return taken
+
+    async def _begin(self, moves: Sequence[Move], up: Sequence[NodeId]) -> None:
+        """A move that is unsafe now is left to the next plan."""
+        if not moves:
+            return
+        metadata, safe = self._metadata, []
+        led = await self._led_groups([move.partition.group for move in moves], up)
+        for move in moves:
+            new_nodes = set(move.target).difference(move.partition.replicas)
+            try:
+                self._bucket_access().check_admits(move.topic, new_nodes)
+                check_reassignments(metadata, [(move.topic, move.partition, move.target)], up, led)
+            except UnsafeChange as error:
+                _log.info("balance_move_skipped", error=str(error))
+            else:
+                safe.append(move)
+        message = metadata_pb2.BalanceReplicas()
+        for move in safe:
+            partition = move.partition
+            message.moves.add(group=partition.group, present=partition.replicas, wanted=move.target)
+        if safe:
+            await self._propose(metadata_pb2.Command(balance_replicas=message))
+        for move in safe:
+            if (now := metadata.group(move.partition.group)) and now.target == move.target:
+                _log.info(
+                    "balance_move_ordered",
+                    topic=move.topic.name,
+                    partition=move.partition.partition,
+                    replicas=names_of(metadata, move.target),
+                    reason=move.reason.value,
+                )

@@ -1,0 +1,1 @@
+"""The commands for certificates, tokens, permissions and quotas."""

@@ -1,0 +1,272 @@
+"""``quorumlog backup`` and ``quorumlog restore``."""
+
+from collections.abc import Sequence
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from quorumlog.cli.connect import CliContext, pass_context
+from quorumlog.cli.logs.commands import json_option
+from quorumlog.cli.output import plural, print_json, print_note
+
+if TYPE_CHECKING:
+    from quorumlog.backups import NodeBackup, RestoredNode
+    from quorumlog.log.backup.left_out import LeftOut
+    from quorumlog.log.backup.log_copy import CopiedLog
+
+INCOMPLETE: Final = 1
+"""The exit code if the result exists, but lacks records or is not consistent."""
+
+_MIB = 1024 * 1024
+
+
+@click.command()
+@click.argument("source", metavar="DIR")
+@click.argument("target", metavar="BACKUP")
+@click.option(
+    "--keys",
+    metavar="FILE",
+    help="Use this key file to find out which records of an encrypted node are in object storage.",
+)
+@click.option(
+    "--allow-missing",
+    is_flag=True,
+    help="Exit with 0 even if the backup lacks records in object storage, or partitions that the "
+    "node is recovering.",
+)
+@json_option
+@pass_context
+def backup(
+    context: CliContext, source: str, target: str, keys: str | None, allow_missing: bool
+) -> int:
+    """Copy the log or the node in DIR to the directory BACKUP, while it is in use.
+
+    DIR is the directory of a log, or the data directory of a node. BACKUP contains every record
+    that was acknowledged before the command started. It appears when it is complete, checked and
+    durable. An earlier backup of the same log or node is replaced, and unchanged files are not
+    copied again. `quorumlog cluster backup` copies all nodes over the network.
+
+    Records in object storage are not copied. The command then names them, and exits with 1.
+    """
+    from quorumlog.backups import is_node
+    from quorumlog.runtime.system import SystemDisk, absolute_path
+
+    print_warnings()
+    path = absolute_path("DIR", source)
+    back_up = _back_up_node if is_node(SystemDisk(), path) else _back_up_log
+    is_complete = back_up(context, path, target, keys)
+    if is_complete or allow_missing:
+        return 0
+    print_note(
+        "the backup is incomplete: use `quorumlog cluster backup`, which copies all records, or "
+        "accept this with --allow-missing",
+        context.json,
+    )
+    return INCOMPLETE
+
+
+def _back_up_node(context: CliContext, source: str, target: str, keys: str | None) -> bool:
+    """Print the result, and return whether the backup is complete."""
+    from quorumlog.backups import back_up_node
+
+    copied = back_up_node(source, target, keys=keys)
+    is_complete = not copied.left_out and not copied.skipped
+    if context.json:
+        print_json({"backup": target, **asdict(copied), "complete": is_complete})
+        return is_complete
+    what = f"the metadata and {plural(copied.partitions, 'partition')}"
+    if copied.skipped:
+        groups = ", ".join(map(str, copied.skipped))
+        what += f" (without groups {groups}, which this node is recovering)"
+    print(f"backed up {what} to {target}: {_sizes_of(copied)}")
+    print_left_out(copied.left_out)
+    return is_complete
+
+
+def _back_up_log(context: CliContext, source: str, target: str, keys: str | None) -> bool:
+    """As :func:`_back_up_node`. The log may be one replica of a node."""
+    from quorumlog.embedded.backup import backup as back_up
+
+    copied = back_up(source, target, keys=keys)
+    if context.json:
+        print_json({"backup": target, **asdict(copied), "complete": not copied.left_out})
+    else:
+        what = f"offsets [{copied.start_offset}, {copied.end_offset})"
+        print(f"backed up {what} to {target}: {_sizes_of(copied)}")
+        print_left_out(copied.left_out)
+    return not copied.left_out
+
+
+def _sizes_of(copied: "CopiedLog | NodeBackup") -> str:
+    reused = f", {copied.reused_bytes / _MIB:.1f} MiB reused" if copied.reused_bytes else ""
+    return f"{copied.copied_bytes / _MIB:.1f} MiB copied{reused}"
+
+
+@click.command()
+@click.argument("sources", metavar="BACKUP...", nargs=-1, required=True)
+@click.argument("target", metavar="DIR")
+@click.option(
+    "--partition",
+    metavar="TOPIC/NUMBER",
+    help="Restore one partition of a node's backup as a log, for quorumlog.open.",
+)
+@click.option(
+    "--keys",
+    metavar="FILE",
+    multiple=True,
+    help="Read encrypted backups with this key file. Repeat it for nodes with files of their own. "
+    "The new node needs only the last file.",
+)
+@click.option(
+    "--allow-missing",
+    is_flag=True,
+    help="Create partitions that are missing in all backups as empty ones, keep older "
+    "segments whose key is missing, and restore even if other records are missing.",
+)
+@click.option(
+    "--object-storage",
+    metavar="BUCKET",
+    envvar="QUORUMLOG_OBJECT_STORAGE",
+    help="Check the records in this bucket of the old cluster, which the new one needs too. With "
+    "--partition, copy them into the log. [default: $QUORUMLOG_OBJECT_STORAGE]",
+)
+@click.option(
+    "--keep-all",
+    is_flag=True,
+    help="Restore all records and checkpoints of the backups, even if transactions are then "
+    "incomplete.",
+)
+@json_option
+@pass_context
+def restore(
+    context: CliContext,
+    sources: tuple[str, ...],
+    target: str,
+    partition: str | None,
+    keys: tuple[str, ...],
+    allow_missing: bool,
+    object_storage: str | None,
+    keep_all: bool,
+) -> int:
+    """Create the directory DIR from BACKUP, which is not changed.
+
+    BACKUP is a directory that `quorumlog backup` created. From the backup of a log, DIR becomes the
+    same log. From backups of several nodes of a cluster, DIR becomes the data directory of the
+    first node of a new cluster, in the newest state that the cluster could have had. Start it with
+    `quorumlog serve --data-dir DIR`. For the backups of `quorumlog cluster backup`, use `quorumlog
+    cluster restore`.
+    """
+    from quorumlog.backups import restore_node, restore_partition
+    from quorumlog.embedded.backup import restore as restore_log
+    from quorumlog.log.backup.destination import read_manifest
+    from quorumlog.runtime.system import SystemDisk, absolute_path
+
+    manifest = read_manifest(SystemDisk(), absolute_path("BACKUP", sources[0]))
+    is_one_log = manifest.get("kind") == "log" or partition is not None
+    if is_one_log and len(sources) > 1:
+        raise click.UsageError("only complete node backups can be restored together")
+    print_warnings()
+    if partition is not None:
+        copied = restore_partition(
+            sources[0],
+            partition,
+            target,
+            keys=keys,
+            object_storage=object_storage,
+            allow_missing=allow_missing,
+        )
+        _print_restored_log(context, target, copied)
+        return 0
+    if is_one_log:
+        copied = restore_log(sources[0], target, keys=keys, allow_missing=allow_missing)
+        _print_restored_log(context, target, copied)
+        return 0
+    restored = restore_node(
+        sources,
+        target,
+        keys=keys,
+        allow_missing=allow_missing,
+        keep_all=keep_all,
+        object_storage=object_storage,
+    )
+    if context.json:
+        print_json({"directory": target, **asdict(restored), "complete": has_everything(restored)})
+    else:
+        _print_restored_node(target, restored)
+        print_next_steps(target, keys, object_storage if restored.needed_folders else None)
+    return 0 if restored.is_consistent or allow_missing or keep_all else INCOMPLETE
+
+
+def has_everything(restored: "RestoredNode") -> bool:
+    return restored.is_consistent and not restored.missing and not restored.left_out
+
+
+def _print_restored_log(context: CliContext, target: str, copied: "CopiedLog") -> None:
+    if context.json:
+        print_json({"directory": target, **asdict(copied), "complete": not copied.left_out})
+    else:
+        print(f"restored offsets [{copied.start_offset}, {copied.end_offset}) to {target}")
+        print_left_out(copied.left_out)
+
+
+def _print_restored_node(target: str, restored: "RestoredNode") -> None:
+    print(
+        f"restored {plural(restored.topics, 'topic')} with "
+        f"{plural(restored.partitions, 'partition')} to {target}, the first node of the new "
+        f"cluster {restored.cluster_id}"
+    )
+    print_findings(restored)
+    print_left_out(restored.left_out)
+    for folder in restored.needed_folders:
+        print(dependence_on(folder))
+
+
+def print_left_out(left_out: "Sequence[LeftOut]") -> None:
+    for each in left_out:
+        print(f"left out: {each}")
+
+
+def dependence_on(folder: str) -> str:
+    return (
+        f"the new cluster depends on the folder {folder} in object storage: keep it, and do not "
+        "run the old cluster, which removes objects there"
+    )
+
+
+def print_findings(restored: "RestoredNode") -> None:
+    if restored.missing:
+        print(f"empty, because no backup contains them: {', '.join(restored.missing)}")
+    for note in restored.notes:
+        print(note)
+    if not restored.is_consistent:
+        print(
+            "warning: the cluster never had this state, because the partitions could not be "
+            "brought to a common one: check the lines above before programs use it"
+        )
+
+
+def print_warnings() -> None:
+    """Print logged warnings on stderr, until the command ends."""
+    import logging
+
+    from quorumlog.runtime.logger import ROOT
+
+    logger, handler = logging.getLogger(ROOT), logging.StreamHandler()
+    handler.setLevel(logging.WARNING)
+    handler.setFormatter(logging.Formatter("warning: %(message)s"))
+    logger.addHandler(handler)
+    click.get_current_context().call_on_close(lambda: logger.removeHandler(handler))
+
+
+def print_next_steps(
+    data_dir: str, keys: tuple[str, ...], object_storage: str | None = None
+) -> None:
+    """Print how to continue with ``data_dir``, the first node of a new cluster."""
+    flags = f"--data-dir {data_dir}" + (f" --keys {keys[-1]}" if keys else "")
+    if object_storage:
+        flags += f" --object-storage {object_storage}"
+    print(
+        f"start the node with `quorumlog serve {flags}`, then further nodes with `--join`: the "
+        "topics get their replicas by themselves"
+    )

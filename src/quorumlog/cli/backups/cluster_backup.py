@@ -1,0 +1,611 @@
+"""``quorumlog cluster backup``, ``backups`` and ``restore``, and ``quorumlog topic restore``."""
+
+import asyncio
+import os
+import random
+import re
+import shlex
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import asdict, replace
+from datetime import datetime
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+import click
+
+from quorumlog.cli.backups.backup import INCOMPLETE, has_everything, print_findings, print_warnings
+from quorumlog.cli.connect import (
+    CliContext,
+    json_option,
+    new_client,
+    pass_context,
+    record_options,
+    run_async,
+)
+from quorumlog.cli.output import (
+    byte_size,
+    local_time,
+    plural,
+    print_error,
+    print_json,
+    print_note,
+    print_table,
+)
+from quorumlog.cli.positions import parse_event_time
+from quorumlog.errors import (
+    ConfigError,
+    Corrupt,
+    NotFound,
+    PermissionDenied,
+    QuorumlogError,
+    StorageError,
+    WrongCluster,
+)
+from quorumlog.ports import BucketRefused
+
+if TYPE_CHECKING:
+    from quorumlog.backups.cluster.archive import Archive
+    from quorumlog.backups.cluster.manifest import Manifest
+    from quorumlog.backups.cluster.plan import Plan
+    from quorumlog.backups.cluster.point import Point
+    from quorumlog.backups.cluster.taking import Options
+    from quorumlog.log.segments.key_ring import KeyRing
+    from quorumlog.ports import Bucket
+
+_UNITS_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
+_MAX_DURATION_S: Final = 3650 * 86_400
+_DEFAULT_MAX_AGE_S: Final = 26 * 3600
+"""For a daily backup that another program starts."""
+_RETRY_S: Final = 60.0
+_THREADS: Final = 4
+
+
+def _duration(context: click.Context, parameter: click.Parameter, value: str | None) -> int | None:
+    if value is None:
+        return None
+    if value == "off" and parameter.name == "max_age_s":
+        return 0
+    found = re.fullmatch(r"(\d{1,9})([smhd])", value, re.ASCII)
+    if found is None or not 0 < (seconds := int(found[1]) * _UNITS_S[found[2]]) <= _MAX_DURATION_S:
+        raise click.BadParameter(f"{value!r} is not a duration of 1s to 3650d, such as 15m or 12h")
+    return seconds
+
+
+def _time_ms(context: click.Context, parameter: click.Parameter, value: str | None) -> int | None:
+    time: datetime | None = parse_event_time(context, parameter, value)
+    if time is not None and time.timestamp() < 1:
+        raise click.BadParameter(f"{value} is before 1970")
+    return None if time is None else round(time.timestamp() * 1000)
+
+
+_at_option = click.option(
+    "--at",
+    "time_ms",
+    metavar="TIME",
+    callback=_time_ms,
+    help="Restore the state at this time, such as 2026-01-31T12:00Z or -2h. [default: the newest]",
+)
+_backup_option = click.option(
+    "--backup", "backup_id", metavar="ID", default="", help="Use this backup, and no newer one."
+)
+_keys_option = click.option(
+    "--keys",
+    metavar="FILE",
+    multiple=True,
+    help="Read encrypted backups with this key file (repeatable).",
+)
+_allow_missing_option = click.option(
+    "--allow-missing",
+    is_flag=True,
+    help="Accept a result that lacks records, such as those from object storage that are in "
+    "neither the backup nor the bucket.",
+)
+
+
+def _object_storage_option(text: str) -> "Callable[[Callable[..., Any]], Callable[..., Any]]":
+    return click.option(
+        "--object-storage",
+        metavar="BUCKET",
+        envvar="QUORUMLOG_OBJECT_STORAGE",
+        help=f"{text} [default: $QUORUMLOG_OBJECT_STORAGE]",
+    )
+
+
+@contextmanager
+def _buckets() -> "Iterator[Callable[[str], Bucket]]":
+    """A function that opens the bucket of nodes at a location, once."""
+    from quorumlog.net.buckets.locations import open_bucket
+    from quorumlog.runtime.system import SystemDisk, ThreadWorker
+
+    with closing(ThreadWorker(_THREADS)) as worker:
+        yield cache(lambda it: open_bucket("--object-storage", it, SystemDisk(), worker))
+
+
+@contextmanager
+def _given_bucket(location: str | None, timeout_s: float) -> "Iterator[Bucket | None]":
+    from quorumlog.backups.cluster.repeating import RepeatingBucket
+
+    with _buckets() as open_bucket:
+        yield RepeatingBucket(open_bucket(location), timeout_s) if location else None
+
+
+def _resolved_bucket(location: str | None) -> str | None:
+    """As the nodes need it, whatever their working directory is."""
+    from quorumlog.net.buckets.locations import is_cloud, resolved_location
+
+    if not location:
+        return None
+    location = resolved_location("--object-storage", location)
+    if not is_cloud(location) and not os.path.isdir(location):
+        raise ConfigError(f"{location} is not a folder: check the path, or create or mount it")
+    return location
+
+
+@contextmanager
+def _opened(location: str, timeout_s: float, *, creates: bool = False) -> "Iterator[Archive]":
+    from quorumlog.backups.cluster.archive import Archive
+    from quorumlog.net.buckets.locations import is_cloud, open_bucket, resolved_location
+    from quorumlog.runtime.system import SystemDisk, ThreadWorker
+
+    location, disk = resolved_location("LOCATION", location), SystemDisk()
+    if not is_cloud(location) and not os.path.isdir(location):
+        # Not its parents, because they may be a mount that is missing.
+        if not creates or os.path.exists(location) or not os.path.isdir(os.path.dirname(location)):
+            raise ConfigError(f"{location} is not a folder: check the path, or create or mount it")
+        disk.make_directory(location)
+    with closing(ThreadWorker(_THREADS)) as worker:
+        yield Archive(open_bucket("LOCATION", location, disk, worker), location, timeout_s)
+
+
+def _document(manifest: "Manifest") -> dict[str, Any]:
+    from quorumlog.backups.cluster.objects import key_of
+
+    return {
+        "backup": manifest.id,
+        "cluster_id": manifest.cluster_id,
+        "time_ms": manifest.point_ms,
+        "topics": manifest.topics,
+        "size_bytes": manifest.size_bytes,
+        "copied_bytes": manifest.copied_bytes,
+        "key": key_of(manifest.key_check) or None,
+    }
+
+
+@click.command("backup")
+@click.argument("location")
+@click.option(
+    "--every",
+    "every_s",
+    metavar="DURATION",
+    callback=_duration,
+    help="Keep running, and start a backup at this interval, such as 15m.",
+)
+@click.option(
+    "--keep",
+    "keep_s",
+    metavar="DURATION",
+    callback=_duration,
+    help="Drop the backups that no restore to a time within this duration needs, such as 30d. "
+    "[default: keep all]",
+)
+@click.option(
+    "--max-age",
+    "max_age_s",
+    metavar="DURATION",
+    callback=_duration,
+    help="Let the cluster report a problem when its newest backup is older than this, or never "
+    "with `off`. [default: three times --every, or 26h]",
+)
+@click.option(
+    "--keys",
+    metavar="FILE",
+    help="Encrypt the backup with the active key of this file. Required if the nodes encrypt.",
+)
+@click.option("--full", is_flag=True, help="Copy everything again, once.")
+@click.option(
+    "--allow-missing",
+    is_flag=True,
+    help="Count the backup as a success even if no node can read some records in object storage.",
+)
+@record_options
+@pass_context
+def cluster_backup(
+    context: CliContext,
+    location: str,
+    every_s: int | None,
+    keep_s: int | None,
+    max_age_s: int | None,
+    keys: str | None,
+    full: bool,
+    allow_missing: bool,
+) -> int:
+    """Back up the whole cluster to LOCATION: a folder, s3://BUCKET/FOLDER, gs://… or az://….
+
+    The backup has everything that was acknowledged before it started, and appears when it is
+    complete. It copies only what LOCATION lacks. --timeout limits each wait for a partition or for
+    LOCATION, and not the backup. If no node can read some records in object storage, the backup has
+    all others, and the command exits with 1.
+    """
+    from quorumlog.backups.cluster.taking import Options
+
+    if max_age_s is None:
+        max_age_s = 3 * every_s if every_s else _DEFAULT_MAX_AGE_S
+    ring = _active_keys(keys)
+
+    async def main() -> bool:
+        with _opened(location, context.timeout_s, creates=True) as archive, _buckets() as buckets:
+            options = Options(ring, full, keep_s, max_age_s, buckets, allow_missing)
+            if every_s is not None:
+                await _back_up_every(every_s, context, archive, options)
+            return await _back_up(context, archive, options)
+
+    return 0 if run_async(main()) else INCOMPLETE
+
+
+def _active_keys(path: str | None) -> "KeyRing | None":
+    if path is None:
+        return None
+    from quorumlog.log.segments.key_ring import KeyRing
+
+    keys = KeyRing.load(path)
+    if not keys.active:
+        raise ConfigError(f"{path} has no active key: add one with `quorumlog log new-key {path}`")
+    return keys
+
+
+async def _back_up_every(
+    every_s: int, context: CliContext, archive: "Archive", options: "Options"
+) -> NoReturn:
+    """An error that needs another command line ends it. After others, it tries again."""
+    loop = asyncio.get_running_loop()
+    while True:
+        next_s = loop.time() + every_s
+        try:
+            await _back_up(context, archive, options)
+            options = replace(options, is_full=False)
+        except (BucketRefused, ConfigError, PermissionDenied, WrongCluster):
+            raise
+        except QuorumlogError as error:
+            print_error(f"the backup has failed: {error}", error.reason, {}, context.json)
+            next_s = loop.time() + min(every_s, _RETRY_S)
+        await asyncio.sleep(next_s - loop.time())
+
+
+async def _back_up(context: CliContext, archive: "Archive", options: "Options") -> bool:
+    """Return whether the backup counts as a success."""
+    from quorumlog.backups.cluster.calls import ClusterCalls
+    from quorumlog.backups.cluster.taking import back_up_cluster
+
+    # A new client each time reads the files of tokens and certificates again.
+    async with new_client(context) as client:
+        calls = ClusterCalls(client, context.timeout_s)
+        taken = await back_up_cluster(calls, archive, options, random.Random())
+    manifest = taken.manifest
+    if context.json:
+        more = {"dropped": taken.dropped, "notes": taken.notes, "lacking": taken.lacking}
+        print_json(_document(manifest) | more)
+    else:
+        dropped = f", {plural(len(taken.dropped), 'old backup')} dropped" if taken.dropped else ""
+        print(
+            f"backed up {plural(manifest.topics, 'topic')} to {archive.location} as {manifest.id}: "
+            f"{byte_size(manifest.copied_bytes)} of {byte_size(manifest.size_bytes)} "
+            f"copied{dropped}"
+        )
+        for note in (*taken.lacking, *taken.notes):
+            print_note(note, as_json=False)
+    sys.stdout.flush()
+    if not taken.lacking or options.allow_missing:
+        return True
+    message = (
+        f"backup {manifest.id} lacks records of {plural(len(taken.lacking), 'partition')}. The "
+        "next backup copies them if a node can read them by then. If they are lost, add "
+        "--allow-missing, or delete all records up to them with `quorumlog topic trim`"
+    )
+    print_error(message, StorageError.reason, {}, context.json)
+    return False
+
+
+@click.command("backups")
+@click.argument("location")
+@click.option(
+    "--verify", is_flag=True, help="Read all objects, and check their checksums. It needs no key."
+)
+@click.option(
+    "--keys",
+    metavar="FILE",
+    multiple=True,
+    help="Find out with this key file what encrypted backups of release 0.3 lack (repeatable).",
+)
+@json_option
+@pass_context
+def cluster_backups(context: CliContext, location: str, verify: bool, keys: tuple[str, ...]) -> int:
+    """List the backups in LOCATION, and exit with 1 if one is damaged or lacks records.
+
+    This needs no cluster. SIZE includes what a backup shares with others. The next backup replaces
+    the objects that --verify finds damaged.
+    """
+    from quorumlog.embedded.options import key_files
+
+    ring = key_files(keys)
+
+    async def main() -> list[dict[str, Any]]:
+        with _opened(location, context.timeout_s) as archive:
+            return await _examine(context, archive, ring, verify)
+
+    backups = run_async(main())
+    if context.json:
+        print_json({"backups": backups})
+    else:
+        headers = ["BACKUP", "TIME", "TOPICS", "SIZE", "COPIED", "KEY", "STATE"]
+        print_table(headers, [_row(each, verify) for each in backups])
+        lines = (
+            line for it in backups for line in (*it["damage"], *it["lacking"], it["unchecked"])
+        )
+        for line in filter(None, dict.fromkeys(lines)):
+            print(line)
+    return int(any(it["damage"] or it["lacking"] or (verify and it["unchecked"]) for it in backups))
+
+
+async def _examine(
+    context: CliContext, archive: "Archive", keys: "KeyRing | None", verify: bool
+) -> list[dict[str, Any]]:
+    """A document for each backup, the oldest first."""
+    from quorumlog.backups.cluster.damage import DamageSearch
+    from quorumlog.backups.cluster.lacking import LackingSearch
+
+    found: list[dict[str, Any]] = []
+    damage_search, lacking_search = await DamageSearch.begin(archive), LackingSearch(archive, keys)
+    manifest = None
+    for backup in reversed(await archive.ids()):
+        document: dict[str, Any] = {
+            "backup": backup,
+            "damage": [],
+            "lacking": [],
+            "unchecked": None,
+        }
+        try:
+            neighbour, manifest = manifest, await archive.load(backup)
+            document |= _document(manifest)
+            if verify or damage_search.has_marks:
+                manifest = await archive.with_copies(manifest, neighbour, skips_damage=True)
+            if verify:
+                await damage_search.verify(manifest)
+            document["damage"] = list(damage_search.known_damage(manifest).values())
+            lacking = await lacking_search.of(manifest)
+            document |= {"lacking": lacking.lines, "unchecked": lacking.unchecked or None}
+        except NotFound:
+            continue  # it has just been dropped
+        except Corrupt as error:
+            document["damage"] = document["damage"] or [error.damage]
+        found.append(document)
+    if damage_search.unmarked:
+        advice = "If the newest backup is damaged, take one with --full"
+        print_note(f"the result was not stored: {damage_search.unmarked}. {advice}", context.json)
+    return found[::-1]
+
+
+def _row(backup: dict[str, Any], is_verified: bool) -> list[object]:
+    state = "verified" if is_verified else "complete"
+    if backup["damage"]:
+        state = "damaged"
+    elif backup["lacking"]:
+        state = "lacks records"
+    elif backup["unchecked"]:
+        state = "unchecked"
+    if "time_ms" not in backup:
+        return [backup["backup"], *[None] * 5, state]
+    sizes = byte_size(backup["size_bytes"]), byte_size(backup["copied_bytes"])
+    time = local_time(backup["time_ms"])
+    return [backup["backup"], time, backup["topics"], *sizes, backup["key"], state]
+
+
+@click.command("restore")
+@click.argument("location")
+@click.argument("target", metavar="DIR")
+@click.option(
+    "--nodes",
+    type=click.Choice(["1", "3", "5"]),
+    help="Restore onto this number of nodes, and print the commands for the others. [default: 1]",
+)
+@click.option("--plan", "planned", metavar="PLAN", help="Restore the node that this plan names.")
+@_at_option
+@_backup_option
+@_keys_option
+@_object_storage_option(
+    "Copy the records that were in object storage to this bucket, which the new nodes will use."
+)
+@_allow_missing_option
+@json_option
+@pass_context
+def cluster_restore(
+    context: CliContext,
+    location: str,
+    target: str,
+    nodes: str | None,
+    planned: str | None,
+    time_ms: int | None,
+    backup_id: str,
+    keys: tuple[str, ...],
+    object_storage: str | None,
+    allow_missing: bool,
+) -> int:
+    """Create DIR as the data directory of a node of a new cluster, from the backups in LOCATION.
+
+    LOCATION is not changed. Start the node with `quorumlog serve --data-dir DIR`, and with the last
+    key file and the bucket if there are any. It exits with 1 if the result is not consistent, or
+    may lack records.
+    """
+    from quorumlog.backups.cluster.plan import Plan
+    from quorumlog.backups.cluster.point import Point
+    from quorumlog.backups.cluster.restoring import restore_cluster
+    from quorumlog.embedded.directory import typed_errors
+    from quorumlog.embedded.options import key_files
+    from quorumlog.log.backup.destination import Destination
+    from quorumlog.runtime.system import SystemClock, SystemDisk, real_path
+
+    if planned is not None and (nodes or time_ms or backup_id):
+        raise click.UsageError("--plan excludes --nodes, --at and --backup, because it has them")
+    given = None if planned is None else Plan.parse(planned)
+    if given is not None:
+        backup_id, time_ms = given.backup, given.time_ms or None
+    disk, path, ring = SystemDisk(), real_path("DIR", target), key_files(keys)
+    object_storage = _resolved_bucket(object_storage)
+    bucket_flags = ["--object-storage", object_storage] if object_storage else []
+    command = ["quorumlog", "cluster", "restore", location, target, *bucket_flags]
+    command += (word for each in keys for word in ("--keys", each))
+    command += ["--allow-missing"] if allow_missing else []
+    shortfalls = _Shortfalls(context, allow_missing)
+    print_warnings()
+
+    async def main(destination: Destination) -> bool:
+        with (
+            _opened(location, context.timeout_s) as archive,
+            _given_bucket(object_storage, context.timeout_s) as bucket,
+        ):
+            point = await Point.find(
+                archive, ring, backup_id, time_ms, bucket=bucket, allow_missing=allow_missing
+            )
+            now_ms, rng = SystemClock().wall_ms(), random.SystemRandom()
+            plan = given or Plan.new(point.last.id, time_ms or 0, now_ms, int(nodes or 1), rng)
+            others = [] if given else plan.of_all_nodes[1:]
+
+            def on_start(lines: Sequence[str], has_objects: bool) -> None:
+                _print_start(context, command, plan, others, has_objects)
+                shortfalls.announce(lines)
+
+            restored = await restore_cluster(point, plan, disk, destination, ring, on_start)
+        if context.json:
+            more = {"plans": [*map(str, others)], **asdict(restored)}
+            more["complete"] = has_everything(restored) and not shortfalls.lines
+            print_json({"directory": target, **_point_document(point), **more})
+            return restored.is_consistent
+        print(
+            f"restored {plural(restored.topics, 'topic')} as of {local_time(point.time_ms)} to "
+            f"{target}, node {plan.number} of {plan.nodes} of the new cluster {restored.cluster_id}"
+        )
+        print_findings(restored)
+        flags = ["--data-dir", target, *(["--keys", keys[-1]] if keys else []), *bucket_flags]
+        join = " and the other nodes in `--join`" if plan.nodes > 1 else ""
+        print(f"start the node with `quorumlog serve {shlex.join(flags)}`{join}")
+        return restored.is_consistent
+
+    with typed_errors(path), Destination(disk, path, replaces=False) as destination:
+        is_consistent = run_async(main(destination))
+    return shortfalls.exit_code() if is_consistent or allow_missing else INCOMPLETE
+
+
+class _Shortfalls:
+    """What a restore leaves out. It goes on, because its result is the best that there is."""
+
+    def __init__(self, context: CliContext, allow_missing: bool) -> None:
+        self.lines: Sequence[str] = ()
+        self._as_json = context.json
+        self._allow_missing = allow_missing
+
+    def announce(self, lines: Sequence[str]) -> None:
+        self.lines = lines
+        for line in lines:
+            print_note(line, self._as_json)
+
+    def exit_code(self) -> int:
+        if not self.lines or self._allow_missing:
+            return 0
+        print_note("the result can be used, but may lack the records named above", self._as_json)
+        return INCOMPLETE
+
+
+def _print_start(
+    context: CliContext,
+    command: list[str],
+    plan: "Plan",
+    others: "list[Plan]",
+    has_objects: bool,
+) -> None:
+    """Before the download, so that all nodes can restore at the same time."""
+    lines = [f"run on node {it.number}: {shlex.join(command)} --plan {it}" for it in others]
+    if has_objects:
+        lines.append(
+            "copying records to object storage. If that is interrupted, continue with "
+            f"`{shlex.join(command)} --plan {plan}`"
+        )
+    for line in lines:
+        if context.json:
+            print_note(line, as_json=True)
+        else:
+            print(line, flush=True)
+
+
+def _point_document(point: "Point") -> dict[str, Any]:
+    return {"backup": point.last.id, "time_ms": point.time_ms}
+
+
+@click.command("restore")
+@click.argument("name")
+@click.argument("location")
+@click.option("--as", "new_name", metavar="NAME", help="Give the restored topic another name.")
+@click.option(
+    "--replicas",
+    type=click.IntRange(1, 0xFFFF),
+    metavar="N",
+    help="Give each partition N replicas. [default: as in the backup]",
+)
+@_at_option
+@_backup_option
+@_keys_option
+@_object_storage_option("Look in this bucket of the old cluster for records that the backup lacks.")
+@_allow_missing_option
+@record_options
+@pass_context
+def topic_restore(
+    context: CliContext,
+    name: str,
+    location: str,
+    new_name: str | None,
+    replicas: int | None,
+    time_ms: int | None,
+    backup_id: str,
+    keys: tuple[str, ...],
+    object_storage: str | None,
+    allow_missing: bool,
+) -> int:
+    """Create the topic NAME from the backups of a cluster in LOCATION.
+
+    It keeps its settings, offsets, times, key versions and checkpoints, and gets a new id. It
+    appears when it is complete. No topic may have its name. It exits with 1 if the topic may lack
+    records.
+    """
+    from quorumlog.backups.cluster.calls import ClusterCalls
+    from quorumlog.backups.cluster.point import Point
+    from quorumlog.backups.cluster.topic import restore_topic
+    from quorumlog.embedded.options import key_files
+
+    context.creates_directory = True
+    ring, topic = key_files(keys), new_name or name
+    shortfalls = _Shortfalls(context, allow_missing)
+
+    async def main() -> None:
+        with (
+            _opened(location, context.timeout_s) as archive,
+            _given_bucket(object_storage, context.timeout_s) as bucket,
+        ):
+            point = await Point.find(
+                archive, ring, backup_id, time_ms, bucket=bucket, allow_missing=allow_missing
+            )
+            async with new_client(context) as client:
+                calls = ClusterCalls(client, context.timeout_s)
+                restored = await restore_topic(
+                    client, calls, point, name, topic, replicas or 0, shortfalls.announce
+                )
+        if context.json:
+            more = {**asdict(restored), "complete": not shortfalls.lines}
+            print_json({"topic": topic, **_point_document(point), **more})
+            return
+        partitions = plural(len(restored.end_offsets), "partition")
+        print(f"restored topic {topic} with {partitions} as of {local_time(point.time_ms)}")
+        for note in restored.notes:
+            print(note)
+
+    run_async(main())
+    return shortfalls.exit_code()

@@ -1,0 +1,128 @@
+"""``quorumlog cluster recover``: makes a new cluster of a node that has lost its majority."""
+
+import os
+import sys
+from collections.abc import Iterator
+from dataclasses import asdict
+from typing import TYPE_CHECKING
+
+import click
+
+from quorumlog.cli.backups.backup import dependence_on, has_everything, print_warnings
+from quorumlog.cli.connect import CliContext, json_option, pass_context
+from quorumlog.cli.output import local_time, plural, print_json
+from quorumlog.runtime.system import require_posix
+
+if TYPE_CHECKING:
+    from quorumlog.backups.recovery import Outcome, Plan
+
+
+@click.command()
+@click.option(
+    "--config",
+    "config_file",
+    metavar="FILE",
+    help="Read the node's settings from this TOML file. [env: QUORUMLOG_CONFIG]",
+)
+@click.option(
+    "--data-dir", metavar="DIR", help="Recover the node in DIR. [default: ./quorumlog-data]"
+)
+@click.option("--keys", metavar="FILE", help="Read encrypted logs with the keys in FILE.")
+@click.option(
+    "--object-storage", metavar="BUCKET", help="Check the records in this bucket of the node."
+)
+@click.option(
+    "--assume-lost",
+    metavar="NODE",
+    multiple=True,
+    help="Continue if an unknown process, such as a proxy, listens at the address of NODE. "
+    "Repeatable.",
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@json_option
+@pass_context
+def recover(
+    context: CliContext,
+    config_file: str | None,
+    data_dir: str | None,
+    keys: str | None,
+    object_storage: str | None,
+    assume_lost: tuple[str, ...],
+    yes: bool,
+) -> int:
+    """Make a stopped node a new cluster, after a majority of the nodes is lost for good.
+
+    Run this on the machine of the node, with its settings. Acknowledged records that only the other
+    nodes had are lost, and these nodes can never return. The command says what may be lost, and
+    asks. Without a terminal and without --yes, it only says so, and exits with 1. If it is
+    interrupted, run it again.
+    """
+    require_posix("a node")
+    from quorumlog.backups.recovery import recover_node, unused_path
+    from quorumlog.node.config import load_config
+
+    def confirm(plan: "Plan") -> bool:
+        asks = not yes and sys.stdin.isatty()
+        if asks or not context.json:
+            print(*_lines(plan), sep="\n", file=sys.stderr if asks else sys.stdout, flush=True)
+        question = "Give up the other nodes permanently?"
+        return click.confirm(question, abort=True, err=True) if asks else yes
+
+    print_warnings()
+    flags = {"data_dir": data_dir, "keys": keys, "object_storage": object_storage}
+    config = load_config(flags, os.environ, config_file)
+    directory = os.fspath(config.data_dir)
+    outcome = recover_node(config, confirm, assume_lost)
+    unused = unused_path(directory, outcome.identity)
+    _print_outcome(context, directory, outcome, unused if os.path.exists(unused) else None)
+    return 0 if outcome.is_done else 1
+
+
+def _lines(plan: "Plan") -> Iterator[str]:
+    from quorumlog.backups.uploads import ONLY_UPLOADED
+
+    result = plan.result
+    nodes = ", ".join(f"{each.name} ({each.address})" for each in plan.lost_nodes)
+    yield f"these nodes do not respond, and can never return after a recovery: {nodes}"
+    yield (
+        f"kept: all that this node has of {plural(len(plan.end_offsets), 'partition')}, "
+        f"last written {local_time(plan.last_write_ms)}"
+    )
+    yield (
+        "may be lost: acknowledged records and changes that had not reached this node, also "
+        "earlier ones if it was behind"
+    )
+    for name in result.missing:
+        yield f"lost: all of {name}, of which this node has no replica"
+    for each in result.left_out:
+        yield f"left out: {each}"
+    if any(each.reason == ONLY_UPLOADED for each in result.left_out):
+        yield "to check that the bucket has these records, run the command with --object-storage"
+    yield from map(dependence_on, result.needed_folders)
+    yield from result.notes
+    yield "programs must be restarted, because topics get new ids and later offsets are used again"
+
+
+def _print_outcome(
+    context: CliContext, directory: str, outcome: "Outcome", unused: str | None
+) -> None:
+    identity, plan, is_done = outcome
+    if context.json:
+        details = {} if plan is None else asdict(plan) | {"complete": has_everything(plan.result)}
+        print_json(
+            details.pop("result", {})
+            | details
+            | {"node_id": identity.node_id, "cluster_id": identity.cluster_id}
+            | {"directory": directory, "unused": unused, "done": is_done}
+        )
+    elif not is_done:
+        print("the node is not recovered: run the command again with --yes to recover it")
+    else:
+        if plan is not None and (plan.result.missing or plan.result.left_out):
+            print("recovered without the records that are named above as lost or left out")
+        if unused:
+            print(f"{unused} has damaged or deleted replicas: remove it if you do not need them")
+        print(
+            f"{directory} is the only node of cluster {identity.cluster_id}: start it with its "
+            "usual settings, then empty nodes with `--join`"
+        )

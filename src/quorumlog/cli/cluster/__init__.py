@@ -1,0 +1,1 @@
+"""``quorumlog cluster``, without its commands for backups."""

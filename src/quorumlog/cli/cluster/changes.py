@@ -1,0 +1,357 @@
+"""``quorumlog cluster add|remove|drain|move|cancel-moves|raise-level``: changes the nodes of the
+cluster, moves replicas, and raises the feature level."""
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
+from quorumlog.cli.output import plural, print_json, print_note
+from quorumlog.client.admin.member_views import workers_of
+from quorumlog.errors import (
+    InvalidArgument,
+    NodeTooOld,
+    NotFound,
+    PartitionOutOfRange,
+    QuorumlogError,
+    UnsafeChange,
+)
+
+if TYPE_CHECKING:
+    from quorumlog.client.client import AsyncClient
+    from quorumlog.client.models import ClusterInfo, PartitionInfo, TopicInfo
+
+_CHECK_INTERVAL_S: Final = 0.5
+_MAX_NAMED: Final = 5
+_FOLLOW: Final = "`quorumlog cluster status` shows the progress"
+
+wait_option = click.option(
+    "--wait",
+    "wait_s",
+    type=click.FloatRange(min=0),
+    default=0.0,
+    metavar="SECONDS",
+    help=("Wait for completion, at most this time. [default: return when the change is recorded]"),
+)
+
+
+@click.command("raise-level")
+@client_options
+@pass_context
+def raise_level(context: CliContext) -> None:
+    """Let an upgraded cluster use the formats of its new release.
+
+    Every node must be up and run that release. This cannot be undone: no node can go back to an
+    earlier release afterwards.
+    """
+    level = with_client(context, lambda client: client.raise_feature_level())
+    if context.json:
+        print_json({"feature_level": level})
+    else:
+        print(f"the cluster has feature level {level}")
+
+
+@click.command()
+@click.argument("node")
+@wait_option
+@client_options
+@pass_context
+def add(context: CliContext, node: str, wait_s: float) -> None:
+    """Let NODE (name or id) vote on the cluster's metadata.
+
+    The cluster keeps an odd number of voters, three or five, and prefers the nodes that were named
+    here. `cluster settings --metadata-voters` changes the number.
+    """
+
+    async def work(client: "AsyncClient") -> tuple[str, ...]:
+        voters = await client.add_voter(node)
+        # Wait only for this node: the cluster may change the other voters to make their number odd.
+        await _wait(client, wait_s, lambda info: _votes(info, node))
+        return voters
+
+    voters = with_client(context, work)
+    if context.json:
+        print_json({"node": node, "voters": voters})
+        return
+    print(f"{node} votes on the cluster's metadata, with {plural(len(voters), 'voter')} in all")
+    if len(voters) % 2 == 0:
+        print(
+            "the cluster will soon make the number of voters odd; nodes added with this command "
+            "stay voters"
+        )
+
+
+@click.command()
+@click.argument("node")
+@click.option(
+    "--replace",
+    "replacement",
+    metavar="NODE",
+    help="Move the replicas to this node. [default: to the nodes that have the fewest]",
+)
+@click.option("--yes", is_flag=True, help="Do not ask before deleted topics are lost.")
+@wait_option
+@client_options
+@pass_context
+def remove(
+    context: CliContext, node: str, replacement: str | None, yes: bool, wait_s: float
+) -> None:
+    """Remove NODE (name or id) from the cluster permanently, whether it is running or not.
+
+    Its replicas move to other nodes first, so no partition has fewer replicas meanwhile. To use the
+    machine again, start a node with an empty data directory. `cluster drain --undo` cancels the
+    removal as long as the node is listed.
+
+    The replicas of deleted topics do not move. The command names those that then cannot be brought
+    back, and on a terminal asks first.
+    """
+    lost = with_client(context, lambda client: _lost_without(client, node))
+    if lost:
+        more = f" and {len(lost) - _MAX_NAMED:,} more" if len(lost) > _MAX_NAMED else ""
+        print_note(
+            f"without {node}, these deleted topics lose their majority and cannot be brought back: "
+            f"{', '.join(lost[:_MAX_NAMED])}{more}. To keep one, run `quorumlog topic undelete` "
+            "before the node is removed",
+            context.json,
+        )
+        if not yes and sys.stdin.isatty():
+            click.confirm(f"Remove {node}?", abort=True, err=True)
+
+    async def work(client: "AsyncClient") -> int:
+        before = await client.cluster_status()
+        found = _ids_of(before, node)
+        moving = await client.remove_node(node, replacement)
+        await _wait(
+            client,
+            wait_s,
+            lambda info: not found & {n.id for n in workers_of(info) if n.standing != "removed"},
+        )
+        return moving
+
+    moving = with_client(context, work)
+    if context.json:
+        done = {"node": node, "replacement": replacement, "moving": moving}
+        print_json(done | {"lost_deleted_topics": lost})
+    elif wait_s:
+        print(f"{node} is removed, {plural(moving, 'partition')} moved")
+    else:
+        print(f"{node} is being removed, {plural(moving, 'partition')} to move; {_FOLLOW}")
+
+
+async def _lost_without(client: "AsyncClient", node: str) -> list[str]:
+    """Return the deleted topics that need ``node`` for the majority of a partition."""
+    try:
+        deleted = await client.list_topics(deleted=True)
+    except NodeTooOld:
+        return []  # such a cluster keeps none
+    if not deleted:
+        return []
+    info = await client.cluster_status()
+    staying = {each.id for each in workers_of(info) if each.standing not in ("leaving", "removed")}
+    leaving = _ids_of(info, node)
+
+    def survives(topic: "TopicInfo", left: set[str]) -> bool:
+        sets = (it for each in topic.partitions for it in (each.replicas, each.wanted) if it)
+        return all(2 * len(left.intersection(voters)) > len(voters) for voters in sets)
+
+    return [it.name for it in deleted if survives(it, staying) > survives(it, staying - leaving)]
+
+
+@click.command()
+@click.argument("node")
+@click.option("--replicas", is_flag=True, help="Also move its replicas to other nodes.")
+@click.option("--undo", is_flag=True, help="Allow leaderships and replicas on the node again.")
+@wait_option
+@client_options
+@pass_context
+def drain(context: CliContext, node: str, replicas: bool, undo: bool, wait_s: float) -> None:
+    """Keep leaderships and new replicas off NODE (name or id), for maintenance."""
+    if undo and replicas:
+        raise click.UsageError("--undo does not move replicas back: omit --replicas")
+
+    async def work(client: "AsyncClient") -> tuple[int, list[str]]:
+        moving = await client.drain_node(node, undo=undo, replicas=replicas)
+        alone = [] if undo or replicas else await _only_on(client, node)
+
+        def is_done(info: "ClusterInfo") -> bool:
+            drained = [each for each in info.nodes if node in (each.id, each.name)]
+            return undo or all(
+                each.leads <= len(alone) and not (replicas and each.replicas) for each in drained
+            )
+
+        await _wait(client, wait_s, is_done)
+        return moving, alone
+
+    moving, alone = with_client(context, work)
+    if context.json:
+        print_json({"node": node, "undo": undo, "moving": moving, "only_there": alone})
+    elif undo:
+        print(f"{node} can lead partitions and receive replicas again")
+    else:
+        what = f"; {plural(moving, 'partition')} to move" if replicas else ""
+        print(
+            f"{node} is transferring its leaderships to other nodes{what}; `cluster drain {node} "
+            "--undo` cancels this"
+        )
+        if alone:
+            print(
+                f"{plural(len(alone), 'partition')} cannot be served without it, because it has "
+                "the only replica: "
+                f"{', '.join(alone[:_MAX_NAMED])}{', ...' * (len(alone) > _MAX_NAMED)}"
+            )
+
+
+@click.command()
+@click.argument("topic")
+@click.argument("partition", type=click.IntRange(0))
+@click.option(
+    "--to",
+    "targets",
+    required=True,
+    metavar="NODE,NODE...",
+    help="Names or ids of the new nodes. The first one is the preferred leader.",
+)
+@click.option("--no-pin", is_flag=True, help="Let balancing move the partition again.")
+@wait_option
+@client_options
+@pass_context
+def move(
+    context: CliContext, topic: str, partition: int, targets: str, no_pin: bool, wait_s: float
+) -> None:
+    """Move the replicas of a partition to other nodes.
+
+    The new replicas catch up first. Then the partition switches to them in one step, without a
+    pause. The command is refused if a disk has no room for its new replica.
+    """
+    nodes = [name for name in map(str.strip, targets.split(",")) if name]
+
+    async def work(client: "AsyncClient") -> None:
+        await client.assign_replicas(topic, partition, nodes, pin=not no_pin)
+
+        async def is_moved() -> bool:
+            return not (await client.describe_topic(topic)).partitions[partition].wanted
+
+        await _wait_for(wait_s, is_moved)
+
+    with_client(context, work)
+    if context.json:
+        print_json({"topic": topic, "partition": partition, "replicas": nodes})
+    else:
+        verb = "is on" if wait_s else "moves to"
+        print(f"partition {partition} of {topic} {verb} {', '.join(nodes)}")
+
+
+@click.command("cancel-moves")
+@click.argument("topic", required=False)
+@click.argument("partition", type=click.IntRange(0), required=False)
+@wait_option
+@client_options
+@pass_context
+def cancel_moves(
+    context: CliContext, topic: str | None, partition: int | None, wait_s: float
+) -> None:
+    """Give up the moves that are not complete: all, those of TOPIC, or that of one PARTITION.
+
+    The partitions stay on their present nodes, and partial copies are deleted. To stop a drain or
+    a removal, first run `quorumlog cluster drain NODE --undo`.
+    """
+
+    async def find_moving(client: "AsyncClient") -> list[tuple[str, "PartitionInfo"]]:
+        topics = (
+            await client.list_topics() if topic is None else [await client.describe_topic(topic)]
+        )
+        if partition is not None and partition >= len(topics[0].partitions):
+            raise PartitionOutOfRange(topics[0].name, partition, len(topics[0].partitions))
+        return [
+            (info.name, each)
+            for info in topics
+            for each in info.partitions
+            if each.wanted and partition in (None, each.partition)
+        ]
+
+    refusals: list[QuorumlogError] = []
+
+    async def work(client: "AsyncClient") -> list[str]:
+        cancelled: list[str] = []
+        for name, each in await find_moving(client):
+            try:
+                await client.assign_replicas(
+                    name, each.partition, each.replicas, pin=each.is_pinned
+                )
+            except (InvalidArgument, NotFound, UnsafeChange) as error:
+                # One of the other moves may be the one that fills a disk.
+                refusals.append(error)
+            else:
+                cancelled.append(f"{name}/{each.partition}")
+
+        async def have_ended() -> bool:
+            moving = {f"{name}/{each.partition}" for name, each in await find_moving(client)}
+            return moving.isdisjoint(cancelled)
+
+        await _wait_for(wait_s, have_ended)
+        return cancelled
+
+    cancelled = with_client(context, work)
+    if context.json:
+        print_json({"cancelled": cancelled})
+    elif cancelled:
+        named = ", ".join(cancelled[:_MAX_NAMED]) + ", ..." * (len(cancelled) > _MAX_NAMED)
+        print(f"cancelled {plural(len(cancelled), 'move')}: {named}")
+    elif not refusals:
+        print("there is no move to cancel")
+    if refusals:
+        sys.stdout.flush()
+        print_note(f"{plural(len(refusals), 'move')} could not be cancelled", context.json)
+        raise refusals[0]
+
+
+async def _only_on(client: "AsyncClient", node: str) -> list[str]:
+    """Return the partitions whose only replica is on ``node``, which no other node can lead."""
+    drained = _ids_of(await client.cluster_status(), node)
+    return [
+        f"{topic.name}/{each.partition}"
+        for topic in await client.list_topics()
+        for each in topic.partitions
+        if set(each.replicas) <= drained
+    ]
+
+
+def _ids_of(info: "ClusterInfo", node: str) -> set[str]:
+    """Return the ids of all workers of ``node``, which may also be one worker."""
+    named = (it for it in (*info.nodes, *workers_of(info)) if node in (it.id, it.name))
+    return {each.id for it in named for each in it.workers or (it,)}
+
+
+def _votes(info: "ClusterInfo", node: str) -> bool:
+    return any(node in (each.id, each.name) and each.role == "voter" for each in info.nodes)
+
+
+async def _wait(
+    client: "AsyncClient", wait_s: float, is_done: "Callable[[ClusterInfo], bool]"
+) -> None:
+    async def poll() -> bool:
+        return is_done(await client.cluster_status())
+
+    await _wait_for(wait_s, poll)
+
+
+async def _wait_for(wait_s: float, is_done: Callable[[], Awaitable[Any]]) -> None:
+    """Poll until ``is_done`` returns True. Raises Unavailable after ``wait_s``; the change itself
+    continues."""
+    from quorumlog.errors import Unavailable
+
+    if not wait_s:
+        return
+    try:
+        async with asyncio.timeout(wait_s):
+            while True:
+                if await is_done():
+                    return
+                await asyncio.sleep(_CHECK_INTERVAL_S)
+    except TimeoutError:
+        raise Unavailable(
+            f"not complete within {wait_s:g} s; the change continues: {_FOLLOW}"
+        ) from None

@@ -1,0 +1,97 @@
+"""``quorumlog cluster check-objects``."""
+
+import dataclasses
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
+from quorumlog.cli.output import byte_size, plural, print_json
+from quorumlog.protocol.names import ARCHIVED
+
+if TYPE_CHECKING:
+    from quorumlog.client.reports.object_check import LostObject, ObjectReport, PartitionReport
+
+_MAX_NAMED: Final = 5
+
+
+@click.command("check-objects")
+@click.option(
+    "--wait",
+    "wait_s",
+    type=click.FloatRange(min=0),
+    default=20.0,
+    metavar="SECONDS",
+    help="Wait for this time for partitions that no node can check.",
+)
+@client_options
+@pass_context
+def check_objects(context: CliContext, wait_s: float) -> int:
+    """Check that the bucket has all objects, and name the folders and keys that they use.
+
+    This includes deleted topics that can be brought back. The nodes compare the size of each
+    object and the checksum of its head with their catalogs. They do not download the records.
+
+    The exit code is 1 if an object is lost, or if a partition could not be checked.
+    """
+    from quorumlog.client.reports.object_check import check_all_objects
+
+    report = with_client(context, lambda client: check_all_objects(client, wait_s))
+    if context.json:
+        print_json(dataclasses.asdict(report))
+    else:
+        print_report(report)
+    return 0 if report.is_intact else 1
+
+
+def print_report(report: "ObjectReport") -> None:
+    print(f"checked {plural(report.objects, 'object')} ({byte_size(report.size_bytes)})")
+    own = {report.cluster_id: f"{report.cluster_id} (this cluster)"}
+    print(f"folders in use: {_counts(report.folders, own)}")
+    print(f"keys in use: {_counts(report.keys, {'': 'not encrypted'})}")
+    for partition in report.failures:
+        _print_failure(partition)
+    if report.is_intact:
+        print("all objects exist")
+    else:
+        print("the lists of folders and keys may be incomplete: remove none yet")
+
+
+def _counts(counts: Mapping[str, int], labels: Mapping[str, str]) -> str:
+    named = (f"{labels.get(name, name)}: {count:,}" for name, count in counts.items())
+    return ", ".join(named) or "none"
+
+
+def _print_failure(partition: "PartitionReport") -> None:
+    name = f"{partition.topic}/{partition.partition}{' (deleted)' if partition.is_deleted else ''}"
+    if partition.error:
+        print(f"{name} could not be checked: {partition.error}")
+    archived = [each for each in partition.lost if each.cause == ARCHIVED]
+    lost = [each for each in partition.lost if each.cause != ARCHIVED]
+    if lost:
+        print(f"{name} has lost {plural(len(lost), 'object')}:")
+        _print_objects(lost)
+    if archived:
+        print(f"{name} has {plural(len(archived), 'archived object')}:")
+        _print_objects(archived)
+        # No trim is advised, because it could delete records that are only archived.
+        print("  Restore them with the tools of the provider, and run this command again.")
+    elif lost:
+        _print_last_resort(partition)
+
+
+def _print_objects(objects: Sequence["LostObject"]) -> None:
+    for each in objects[:_MAX_NAMED]:
+        print(f"  {each.name} is {each.cause}")
+    if len(objects) > _MAX_NAMED:
+        print(f"  and {len(objects) - _MAX_NAMED:,} more, which --json names")
+
+
+def _print_last_resort(partition: "PartitionReport") -> None:
+    end = max(each.next_offset for each in partition.lost)
+    if partition.is_deleted:
+        print(f"  Put them back, or give up the topic: `quorumlog topic purge {partition.topic}`")
+    elif end and not partition.error:
+        trim = f"topic trim {partition.topic} --partition {partition.partition} --before {end}"
+        print(f"  Put them back, or give up the records before {end:,}: `quorumlog {trim}`")

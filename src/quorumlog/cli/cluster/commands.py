@@ -1,0 +1,438 @@
+"""``quorumlog cluster``: status, can-stop, settings, members and transfer. ``cluster_changes`` and
+``recover`` have the other commands."""
+
+import asyncio
+import dataclasses
+import sys
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from quorumlog.cli.backups.recover import recover
+from quorumlog.cli.cluster.balance import balance
+from quorumlog.cli.cluster.changes import add, cancel_moves, drain, move, raise_level, remove
+from quorumlog.cli.cluster.check_objects import check_objects
+from quorumlog.cli.cluster.clients import clients, count_clients
+from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
+from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_table
+from quorumlog.cli.usage import RATE_HEADERS, rate_cells
+from quorumlog.client.admin.member_views import difference, explanation, workers_of
+from quorumlog.client.reports.documents import members_document
+
+if TYPE_CHECKING:
+    from quorumlog.client.client import AsyncClient
+    from quorumlog.client.models import (
+        ClusterInfo,
+        ClusterSettings,
+        NodeInfo,
+        ReplacementInfo,
+        StopInfo,
+    )
+
+MAX_NAMED: Final = 5
+"""Maximum number of partitions that a command lists. It also prints the number of the others."""
+
+_CHECK_INTERVAL_S: Final = 1.0
+
+_TRANSFER_POLLS: Final = 10
+_TRANSFER_POLL_S: Final = 0.1
+
+
+@click.group()
+def cluster() -> None:
+    """Show the cluster, and manage its nodes, leaderships and replicas."""
+
+
+for each in (add, remove, drain, move, cancel_moves, balance, raise_level, recover, clients):
+    cluster.add_command(each)
+cluster.add_command(check_objects)
+
+
+@cluster.command()
+@click.option("--workers", is_flag=True, help="Show a row for each worker instead of each node.")
+@client_options
+@pass_context
+def status(context: CliContext, workers: bool) -> None:
+    """Show the nodes of the cluster, and all problems that have an alert.
+
+    The exit code is 1 if no node has a leader of the cluster's metadata. A majority of its voters
+    is then down or unreachable, and the information may be outdated. Other problems do not change
+    the exit code: scripts find them in `problems` of --json.
+    """
+
+    async def work(client: "AsyncClient") -> "tuple[ClusterInfo, int | None]":
+        info = await client.cluster_status()
+        return info, await count_clients(client) if info.has_majority and not context.json else None
+
+    info, connections = with_client(context, work)
+    if context.json:
+        print_json(dataclasses.asdict(info))
+    else:
+        _print_status(info, connections, workers)
+    if not info.has_majority:
+        sys.stdout.flush()
+        raise _no_majority(info)
+
+
+def _print_status(info: "ClusterInfo", connections: int | None, by_worker: bool) -> None:
+    leader = next((node.name for node in info.nodes if node.id == info.leader), info.leader)
+    level = f", feature level {info.feature_level}" if info.feature_level else ""
+    print(
+        f"cluster {info.cluster_id}, metadata leader {leader or 'none'} (term {info.term}){level}"
+    )
+    if (restored := info.restored) is not None:
+        print(
+            f"restored {local_time(restored.restore_ms)} from backups of cluster "
+            f"{restored.cluster_id}, made {local_time(restored.backup_ms)}"
+        )
+    led = info.partitions - info.partitions_without_leader
+    counts = [
+        plural(info.topics, "topic"),
+        plural(info.partitions, "partition"),
+        f"{led:,} with a leader",
+    ]
+    if info.partitions_under_replicated is not None:
+        counts.append(f"{info.partitions_under_replicated:,} under-replicated")
+    if info.partitions_unknown:
+        counts.append(f"{info.partitions_unknown:,} with unknown replica state")
+    if info.partitions_moving:
+        counts.append(f"{info.partitions_moving:,} moving")
+    print(", ".join(counts))
+    if connections is not None:
+        print(plural(connections, "client connection"))
+    _print_nodes(workers_of(info) if by_worker else info.nodes)
+    for node in info.nodes:
+        if node.absent_since_ms:
+            since = local_time(node.absent_since_ms)
+            print(f"{node.name or node.id} has {node.presence}, and was last seen {since}")
+        if node.replacement is not None:
+            print(_replacement(node.name or node.id, node.replacement))
+        if node.lag_records or node.lag_bytes:
+            lag = f"{plural(node.lag_records, 'record')} ({byte_size(node.lag_bytes)})"
+            print(f"{node.name or node.id} is about {lag} behind")
+        if node.unreachable:
+            print(f"other nodes cannot connect to {node.name or node.id} at {node.unreachable}")
+        if node.exposed or node.unauthenticated:
+            print(f"{node.name or node.id} {_exposure(node)}")
+    if info.available_feature_level != info.feature_level:
+        print(
+            f"every node runs release {info.available_feature_level} or later: `quorumlog cluster "
+            "raise-level` turns on its features, and ends the way back"
+        )
+    if info.permissions:
+        print("permissions are on")
+    _print_problems(info)
+
+
+def _exposure(node: "NodeInfo") -> str:
+    if not node.exposed:
+        return "serves other machines without authentication: turn permissions on"
+    risk = "without authentication" if node.unauthenticated else "with tokens in it"
+    remedy = "set tls_mode to require" if node.tls_mode else "turn on TLS"
+    return f"accepts clear text from other machines, {risk}: {remedy}"
+
+
+def _print_problems(info: "ClusterInfo") -> None:
+    if info.problems:
+        print(f"\n{plural(len(info.problems), 'problem')}:")
+    elif not any(node.unreachable or node.exposed or node.unauthenticated for node in info.nodes):
+        print("no problems")
+    for each in info.problems:
+        print(f"{each.severity:<8}  {each.message}\n{'':<8}  {each.action}")
+
+
+def _no_majority(info: "ClusterInfo") -> Exception:
+    """Return the error if there is no leader of the metadata, with the voters that are down."""
+    from quorumlog.errors import Unavailable
+
+    voters = [node for node in info.nodes if node.role == "voter"]
+    down = [f"{node.name or node.id} {node.state}" for node in voters if node.state != "alive"]
+    seen = next((node.name for node in workers_of(info) if node.id == info.node_id), info.node_id)
+    details = (
+        f"of {plural(len(voters), 'voter')}: {', '.join(down)}" if down else "all voters are alive"
+    )
+    return Unavailable(
+        f"{seen} knows no leader of the cluster's metadata ({details}): start the nodes that are "
+        "down, and check that the nodes can connect to one another"
+    )
+
+
+@cluster.command("can-stop")
+@click.argument("node")
+@click.option(
+    "--wait",
+    "wait_s",
+    type=click.FloatRange(min=0),
+    default=0.0,
+    metavar="SECONDS",
+    help="Wait until the node can be stopped, for at most this time.",
+)
+@click.option(
+    "--allow-unavailable",
+    is_flag=True,
+    help="Accept that partitions with one or two replicas are unavailable while it is stopped.",
+)
+@client_options
+@pass_context
+def can_stop(context: CliContext, node: str, wait_s: float, allow_unavailable: bool) -> int:
+    """Tell by the exit code whether NODE (name or id) can be stopped now.
+
+    0: every partition, and the cluster's metadata, keeps a majority of replicas in sync without it.
+    1: one would not, or that is unknown. Use this for rolling restarts and pre-stop hooks, and stop
+    one node at a time.
+    """
+
+    async def work(client: "AsyncClient") -> "StopInfo":
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + wait_s
+        while True:
+            found = await client.can_stop(node, allow_unavailable=allow_unavailable)
+            if found.can_stop or loop.time() + _CHECK_INTERVAL_S > deadline_s:
+                return found
+            await asyncio.sleep(_CHECK_INTERVAL_S)
+
+    found = with_client(context, work)
+    if context.json:
+        print_json(dataclasses.asdict(found))
+    else:
+        _print_stop(node, found)
+    return 0 if found.can_stop else 1
+
+
+def _print_stop(node: str, found: "StopInfo") -> None:
+    if found.can_stop:
+        print(f"{node} can be stopped")
+    else:
+        groups = plural(found.obstacle_count, "partition")
+        print(f"{node} cannot be stopped now, because of {groups}:")
+        for name, reason in list(found.obstacles.items())[:MAX_NAMED]:
+            print(f"  {name}: {reason}")
+        if found.obstacle_count > MAX_NAMED:
+            print(f"  and {found.obstacle_count - MAX_NAMED:,} more")
+    if found.unavailable_count:
+        named = ", ".join(found.unavailable[:MAX_NAMED])
+        more = found.unavailable_count - min(len(found.unavailable), MAX_NAMED)
+        print(
+            f"{plural(found.unavailable_count, 'partition')} cannot be used while it is stopped: "
+            f"{named}{f' and {more:,} more' if more else ''}"
+        )
+
+
+@cluster.command()
+@click.option(
+    "--replace-failed-after-s",
+    metavar="SECONDS",
+    type=int,
+    help="Create the replicas of a failed node on other nodes after this time. 0: never.",
+)
+@click.option(
+    "--metadata-voters",
+    metavar="N",
+    type=click.Choice(["0", "3", "5"]),
+    help=("Number of nodes that vote on the cluster's metadata, 3 or 5. 0: the cluster chooses."),
+)
+@click.option(
+    "--balance",
+    type=bool,
+    metavar="on|off",
+    help="Spread replicas and leaders automatically. `cluster balance` shows the moves.",
+)
+@click.option(
+    "--keep-deleted-s",
+    metavar="SECONDS",
+    type=click.IntRange(0),
+    help="Keep the records of deleted topics for this time, for `topic undelete`.",
+)
+@client_options
+@pass_context
+def settings(context: CliContext, /, **options: Any) -> None:
+    """Show the settings of the whole cluster, and change those that are given."""
+
+    changes = any(value is not None for value in options.values())
+    context.creates_directory = changes
+
+    async def work(client: "AsyncClient") -> "ClusterSettings":
+        if not changes:
+            return (await client.cluster_status()).settings
+        if options["metadata_voters"] is not None:
+            options["metadata_voters"] = int(options["metadata_voters"])
+        return await client.alter_cluster(**options)
+
+    found = with_client(context, work)
+    if context.json:
+        print_json(dataclasses.asdict(found))
+    else:
+        print(f"replace_failed_after_s  {found.replace_failed_after_s or '0 (never)'}")
+        print(f"metadata_voters         {found.metadata_voters or '0 (the cluster chooses)'}")
+        print(f"balance                 {'on' if found.balance else 'off'}")
+        print(f"keep_deleted_s          {found.keep_deleted_s}")
+
+
+@cluster.command()
+@client_options
+@pass_context
+def members(context: CliContext) -> None:
+    """List the nodes according to gossip and to the metadata, and the differences.
+
+    Other members of the gossip network are listed as well: Serf agents and nodes of other clusters.
+    """
+    info = with_client(context, lambda client: client.cluster_status())
+    if context.json:
+        print_json(members_document(info))
+        return
+    named = [node.rack for node in info.nodes] + [other.rack for other in info.others]
+    racks = ["RACK"] if any(named) else []
+    print_table(
+        ["NODE", "GOSSIP", "METADATA", "ROLE", *racks, "ADDRESS", "DIFFERENCE", "ID"],
+        [
+            [
+                node.name,
+                node.state,
+                _metadata_state(node),
+                node.role or None,
+                *(node.rack or None for _ in racks),
+                node.address,
+                difference(node, info),
+                node.id,
+            ]
+            for node in info.nodes
+        ]
+        + [
+            [
+                other.name,
+                other.state,
+                None,
+                None,
+                *(other.rack or None for _ in racks),
+                other.address or other.gossip,
+                explanation(other, info),
+                other.id or None,
+            ]
+            for other in info.others
+        ],
+    )
+
+
+@cluster.command()
+@click.argument("topic")
+@click.argument("partition", type=click.IntRange(0))
+@click.option(
+    "--to",
+    "target",
+    metavar="NODE",
+    help="Name or id of the new leader. [default: the follower with the most data]",
+)
+@client_options
+@pass_context
+def transfer(context: CliContext, topic: str, partition: int, target: str | None) -> None:
+    """Transfer the leadership of a partition to another node.
+
+    The node becomes the preferred leader of the partition, so the leadership stays there.
+    """
+    leader, name, stays = with_client(
+        context, lambda client: _transfer(client, topic, partition, target)
+    )
+    if context.json:
+        print_json({"topic": topic, "partition": partition, "leader": leader, "stays": stays})
+    else:
+        print(f"partition {partition} of {topic} is led by {name}")
+        if not stays:
+            print(
+                "the metadata could not be changed, so the leadership returns to the previous "
+                "preferred leader in about 10 s: transfer it again later"
+            )
+
+
+async def _transfer(
+    client: "AsyncClient", topic: str, partition: int, target: str | None
+) -> tuple[str, str, bool]:
+    """Transfer the leadership. Returns the id and name of the new leader, and whether it is the
+    preferred one."""
+    info = await client.cluster_status()
+    nodes = [*info.nodes, *workers_of(info)]
+    if target is not None:
+        name = target
+        target = next((node.id for node in nodes if name in (node.id, node.name)), None)
+        if target is None:
+            known = ", ".join(node.name or node.id for node in info.nodes)
+            raise click.UsageError(f"there is no node {name!r}: the nodes are {known}")
+    leader = await client.transfer_leadership(topic, partition, target)
+    name = next((node.name for node in nodes if node.id == leader), "") or leader
+    return leader, name, await _is_preferred(client, topic, partition, leader)
+
+
+async def _is_preferred(client: "AsyncClient", topic: str, partition: int, leader: str) -> bool:
+    """Return whether ``leader`` is the preferred leader. This polls, because the responding node
+    may apply the change later than the one that made it."""
+    for _ in range(_TRANSFER_POLLS):
+        found = (await client.describe_topic(topic)).partitions[partition]
+        if (found.wanted or found.replicas)[0] == leader:
+            return True
+        await asyncio.sleep(_TRANSFER_POLL_S)
+    return False
+
+
+def _metadata_state(node: "NodeInfo") -> str | None:
+    """Return the state of ``node`` in the metadata."""
+    if node.presence in ("", "present"):
+        return node.standing or None
+    return f"{node.standing}, {node.presence}"
+
+
+def _replacement(name: str, found: "ReplacementInfo") -> str:
+    """Describe the replacement of a node that does not respond to the leader of the metadata."""
+    line = f"{name} has not responded for {found.silent_s:.0f} s"
+    if found.stage == "counting":
+        return f"{line}; the cluster starts to replace its replicas in {found.remaining_s:.0f} s"
+    left = plural(found.partitions, "partition")
+    if found.stage == "refused" and not found.partitions:
+        return f"{line} and keeps its vote: {found.reason}"
+    if found.stage == "moving":
+        also = f"; some cannot be replaced: {found.reason}" if found.reason else ""
+        return f"{line} and is being replaced, {left} remaining{also}"
+    if found.stage == "replaced":
+        return f"{line} and has been replaced; if it returns, it has no replicas"
+    return f"{line} and cannot be replaced, with {left} on it: {found.reason}"
+
+
+def _workers_alive(node: "NodeInfo") -> str:
+    workers = node.workers or (node,)
+    return f"{sum(each.state == 'alive' for each in workers)}/{len(workers)}"
+
+
+def _print_nodes(nodes: "Sequence[NodeInfo]") -> None:
+    workers = ["WORKERS"] if any(node.workers for node in nodes) else []
+    racks = ["RACK"] if any(node.rack for node in nodes) else []
+    tls = ["TLS"] if any(node.tls_mode for node in nodes) else []
+    print_table(
+        [
+            *("NODE", "ADDRESS", "ROLE", "STATE", "STANDING"),
+            *workers,
+            *racks,
+            *tls,
+            *("LEADS", "REPLICAS", "IN SYNC", "STORED", "DISK FREE"),
+            *(*RATE_HEADERS, "VERSION", "ID"),
+        ],
+        [
+            [
+                node.name,
+                node.address,
+                node.role,
+                node.state,
+                node.standing or None,
+                *(_workers_alive(node) for _ in workers),
+                *(node.rack or None for _ in racks),
+                *(node.tls_mode or None for _ in tls),
+                node.leads,
+                node.replicas,
+                "?" if node.replicas and node.replicas_in_sync is None else node.replicas_in_sync,
+                None if node.stored_bytes is None else byte_size(node.stored_bytes),
+                None if node.free_bytes is None else byte_size(node.free_bytes),
+                *rate_cells(node.rates),
+                node.version,
+                node.id,
+            ]
+            for node in nodes
+        ],
+    )

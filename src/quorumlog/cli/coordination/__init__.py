@@ -1,0 +1,1 @@
+"""``quorumlog kv``, ``lock`` and ``elect``."""

@@ -1,0 +1,1 @@
+"""``quorumlog log``: the commands that work on the files of a log."""

@@ -1,0 +1,316 @@
+"""``quorumlog log``: inspects and repairs logs on disk, and creates keys. It needs no server."""
+
+import sys
+import time
+from dataclasses import asdict
+from io import TextIOWrapper
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from quorumlog.cli.connect import CliContext, pass_context
+from quorumlog.cli.output import plural, print_json, print_note, print_table
+from quorumlog.runtime.system import expand_home
+
+if TYPE_CHECKING:
+    from quorumlog.log.backup.left_out import LeftOut
+    from quorumlog.log.inspection.damage import Finding, Span
+    from quorumlog.log.inspection.log_report import LogReport
+    from quorumlog.log.inspection.repair import RepairReport
+    from quorumlog.log.segments.key_ring import KeyRing
+
+PROGRESS_INTERVAL_S: Final = 0.2
+DAMAGED: Final = 1
+
+_MIB: Final = 1024 * 1024
+
+
+def _as_json(context: click.Context, parameter: click.Parameter, value: bool) -> None:
+    context.ensure_object(CliContext).json = value
+
+
+json_option = click.option(
+    "--json", is_flag=True, expose_value=False, callback=_as_json, help="Print JSON."
+)
+keys_option = click.option(
+    "--keys", metavar="FILE", help="Read encrypted segments with this key file."
+)
+directory_argument = click.argument(
+    "directory",
+    metavar="DIR",
+    callback=lambda context, parameter, value: expand_home("DIR", value),
+)
+
+
+@click.group()
+def log() -> None:
+    """Inspect and repair logs on disk. No server is needed."""
+    if isinstance(sys.stdout, TextIOWrapper):
+        # File names may contain invalid UTF-8.
+        sys.stdout.reconfigure(errors="backslashreplace")
+
+
+@log.command()
+@directory_argument
+@keys_option
+@click.option(
+    "--fast", is_flag=True, help="Check only checksums and order, not the contents of records."
+)
+@json_option
+@pass_context
+def verify(context: CliContext, directory: str, keys: str | None, fast: bool) -> int:
+    """Check all data in DIR for damage, without changing anything.
+
+    DIR is a log, or a directory that contains logs, such as the data directory of a node. A log
+    that is in use is checked up to its last sync. The exit code is 1 if there is damage. Records
+    in object storage are named, and not checked.
+    """
+    from quorumlog.backups.one_replica import uploaded_records
+    from quorumlog.log.inspection.verify import verify as verify_logs
+    from quorumlog.runtime.system import SystemDisk
+
+    ring = ring_of(keys)
+    with Meter() as meter:
+        reports = verify_logs(
+            SystemDisk(), directory, ring=ring, with_records=not fast, progress=meter.add
+        )
+    unchecked = [
+        records
+        for report in reports
+        for records in uploaded_records(report.directory, report.start_offset, ring)
+    ]
+    if context.json:
+        is_clean = all(each.is_clean for each in reports)
+        not_checked = [asdict(each) for each in unchecked]
+        print_json({"clean": is_clean, "logs": _documents(reports), "not_checked": not_checked})
+    else:
+        _print_reports(reports)
+        for each in unchecked:
+            print(f"not checked: {each}")
+    return 0 if all(each.is_clean for each in reports) else DAMAGED
+
+
+@log.command()
+@directory_argument
+@click.option(
+    "--from",
+    "start_offset",
+    type=click.IntRange(0),
+    default=0,
+    metavar="OFFSET",
+    help="Begin at this offset.",
+)
+@click.option("--count", type=click.IntRange(1), metavar="N", help="Print at most N.")
+@click.option("--batches/--records", default=True, help="What to print.  [default: batches]")
+@keys_option
+@json_option
+@pass_context
+def dump(
+    context: CliContext,
+    directory: str,
+    start_offset: int,
+    count: int | None,
+    batches: bool,
+    keys: str | None,
+) -> int:
+    """Print the batches or the records of the log in DIR, including those after damaged parts."""
+    from quorumlog.backups.one_replica import listed_records
+    from quorumlog.cli.logs.dump_lines import print_dump
+    from quorumlog.log.inspection.dump import dump as dump_log
+    from quorumlog.runtime.system import SystemDisk
+
+    ring = ring_of(keys)
+    items = dump_log(SystemDisk(), directory, start_offset, ring)
+    is_intact = print_dump(
+        items, start_offset, count, with_records=not batches, as_json=context.json
+    )
+    for each in listed_records(directory, ring):
+        if start_offset < each.end_offset:
+            print(f"not shown: {each}", file=sys.stderr)
+    return 0 if is_intact else DAMAGED
+
+
+@log.command()
+@directory_argument
+@click.option(
+    "--yes", is_flag=True, help="Carry out the repair. Without this, only show what would be done."
+)
+@keys_option
+@json_option
+@pass_context
+def repair(context: CliContext, directory: str, yes: bool, keys: str | None) -> int:
+    """Show how damage in DIR can be repaired; with --yes, repair it.
+
+    DIR is as for verify, and must not be in use. Offsets never change: records that cannot be read
+    become a gap. Data that is removed or overwritten is kept in DIR/removed-TIME. The exit code is
+    0 if there is no damage, or none is left.
+    """
+    from quorumlog.backups.one_replica import unlisted_records
+    from quorumlog.cli.logs.repair_lines import document_of, print_repair
+    from quorumlog.errors import StorageError
+    from quorumlog.log.inspection.find_logs import find_logs
+    from quorumlog.log.inspection.repair import RepairReport, plan
+    from quorumlog.log.inspection.repair import repair as repair_log
+    from quorumlog.runtime.system import SystemClock, SystemDisk
+
+    disk, clock, ring = SystemDisk(), SystemClock(), ring_of(keys)
+    reports = []
+    paths = find_logs(disk, directory)
+    unlisted: list[LeftOut] = []
+    for path in paths:
+        try:
+            found = unlisted_records(path, ring)
+            for each in found:
+                print_note(f"{each}. Without these commands, a node cannot read them", context.json)
+            unlisted += found
+            if yes:
+                report = repair_log(disk, path, clock, ring)
+            else:
+                made = plan(disk, path, clock, ring)
+                report = RepairReport(path, made.actions, made.refusals, made.is_partial)
+        except StorageError as error:
+            if len(paths) == 1:
+                raise
+            # Continue with the other logs, and report all results.
+            report = RepairReport(path, error=str(error))
+        reports.append(report)
+        if not context.json:
+            print_repair(report, is_done=yes)
+    if context.json:
+        logs = [document_of(each) for each in reports]
+        print_json({"done": yes, "logs": logs, "left_out": [asdict(each) for each in unlisted]})
+    elif not yes and any(each.actions for each in reports):
+        print("nothing was changed: run the command again with --yes to carry out the repair")
+    damaged = {report.directory for report in reports if report.actions}
+    has_lost_objects = any(each.partition in damaged for each in unlisted)
+    return 0 if all(map(is_repaired, reports)) and not has_lost_objects else DAMAGED
+
+
+def is_repaired(report: "RepairReport") -> bool:
+    """Return whether the log has no damage, or none that is left."""
+    if report.error:
+        return False
+    if report.after is not None:
+        return report.after.is_clean
+    return not report.actions and not report.refusals
+
+
+@log.command("new-key")
+@click.argument("file")
+@click.argument("name", required=False)
+def new_key(file: str, name: str | None) -> None:
+    """Add a key to FILE, creating the file if necessary, and make it the active key.
+
+    NAME is today's date and a random part by default. New segments are encrypted with the new key.
+    Existing segments need the key that they were written with: remove a key from FILE only when no
+    segment and no backup uses it.
+    """
+    from datetime import UTC, datetime
+
+    from quorumlog.log.segments.key_ring import write_new_key
+
+    made = write_new_key(file, name, datetime.now(UTC).date())
+    print(f"{file}: new key {made}, active now; keep a copy of the file in another place")
+
+
+class Meter:
+    """Shows on a terminal how much data was read."""
+
+    def __init__(self) -> None:
+        self._size_bytes = 0
+        self._is_shown = sys.stderr.isatty()
+        self._started_s = self._due_s = time.monotonic()
+
+    def add(self, size_bytes: int) -> None:
+        self._size_bytes += size_bytes
+        now_s = time.monotonic()
+        if self._is_shown and now_s >= self._due_s:
+            rate = self._size_bytes / _MIB / max(now_s - self._started_s, 0.001)
+            line = f"\r{self._size_bytes / _MIB:,.0f} MiB read, {rate:,.0f} MiB/s "
+            print(line, end="", file=sys.stderr, flush=True)
+            self._due_s = now_s + PROGRESS_INTERVAL_S
+
+    def __enter__(self) -> "Meter":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._is_shown:
+            print("\r\033[K", end="", file=sys.stderr, flush=True)
+
+
+def ring_of(keys: str | None) -> "KeyRing | None":
+    from quorumlog.log.segments.key_ring import KeyRing
+
+    return None if keys is None else KeyRing.load(keys)
+
+
+def finding_document(finding: "Finding") -> dict[str, Any]:
+    return {
+        "severity": finding.severity,
+        "flaw": finding.flaw,
+        "file": finding.file,
+        "position": finding.position,
+        "expected": finding.expected,
+        "found": finding.found,
+        "indexes": _span(finding.indexes),
+        "offsets": _span(finding.offsets),
+    }
+
+
+def _span(span: "Span | None") -> list[int | None] | None:
+    return None if span is None else [span.start, span.end]
+
+
+def _documents(reports: "list[LogReport]") -> list[dict[str, Any]]:
+    return [
+        {
+            "directory": each.directory,
+            "clean": each.is_clean,
+            "open": each.is_open,
+            "replica": each.is_replica,
+            "closed_cleanly": each.was_closed,
+            "segments": each.segments,
+            "size_bytes": each.size_bytes,
+            "batches": each.counts.batches,
+            "batches_not_decoded": each.counts.unchecked,
+            "start_offset": each.start_offset,
+            "end_offset": each.end_offset,
+            "start_index": each.start_index,
+            "next_index": each.next_index,
+            "findings": [finding_document(finding) for finding in each.findings],
+            "findings_dropped": each.dropped,
+        }
+        for each in reports
+    ]
+
+
+def _print_reports(reports: "list[LogReport]") -> None:
+    print_table(
+        ["LOG", "STATE", "SEGMENTS", "BATCHES", "OFFSETS", "MIB", ""],
+        [
+            [
+                each.directory,
+                "clean" if each.is_clean else _worst(each),
+                each.segments,
+                each.counts.batches,
+                f"[{each.start_offset}, {each.end_offset})",
+                f"{each.size_bytes / _MIB:,.1f}",
+                "in use: checked up to the last synced byte" if each.is_open else "",
+            ]
+            for each in reports
+        ],
+    )
+    for report in reports:
+        for finding in report.findings:
+            print(f"{finding.severity}: {finding.flaw}: {finding}")
+        if report.dropped:
+            print(f"{report.directory}: and {plural(report.dropped, 'finding')} more")
+    for report in reports:
+        flaws = {each.flaw for each in report.findings if each.severity != "note"}
+        if flaws - {"locked"}:
+            print(f"`quorumlog log repair {report.directory}` shows the possible repairs")
+
+
+def _worst(report: "LogReport") -> str:
+    severities = {each.severity for each in report.findings}
+    return "damaged" if "damage" in severities else "repairable"

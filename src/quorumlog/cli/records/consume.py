@@ -1,0 +1,458 @@
+"""``quorumlog consume``: prints records."""
+
+import asyncio
+import os
+import signal
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
+from datetime import datetime
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.cli.connect import (
+    CliContext,
+    Interrupted,
+    fencing_token_option,
+    new_sync_client,
+    pass_context,
+    record_options,
+    topic_id_option,
+    with_client,
+)
+from quorumlog.cli.output import print_bytes, print_error, print_note
+from quorumlog.cli.positions import (
+    Position,
+    absolute,
+    event_time_hint,
+    parse_event_time,
+    parse_position,
+    resolve,
+)
+from quorumlog.cli.stopping import LEAVE_S, stopped_by_signals
+from quorumlog.errors import InvalidArgument, OffsetOutOfRange
+from quorumlog.files.export.csv import CsvFieldsOutput, CsvOutput
+from quorumlog.files.export.output import LineOutput, Output
+from quorumlog.files.rows import Notify
+
+if TYPE_CHECKING:
+    from quorumlog.client.blocking.client import Client
+    from quorumlog.client.blocking.group_consumer import SyncGroupConsumer
+    from quorumlog.client.client import AsyncClient
+    from quorumlog.client.consuming.consumer import Consumer
+    from quorumlog.client.models import ConsumedRecord
+    from quorumlog.types import Start
+
+
+_COMMIT_INTERVAL_S: Final = 1.0
+_GROUP_POLL_S: Final = 0.25
+_GROUP_RECORDS: Final = 5000
+
+
+@dataclass(frozen=True, slots=True)
+class _Format:
+    """The options that say how to write the records.
+
+    Attributes:
+        name: the value of --output.
+        types: the type of Arrow for each field that --type names.
+        notify: prints a note, unless it has printed the same one before.
+    """
+
+    name: str
+    has_fields: bool
+    types: Mapping[str, Any]
+    escapes: bool
+    notify: Notify
+
+    @property
+    def is_deferred(self) -> bool:
+        """Whether the output is of use only after the end of the read."""
+        return self.has_fields or self.name == "parquet"
+
+
+@click.command()
+@click.argument("topic")
+@click.option(
+    "--from",
+    "start",
+    callback=parse_position,
+    default="earliest",
+    show_default=True,
+    metavar="earliest|latest|OFFSET|TIME|-N|-AGE",
+    help="Begin here, in each partition. -10: the last 10 offsets. -1h: the last hour. Times are "
+    "those of the append.",
+)
+@click.option(
+    "--until",
+    "end",
+    callback=parse_position,
+    metavar="latest|OFFSET|TIME|-N|-AGE",
+    help="Stop before this record, in each partition.",
+)
+@click.option(
+    "--since",
+    callback=parse_event_time,
+    metavar="TIME|-AGE",
+    help="Print only records with this event time or a later one.",
+)
+@click.option(
+    "--before",
+    callback=parse_event_time,
+    metavar="TIME|-AGE",
+    help="Print only records with an earlier event time.",
+)
+@click.option("--key", metavar="KEY", help="Print only records with this key.")
+@click.option("--contains", metavar="TEXT", help="Print only records whose value contains TEXT.")
+@click.option(
+    "--partition",
+    type=click.IntRange(0),
+    metavar="N",
+    multiple=True,
+    help="Read only partition N. Repeatable.",
+)
+@click.option(
+    "--count",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Exit after N records, waiting for them if necessary.",
+)
+@click.option("--follow", is_flag=True, help="Wait for new records instead of ending.")
+@click.option(
+    "--output",
+    type=click.Choice(["value", "json", "raw", "csv", "parquet"]),
+    default="value",
+    show_default=True,
+    help=(
+        "value: one value per line. json: one object per line. raw: the bytes of the "
+        "values without separators. csv, parquet: one row per record."
+    ),
+)
+@click.option(
+    "--fields", is_flag=True, help="Write a column of CSV or Parquet for each field of JSON values."
+)
+@click.option(
+    "--type",
+    "types",
+    metavar="COLUMN=TYPE",
+    multiple=True,
+    help="Give a field this type in Parquet, by DuckDB's name: DECIMAL(18,2), TIMESTAMPTZ, "
+    "VARCHAR, INTEGER[] and so on. Repeatable.",
+)
+@click.option(
+    "--no-escape",
+    is_flag=True,
+    help="Write the text in CSV as it is, for programs. A spreadsheet may run it as a formula.",
+)
+@click.option(
+    "--checkpoint",
+    metavar="NAME",
+    help="Continue at the checkpoint NAME, and commit it every second and at the end.",
+)
+@click.option(
+    "--group",
+    metavar="GROUP",
+    help=(
+        "Share the partitions with the other members of this consumer group, and commit the "
+        "printed records. --from applies only if the group has never read the topic."
+    ),
+)
+@fencing_token_option
+@topic_id_option
+@record_options
+@pass_context
+def consume(
+    context: CliContext,
+    /,
+    topic: str,
+    start: Position,
+    end: Position | None,
+    partition: tuple[int, ...],
+    count: int | None,
+    follow: bool,
+    output: str,
+    fields: bool,
+    types: tuple[str, ...],
+    no_escape: bool,
+    checkpoint: str | None,
+    group: str | None,
+    fencing_token: int | None,
+    topic_id: str | None,
+    **filters: Any,
+) -> None:
+    """Print the records of TOPIC.
+
+    The records of one partition are printed in order. Without --follow and --count, the command
+    exits at the end of the log. With --group, it then exits when the group has read the records
+    that the topic had at the start of the command. At SIGTERM, a member of a group commits, leaves
+    the group, and exits with 0.
+    """
+    if context.json and output not in ("csv", "parquet"):
+        output = "json"
+    _check_reading_options()
+    _check_output_options(output)
+    notify = cache(partial(print_note, as_json=context.json))
+    format = _Format(output, fields, _parse_types(types), not no_escape, notify)
+    if group is not None:
+        try:
+            _consume_in_group(context, topic, group, absolute(start), format, count, follow)
+        except KeyboardInterrupt:
+            raise Interrupted from None
+        return
+    filters = _filters(filters, context.json)
+
+    async def work(client: "AsyncClient") -> None:
+        consumer = client.consumer(
+            topic,
+            partitions=partition or None,
+            start=await resolve(client, topic, partition, start),
+            end=None if end is None else await resolve(client, topic, partition, end),
+            follow=follow or count is not None,
+            retry_timeout_s=context.timeout_s,
+            checkpoint=checkpoint,
+            fencing_token=fencing_token,
+            topic_id=topic_id,
+            **filters,
+        )
+        async with consumer:
+            times = [each for each in (start, end) if isinstance(each, datetime)]
+            if times and (
+                hint := await event_time_hint(client, topic, consumer.partitions, min(times))
+            ):
+                print_note(hint, context.json)
+            with ExitStack() as cleanup:
+                target = _open_output(format, cleanup)
+                commits = checkpoint is not None and not format.is_deferred
+                # The rows of a stream, and those that were committed, stay valid after a failure.
+                if not (follow or commits):
+                    cleanup.enter_context(_marked_on_failure(target))
+                positions = await _print(consumer, target, count, commits)
+            if checkpoint is not None:
+                await consumer._commit_positions(positions)
+
+    with_client(context, work)
+
+
+def _check_reading_options() -> None:
+    """Raise UsageError if the options that select the records contradict each other."""
+    options = click.get_current_context().params
+    given = {name for name, value in options.items() if value not in (None, ())}
+    if "group" in given:
+        if given & {"partition", "end", "checkpoint", "fencing_token", "topic_id"}:
+            raise click.UsageError(
+                "--group excludes --partition, --until, --checkpoint, --fencing-token and "
+                "--topic-id"
+            )
+        start = options["start"]
+        if given & {"since", "before", "key", "contains"} or (isinstance(start, int) and start < 0):
+            raise click.UsageError(
+                "--group excludes --since, --before, --key, --contains and --from -N: use "
+                "--checkpoint instead"
+            )
+    if "fencing_token" in given and "checkpoint" not in given:
+        raise click.UsageError("--fencing-token applies to commits: pass --checkpoint too")
+
+
+def _check_output_options(output: str) -> None:
+    """Raise UsageError if the format ``output`` would ignore an option, or cannot work with it."""
+    options = click.get_current_context().params
+    if options["types"] and not (output == "parquet" and options["fields"]):
+        raise click.UsageError("--type needs --output parquet and --fields")
+    if options["no_escape"] and output != "csv":
+        raise click.UsageError("--no-escape needs --output csv")
+    if options["fields"] and output not in ("csv", "parquet"):
+        raise click.UsageError("--fields needs --output csv or --output parquet")
+    is_stream = options["follow"] or options["group"] is not None
+    if is_stream and (options["fields"] or output == "parquet"):
+        raise click.UsageError(
+            "--output parquet and --fields exclude --follow and --group, because the file is "
+            "complete only at the end"
+        )
+    if output == "parquet" and sys.stdout.isatty():
+        raise click.UsageError("Parquet is binary: redirect the output, as in `> records.parquet`")
+
+
+def _filters(options: dict[str, Any], as_json: bool) -> dict[str, Any]:
+    """Return --since, --before, --key and --contains as a consumer takes them."""
+    filters = dict(options)
+    for name, value in options.items():
+        if isinstance(value, str):
+            filters[name] = os.fsencode(value)
+        elif value is not None and value.tzinfo is None:
+            filters[name] = local = value.astimezone()
+            print_note(f"--{name} has no time zone, so it is local: {local.isoformat()}", as_json)
+    return filters
+
+
+def _parse_types(settings: tuple[str, ...]) -> dict[str, Any]:
+    """Return the type of Arrow for each --type. The last one for a field applies."""
+    if not settings:
+        return {}
+    _require_parquet()
+    from quorumlog.files.export.type_names import parse_setting
+
+    try:
+        return dict(map(parse_setting, settings))
+    except InvalidArgument as error:
+        raise click.BadParameter(str(error), param_hint="--type") from None
+
+
+def _require_parquet() -> None:
+    from quorumlog.files.formats import require_parquet  # which imports all readers of files
+
+    require_parquet()
+
+
+def _open_output(format: _Format, cleanup: ExitStack) -> Output:
+    if not format.is_deferred:
+        return _open_stream(format)
+    if format.name == "csv":
+        spool = cleanup.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+        return CsvFieldsOutput(spool, format.escapes, format.notify)
+    _require_parquet()
+    from quorumlog.files.export.parquet import ParquetFieldsOutput, ParquetOutput
+
+    if not format.has_fields:
+        return ParquetOutput(print_bytes)
+    spool = cleanup.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+    return ParquetFieldsOutput(spool, format.types, format.notify)
+
+
+def _open_stream(format: _Format) -> CsvOutput | LineOutput:
+    """Return an output that writes each record at once."""
+    if format.name == "csv":
+        return CsvOutput(print_bytes, format.escapes, format.notify)
+    return LineOutput(print_bytes, format.name, format.notify)
+
+
+@contextmanager
+def _marked_on_failure(output: Output) -> Iterator[None]:
+    """After an error or Ctrl-C, end the output so that it cannot be taken for a whole file."""
+    try:
+        yield
+    except BaseException:
+        with suppress(OSError):  # the output itself may be what has failed
+            print_bytes(output.failure_mark())
+        raise
+
+
+async def _print(
+    consumer: "Consumer", output: Output, count: int | None, commits: bool
+) -> dict[int, int]:
+    """Print ``count`` records, or all, and return the positions after them. A commit covers only
+    records that were flushed."""
+    now = asyncio.get_running_loop().time
+    commit_at_s = now() + _COMMIT_INTERVAL_S
+    unprinted: dict[int, int] = {}
+    while count != 0:
+        if commits and now() >= commit_at_s:
+            await consumer.commit()
+            commit_at_s = now() + _COMMIT_INTERVAL_S
+        try:
+            batch = await consumer.next_batch(max(commit_at_s - now(), 0) if commits else None)
+        except TimeoutError:
+            continue
+        if batch is None:
+            break
+        if count is not None:
+            available = len(batch.values())
+            if available > count:
+                # The position of the consumer is after the whole batch.
+                unprinted[batch.partition] = batch.records()[count].offset
+                batch = replace(batch, end=unprinted[batch.partition])
+            count -= min(available, count)
+        output.add_batch(batch)
+    for piece in output.rest():
+        print_bytes(piece)
+        await asyncio.sleep(0)  # Ctrl-C takes effect only where the task waits
+    return {each: consumer.position(each) for each in consumer.partitions} | unprinted
+
+
+def _consume_in_group(
+    context: CliContext,
+    topic: str,
+    group: str,
+    start: "Start",
+    format: _Format,
+    count: int | None,
+    follow: bool,
+) -> None:
+    """Print in this thread, so that a slow reader of the output does not cost the partitions.
+
+    The consumer commits records only after the next ones were asked for, so after their flush.
+    """
+    stop = threading.Event()
+
+    def on_overdue() -> None:
+        message = (
+            f"the consumer has not stopped within {LEAVE_S:g} s, because its output is not read or "
+            "the cluster does not answer: the group reads the last records again"
+        )
+        print_error(message, "FAILED", {}, context.json)
+
+    with (
+        stopped_by_signals(stop.set, LEAVE_S, on_overdue, [signal.SIGTERM]),
+        new_sync_client(context) as client,
+        client.group_consumer(
+            topic,
+            group,
+            start=start,
+            auto_commit_s=_COMMIT_INTERVAL_S,
+            retry_timeout_s=context.timeout_s,
+        ) as consumer,
+    ):
+        target = _open_stream(format)
+        is_done = None if follow or count else _end_check(client, consumer, topic)
+        while count != 0 and not (stop.is_set() or (is_done and is_done())):
+            records = _next_records(consumer, min(count or _GROUP_RECORDS, _GROUP_RECORDS))
+            target.add(records)
+            if count is not None:
+                count -= len(records)
+
+
+def _next_records(
+    consumer: "SyncGroupConsumer[bytes | None]", limit: int
+) -> "list[ConsumedRecord]":
+    try:
+        return consumer.getmany(_GROUP_POLL_S, limit)
+    except OffsetOutOfRange as error:
+        error.args = (
+            f"{error.args[0]}. To continue, run `quorumlog group reset {consumer.group} --topic "
+            f"{error.topic} --partition {error.partition} --to earliest`",
+        )
+        raise
+
+
+def _end_check(
+    client: "Client", consumer: "SyncGroupConsumer[bytes | None]", topic: str
+) -> Callable[[], bool]:
+    """Return a function that tells whether the group has reached the present end of the topic.
+
+    The consumer's own partitions are not enough: it may get more when another member ends.
+    """
+    ends = {at: each.end for at, each in client.offsets(topic).items() if each.start < each.end}
+    describe_at_s = 0.0
+
+    def is_done() -> bool:
+        nonlocal describe_at_s
+        try:
+            own = {at: consumer.position(topic, at) for _, at in consumer.assignment if at in ends}
+        except InvalidArgument:  # the partitions were lost just now
+            return False
+        if any(position < ends[at] for at, position in own.items()):
+            return False
+        if len(own) < len(ends) and time.monotonic() >= describe_at_s:
+            for each in client.group(consumer.group).describe().partitions:
+                if each.topic == topic and each.position >= ends.get(each.partition, 0):
+                    ends.pop(each.partition, None)
+            describe_at_s = time.monotonic() + _GROUP_POLL_S
+        return ends.keys() <= own.keys()
+
+    return is_done

@@ -1,0 +1,273 @@
+"""Decides where the import of each checked file begins, or refuses to double its rows.
+
+A file with the path or the content of an imported file continues that import if it begins with
+exactly the imported records. Otherwise it is refused.
+
+A file with a new path and new content may be a corrected copy, or the next of a series of
+snapshots. The rows cannot show which, so the earlier import decides:
+
+- After a partial import, a file that begins with its records continues it. A file that only shares
+  half of them is refused.
+- After a whole import, the file begins a new one, as scripts expect since release 0.3. Shared rows
+  only cause a note.
+"""
+
+import os
+import uuid
+from collections.abc import Container, Sequence
+from itertools import islice
+from typing import Final, NamedTuple
+
+from quorumlog.cli.output import plural
+from quorumlog.cli.records.file_check import CheckedFile, digests_of
+from quorumlog.cli.records.import_history import Details, History, Import
+from quorumlog.errors import InvalidArgument
+from quorumlog.files.importing.sample import overlap
+from quorumlog.files.rows import Notify
+
+_NAME_CHARACTERS: Final = 80
+"""Of the name of a file in its details, which must fit into a transaction beside any record."""
+
+
+class Step(NamedTuple):
+    """What the command does with one file.
+
+    Attributes:
+        id: the id of the import, which is new or continues.
+        skipped: the number of records at the start of the file that the topic has already.
+        old_bad_rows: the number of bad rows at its start that an earlier command has set aside.
+        earlier: the import that continues, if there is one.
+        skip_records: the last value of ``--skip-records`` in this import, or 0.
+        is_stored: an earlier command has finished this very file, so nothing needs to be written.
+    """
+
+    file: CheckedFile
+    id: str
+    skipped: int = 0
+    old_bad_rows: int = 0
+    earlier: Import | None = None
+    skip_records: int = 0
+    is_stored: bool = False
+
+    @property
+    def details(self) -> Details:
+        """What the history keeps about the file."""
+        file = self.file
+        return Details(
+            name=os.path.basename(file.input.name)[:_NAME_CHARACTERS],
+            sample=[each.hex() for each in file.sample],
+            bad_rows=file.bad_rows,
+            bad_rows_digest=file.bad_rows_digest(file.bad_rows),
+            ends_with_newline=file.ends_with_newline,
+            skip_records=self.skip_records,
+            has_waiting_line=file.has_waiting_line,
+        )
+
+
+class Planner:
+    """Compares the files of one command with the history of the topic."""
+
+    def __init__(
+        self, files: Sequence[CheckedFile], history: History, topic: str, notify: Notify
+    ) -> None:
+        self._files = files
+        self._history = history
+        self._topic = topic
+        self._notify = notify
+        self._taken: set[str] = set()
+        """The ids of the imports that belong to a file of this command. Two parts of a directory
+        may have equal rows, and one of them must not pass for the other."""
+        for file in files:
+            if (earlier := history.find(file.path_key)) is not None:
+                self._taken.add(earlier.id)
+
+    def plan(self, skip_records: int) -> list[Step]:
+        """Return a step for each file. Raises InvalidArgument if rows might be appended twice.
+
+        ``skip_records`` is the value of ``--skip-records``, or 0.
+        """
+        steps = []
+        for file in self._files:
+            step = self._continuation(file, self._own_imports(file) + self._originals_of(file))
+            if skip_records:
+                step = self._skipping(file, step, skip_records)
+            steps.append(step)
+        for file, step in zip(self._files, steps, strict=True):
+            if step is None:
+                self._check_is_new(file)
+        return [step or _new_step(file) for file, step in zip(self._files, steps, strict=True)]
+
+    def plan_again(self, finished: Container[str]) -> list[Step]:
+        """Return the steps for ``--again``, which continues only an interrupted command.
+
+        ``finished`` has the ids of the imports that were finished when this command began.
+        """
+        steps = []
+        for file in self._files:
+            unfinished = [each for each in self._own_imports(file) if each.id not in finished]
+            steps.append(self._continuation(file, unfinished) or _new_step(file))
+        return steps
+
+    def _own_imports(self, file: CheckedFile) -> list[Import]:
+        """Return the last imports with the path and with the content of ``file``."""
+        by_path = self._history.find(file.path_key)
+        by_content = self._history.find(file.content_key)
+        own = [] if by_path is None else [by_path]
+        if by_content is not None and by_content.id not in self._taken:
+            own.append(by_content)
+        return own
+
+    def _other_imports(self) -> list[Import]:
+        return [each for each in self._history.imports.values() if each.id not in self._taken]
+
+    def _originals_of(self, file: CheckedFile) -> list[Import]:
+        """Return the imports of other files that ``file`` may continue as their copy."""
+        # The key of a content points to only one of several equal parts. When their directory has
+        # moved, the other parts must find their imports by their records.
+        is_part = file.input.directory is not None
+        return [
+            each
+            for each in self._other_imports()
+            if each.is_partial or (is_part and each.progress.records == file.records)
+        ]
+
+    def _continuation(self, file: CheckedFile, candidates: list[Import]) -> Step | None:
+        """Return the step that continues a candidate with whose records ``file`` begins.
+
+        The file's own imports come first, and then the one with the most records.
+        """
+        counts = {each.progress.records for each in candidates}
+        digests = digests_of(file.blocks(), {count for count in counts if count <= file.records})
+        steps = []
+        for earlier in candidates:
+            progress = earlier.progress
+            if digests.get(progress.records) == progress.digest:
+                steps.append(self._continuing(file, earlier, progress.records))
+            elif earlier.id in file.reinterpreted:
+                steps.append(self._continuing(file, earlier, file.reinterpreted[earlier.id]))
+        own = self._own_imports(file)
+        own_steps = [step for step in steps if step.earlier in own]
+        if own and not own_steps:
+            # The file has changed since its last import. An older and shorter one may still match,
+            # but to continue that would double the rows in between.
+            steps = [
+                step
+                for step in steps
+                if step.skipped == file.records or step.skipped > own[0].progress.records
+            ]
+        if not steps:
+            return None
+        step = max(own_steps or steps, key=lambda step: step.skipped)
+        self._taken.add(step.id)
+        return step
+
+    def _continuing(self, file: CheckedFile, earlier: Import, skipped: int) -> Step:
+        """Return the step that continues ``earlier`` after ``skipped`` records of ``file``."""
+        details = earlier.details
+        has_same_bad_rows = file.bad_rows_digest(details.bad_rows) == details.bad_rows_digest
+        old_bad_rows = details.bad_rows if has_same_bad_rows else 0
+        step = Step(file, earlier.id, skipped, old_bad_rows, earlier, details.skip_records)
+        is_stored = (
+            earlier.progress.is_finished
+            and earlier.progress.records == skipped == file.records
+            and earlier == self._history.find(file.path_key)
+            and details == step.details
+        )
+        return step._replace(is_stored=is_stored)
+
+    def _skipping(self, file: CheckedFile, step: Step | None, count: int) -> Step | None:
+        """Return the step for ``--skip-records``, or None if the option does not apply."""
+        if count > file.records:
+            raise InvalidArgument(
+                f"--skip-records must be at most {file.records}, the number of records in the "
+                f"file, not {count}"
+            )
+        if step is not None:
+            return step._replace(skipped=max(step.skipped, count), skip_records=count)
+        for earlier in self._own_imports(file):
+            if earlier.details.skip_records == count and earlier.progress.records > count:
+                # The option is left over from an earlier command, which has appended more since.
+                return None
+        return _new_step(file)._replace(skipped=count, skip_records=count)
+
+    def _check_is_new(self, file: CheckedFile) -> None:
+        """Raise InvalidArgument if ``file`` is a changed file, or probably a corrected copy."""
+        own = self._own_imports(file)
+        if own:
+            raise InvalidArgument(
+                f"{file.label}the file or the options have changed since the import of "
+                f"{self._records_of(own[0])}: {self._advice(file, own[0])}"
+            )
+        similar = [each for each in self._other_imports() if overlap(file.sample, each.sample)]
+        for earlier in similar:
+            if earlier.is_partial:
+                raise InvalidArgument(
+                    f"{file.label}the file shares many rows with {earlier.details.name!r}, from "
+                    f"which an import has appended {self._records_of(earlier)}: "
+                    f"{self._advice(file, earlier)}"
+                )
+        stopped = self._history.stopped_in_release_0_3()
+        if stopped and stopped.id not in self._taken and stopped.progress.records < file.records:
+            raise InvalidArgument(
+                f"{file.label}the last import has stopped after {self._records_of(stopped)}, and "
+                f"this file may be a corrected copy: {self._advice(file, stopped)}"
+            )
+        self._check_differs_from_others(file)
+        if similar:
+            self._notify(
+                f"{file.label}the file shares many rows with the imported file "
+                f"{similar[-1].details.name!r}, but counts as a new one: the topic gets these rows "
+                "again"
+            )
+
+    def _check_differs_from_others(self, file: CheckedFile) -> None:
+        """The parts of one directory may share rows, because they are one table."""
+        directory = file.input.directory
+        for other in self._files:
+            is_part_of_same_table = directory is not None and directory == other.input.directory
+            if other is file or is_part_of_same_table:
+                continue
+            if overlap(file.sample, other.sample):
+                raise InvalidArgument(
+                    f"{file.label}the file shares many rows with {other.input.name}: leave out "
+                    "one of them, or import each with a command of its own"
+                )
+
+    def _records_of(self, earlier: Import) -> str:
+        return f"{plural(earlier.progress.records, 'record')} into topic {self._topic!r}"
+
+    def _advice(self, file: CheckedFile, earlier: Import) -> str:
+        """Return the ways to go on with a file that differs from the ``earlier`` one."""
+        count = earlier.progress.records
+        alone = "import this file alone, and " if len(self._files) > 1 else ""
+        ways = []
+        if file.bad_rows < earlier.details.bad_rows:
+            # The corrected rows are among the imported ones, so no number separates the two kinds.
+            ways.append(
+                "to add corrected rows, leave them in this file as they were, and import them "
+                "from the file of --store-rejects"
+            )
+        else:
+            if count < file.records:
+                last = next(islice(file.numbers(), count - 1, None))
+                ways.append(
+                    f"if the imported rows end at {file.unit} {last}, pass --skip-records {count} "
+                    "to append only the rest"
+                )
+            if earlier.details.ends_with_newline is False and 1 < count <= file.records:
+                ways.append(
+                    "if the last imported line was half-written, pass --skip-records "
+                    f"{count - 1} to append it again with the rest"
+                )
+        if not ways and count == file.records:
+            return (
+                f"the topic already has as many records as the file, so {alone}pass --skip-records "
+                f"{count} to count it as imported; or pass --again only to append all rows a "
+                "second time"
+            )
+        ways.append("pass --again to append the whole file")
+        return alone + "; or ".join(ways)
+
+
+def _new_step(file: CheckedFile) -> Step:
+    return Step(file, uuid.uuid4().hex)

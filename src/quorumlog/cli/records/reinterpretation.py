@@ -1,0 +1,62 @@
+"""Continues the import of a CSV file whose old rows now give other records.
+
+A new row can change the type of a column, and release 0.3 has left out rows of empty cells. The
+hash of the progress then differs, although the imported rows are still at the start of the file.
+"""
+
+import hashlib
+import sys
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from quorumlog.cli.records.file_check import CheckedFile, digests_of, hashed
+from quorumlog.cli.records.import_history import Progress
+from quorumlog.files.csv.history import earlier_readings
+from quorumlog.files.rows import Block, ReadOptions
+from quorumlog.files.source import Source
+from quorumlog.log.format.records import encode_record, record_data
+
+
+class Reinterpretation(NamedTuple):
+    """An earlier reading that has given the imported records.
+
+    Attributes:
+        covered: how many of the present records come from the imported rows.
+        change: tells the user how the two readings differ.
+    """
+
+    covered: int
+    change: str
+
+
+def reinterpret(
+    file: CheckedFile,
+    source: Source,
+    options: ReadOptions,
+    partition: int | None,
+    progress: Progress,
+) -> Reinterpretation | None:
+    """Return None if the present reading has ``progress``, or if no earlier one has it."""
+    if progress.digest in digests_of(file.blocks(), {progress.records}).values():
+        return None
+    for reading in earlier_readings(source, options, progress.records):
+        last_line = _last_imported_line(reading.blocks, partition, progress)
+        if last_line is not None:
+            covered = sum(line <= last_line for line in file.numbers())
+            return Reinterpretation(covered, reading.change)
+    return None
+
+
+def _last_imported_line(
+    blocks: Iterable[Block], partition: int | None, progress: Progress
+) -> int | None:
+    """Return None unless ``blocks`` begin with the records of ``progress``."""
+    digest, count = hashlib.sha256(), 0
+    for block in blocks:
+        for line, record in zip(block.numbers, block.records, strict=True):
+            # No limit, because a record that was too large only has to give another hash.
+            digest.update(hashed(encode_record(record_data(record), sys.maxsize), partition))
+            count += 1
+            if count == progress.records:
+                return line if digest.hexdigest() == progress.digest else None
+    return None

@@ -1,0 +1,75 @@
+"""``--store-rejects``: writes the bad rows of an import to a file, and says how to import them."""
+
+import shlex
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import Final
+
+from quorumlog.cli.output import plural
+from quorumlog.cli.records.file_options import given_arguments
+from quorumlog.cli.records.import_plan import Step
+from quorumlog.cli.records.produce_request import Request
+from quorumlog.errors import InvalidArgument
+from quorumlog.files.importing.rejects import RejectsFile
+from quorumlog.files.rows import BadRow, Excerpt, Notify
+
+SHOWN_REASONS: Final = 10
+
+
+def set_aside(request: Request, format: str, steps: Sequence[Step], notify: Notify) -> int:
+    """Add the bad rows to the file of ``--store-rejects``, and return how many that were.
+
+    This precedes the first append, so an interrupted command has lost none. A repeated command adds
+    only the rows that are new, unless the file is gone.
+    """
+    steps = [step for step in steps if step.file.bad_rows]
+    if request.store_rejects is None or not steps:
+        return 0
+    excerpt = _common_excerpt(steps)
+    rejects = RejectsFile(request.store_rejects, excerpt.header)
+    if not rejects.exists:
+        steps = [step._replace(old_bad_rows=0) for step in steps]
+    count = sum(step.file.bad_rows - step.old_bad_rows for step in steps)
+    if not count:
+        notify("an earlier command has set the bad rows aside")
+        return 0
+    rejects.add(lambda: new_bad_rows(steps))
+    for row in islice(new_bad_rows(steps), SHOWN_REASONS):
+        notify(f"set aside: {row.reason}")
+    if count > SHOWN_REASONS:
+        more = plural(count - SHOWN_REASONS, "more row")
+        notify(f"set aside: {more}, whose reasons --dry-run lists")
+    command = _command_for(request, request.store_rejects, format, excerpt)
+    notify(
+        f"correct the rows in {request.store_rejects}, connect to the same cluster, and import "
+        f"them with: {command}"
+    )
+    return count
+
+
+def new_bad_rows(steps: Sequence[Step]) -> Iterator[BadRow]:
+    """Yield the bad rows that no earlier command has set aside. Each reason names its file."""
+    for step in steps:
+        for row in islice(step.file.each_bad_row(), step.old_bad_rows, None):
+            yield row._replace(reason=step.file.label + row.reason)
+
+
+def _common_excerpt(steps: Sequence[Step]) -> Excerpt:
+    first = steps[0].file
+    for step in steps:
+        if step.file.excerpt.header != first.excerpt.header:
+            raise InvalidArgument(
+                f"{first.input.name} and {step.file.input.name} have bad rows and different "
+                "columns: import each with a command and a file of --store-rejects of its own"
+            )
+    return first.excerpt
+
+
+def _command_for(request: Request, path: str, format: str, excerpt: Excerpt) -> str:
+    """Return the command that reads the rejects as this one has read the input."""
+    format = "jsonl" if format == "parquet" else format
+    arguments = ["quorumlog", "produce", request.topic, path, "--input", format]
+    if request.partition is not None:
+        arguments += ["--partition", str(request.partition)]
+    # Of two values of an option, the later one counts.
+    return shlex.join([*arguments, *given_arguments(format), *excerpt.options])

@@ -1,0 +1,1 @@
+"""The calls that manage a cluster: its topics, nodes, permissions and quotas."""

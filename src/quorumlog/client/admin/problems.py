@@ -1,0 +1,201 @@
+"""The problems of a cluster: those that its nodes report, and those that follow from its status.
+
+The client finds the latter, so that it also shows them for nodes of earlier releases.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from quorumlog.client.admin.member_views import workers_of
+from quorumlog.client.models import ClusterInfo, NodeInfo, ProblemInfo, cluster_info
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.releases import release_of
+
+MAX_CLOSED: Final = 5
+
+_FIRST_WITH_REPORTS: Final = (0, 3)
+_RUNNING: Final = ("alive", "suspect")
+
+
+class _Finding(NamedTuple):
+    message: str
+    action: str
+    node: str = ""
+    topic: str = ""
+
+
+def status_of(message: pb.ClusterStatus) -> ClusterInfo:
+    """Return the status with its problems, the critical ones first."""
+    info = cluster_info(message)
+    found = [
+        ProblemInfo(name, severity, *each)
+        for name, (severity, condition) in CONDITIONS.items()
+        for each in condition(info, message)
+    ]
+    # If a majority of the clocks agree, the wrong one is known, and the pairs add nothing.
+    known = {each.name for each in found} & {"ClocksDisagree"}
+    found += (
+        ProblemInfo(
+            each.name, each.severity, each.message, each.action, each.node, each.topic, each.group
+        )
+        for each in message.problems
+        if each.name not in known
+    )
+    problems = sorted(dict.fromkeys(found), key=lambda each: each.severity != "critical")
+    return replace(info, problems=tuple(problems))
+
+
+def _no_metadata_leader(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
+    if not info.has_majority:
+        yield _Finding(
+            "the metadata has no leader, so this status may be outdated",
+            "Start the nodes that are down, and check that the nodes can connect to one another. "
+            "Only if a majority is lost for good, stop a surviving node and run `quorumlog cluster "
+            "recover` on its machine: that can lose acknowledged records, and cannot be undone.",
+        )
+
+
+def _without_leader(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
+    if count := info.partitions_without_leader:
+        named = ", ".join([*status.leaderless, "..."][:count])
+        yield _Finding(
+            f"{_partitions_have(count)} no leader{f': {named}' if status.leaderless else ''}",
+            "Start a majority of the replicas. `quorumlog topic describe` shows their nodes.",
+        )
+
+
+def _under_replicated(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
+    if count := info.partitions_under_replicated:
+        behind = [
+            _name(node)
+            for node in info.nodes
+            if node.replicas_in_sync is not None and node.replicas_in_sync < node.replicas
+        ]
+        where = f"; replicas on {', '.join(sorted(behind))} are not in sync" if behind else ""
+        if not behind and not info.partitions_without_leader:
+            yield _Finding(
+                f"{_partitions_have(count)} too few replicas",
+                "The cluster adds them by itself if three nodes are up and have capacity. The "
+                "metadata's leader logs what prevents that as `replicas_not_added`.",
+            )
+            return
+        yield _Finding(
+            f"{_partitions_have(count)} too few replicas in sync{where}",
+            "Start the nodes that are down, and stop no further one until the replicas have "
+            "caught up.",
+        )
+
+
+def _node_down(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
+    for machine in info.nodes:
+        if any(each.state in _RUNNING for each in machine.workers):
+            yield from _workers_down(machine, status)
+    for node in _without_report(info, status):
+        if any(each.state in _RUNNING for each in node.workers):
+            continue
+        if node.state not in _RUNNING:
+            state = f"has {node.state}" if node.state in ("failed", "left") else "is not in gossip"
+            remove = f", or run `quorumlog cluster remove {_name(node)}` if it will not return"
+            yield _Finding(
+                f"{_name(node)} is down: it {state}",
+                f"Start it{remove if info.has_majority else ''}.",
+                node.id,
+            )
+        elif status.reporting_nodes and not _is_old(node):
+            yield _Finding(
+                f"{_name(node)} does not respond to {_name_of(info, info.node_id)}, so its "
+                "problems are unknown",
+                f"Check that it runs, and that other nodes can connect to {node.address}.",
+                node.id,
+            )
+
+
+def _workers_down(machine: NodeInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
+    for each in machine.workers:
+        if each.id not in status.reporting_nodes:
+            remove = f" If its directory is lost, run `quorumlog cluster remove {each.id}`."
+            yield _Finding(
+                f"worker {each.name} does not respond",
+                "Its node starts it again: see the log of the node for the reason."
+                + remove * (each.id != machine.id),
+                machine.id,
+            )
+
+
+def _unknown(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
+    has_asked = bool(status.reporting_nodes)
+    for node in _without_report(info, status):
+        is_old = _is_old(node) if has_asked else node.id == info.node_id
+        if is_old and node.state in _RUNNING:
+            whose = "its problems" if has_asked else "the problems of any node"
+            yield _Finding(
+                f"{_name(node)} runs release {node.version}, which does not report {whose}, such "
+                "as a full disk",
+                "Upgrade it. Until then, see the logs and metrics.",
+                node.id,
+            )
+    if count := info.partitions_unknown:
+        yield _Finding(
+            f"{_partitions_have(count)} replicas in an unknown state",
+            "Check that the leaders respond, and stop no node until then.",
+        )
+
+
+def _replicas_closed(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
+    action = "Correct the cause, and restart the node if the replica stays closed."
+    named = info.closed[:MAX_CLOSED]
+    for each in named:
+        what = f"{each.topic}/{each.partition}" if each.topic else "the cluster's metadata"
+        message = f"{_name_of(info, each.node)} has closed its replica of {what}: {each.reason}"
+        yield _Finding(message, action, each.node, each.topic)
+    if more := info.replicas_closed - len(named):
+        message = f"{more:,} more replica{'s' * (more != 1)} closed"
+        yield _Finding(message, "See `quorumlog topic describe`, or the logs of the nodes.")
+
+
+def _clocks_disagree(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
+    for node in info.nodes:
+        if node.clock == "disputed":
+            message = f"the clock of {_name(node)} differs from those of most nodes"
+            if (ahead_ms := node.clock_ahead_ms) is not None:
+                where = "ahead of" if ahead_ms >= 0 else "behind"
+                message += f": {abs(ahead_ms) / 1000:,.1f} s {where} {_name_of(info, info.node_id)}"
+            yield _Finding(message, "Synchronize the clocks of all nodes.", node.id)
+
+
+def _without_report(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[NodeInfo]:
+    reporting = set(status.reporting_nodes)
+    return (each for each in info.nodes if each.id not in reporting and each.standing != "removed")
+
+
+def _is_old(node: NodeInfo) -> bool:
+    return bool(node.version) and release_of(node.version) < _FIRST_WITH_REPORTS
+
+
+def _partitions_have(count: int) -> str:
+    return "1 partition has" if count == 1 else f"{count:,} partitions have"
+
+
+def _name(node: NodeInfo) -> str:
+    return node.name or node.id
+
+
+def _name_of(info: ClusterInfo, node_id: str) -> str:
+    return next(
+        (_name(node) for node in (*info.nodes, *workers_of(info)) if node.id == node_id), node_id
+    )
+
+
+CONDITIONS: Final[
+    Mapping[str, tuple[str, Callable[[ClusterInfo, pb.ClusterStatus], Iterator[_Finding]]]]
+] = {
+    "NoMetadataLeader": ("critical", _no_metadata_leader),
+    "PartitionsWithoutLeader": ("critical", _without_leader),
+    "NodeDown": ("warning", _node_down),
+    "UnderReplicated": ("warning", _under_replicated),
+    "ReplicasClosed": ("warning", _replicas_closed),
+    "ClocksDisagree": ("warning", _clocks_disagree),
+    "ProblemsUnknown": ("warning", _unknown),
+}
+"""As in ``node/metrics/conditions.py``. Each gets the status in both forms."""

@@ -1,0 +1,1 @@
+"""Reaches the process that serves a ``file:`` directory, and starts one if there is none."""

@@ -1,0 +1,85 @@
+"""An event store in a topic, for asyncio."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from quorumlog.client.consuming.consumed import RecordCodec
+from quorumlog.client.defaults import DEFAULT_AUTO_COMMIT_S, DEFAULT_TTL_S
+from quorumlog.client.events.topic_log import AsyncTopicLog
+from quorumlog.eventstore.aio import AsyncEventStore
+from quorumlog.eventstore.delivery import DeliveredEvent
+from quorumlog.eventstore.event_types import EventTypes
+from quorumlog.eventstore.models import Event
+from quorumlog.eventstore.ports import AsyncSnapshotStore
+from quorumlog.eventstore.subject_keys import SubjectKeys
+from quorumlog.types import Start
+
+if TYPE_CHECKING:
+    from quorumlog.client.groups.consumer import GroupConsumer
+    from quorumlog.client.groups.queue import Queue
+
+
+class AsyncTopicEventStore(AsyncEventStore):
+    """An event store of a client. It also has subscriptions whose positions the cluster stores."""
+
+    def __init__(
+        self,
+        log: AsyncTopicLog,
+        types: EventTypes | None,
+        subject_keys: SubjectKeys | None,
+        snapshots: AsyncSnapshotStore,
+        queue: "Callable[..., Queue[Event]]",
+        group_consumer: "Callable[..., GroupConsumer[Event]]",
+    ) -> None:
+        """Use ``client.event_store``."""
+        super().__init__(log, types, subject_keys, partial(log._open_reader, allow_follower=True))
+        self._snapshots = snapshots
+        self._queue = queue
+        self._group_consumer = group_consumer
+
+    def queue(
+        self,
+        group: str,
+        *,
+        max_attempts: int = 5,
+        start: Start = "earliest",
+        ttl_s: float = DEFAULT_TTL_S,
+    ) -> "Queue[Event]":
+        """Return a work queue whose jobs have an event as their ``value``.
+
+        An event is delivered when the earlier ones of its stream are accepted, or are dead letters.
+        The arguments are those of ``client.queue``. Close the queue before the store.
+        """
+        return self._queue(
+            group,
+            max_attempts=max_attempts,
+            ordered=True,
+            start=start,
+            ttl_s=ttl_s,
+            codec=self._codec(),
+        )
+
+    def group_consumer(
+        self,
+        group: str,
+        *,
+        start: Start = "earliest",
+        auto_commit_s: float | None = DEFAULT_AUTO_COMMIT_S,
+        ttl_s: float = DEFAULT_TTL_S,
+    ) -> "GroupConsumer[Event]":
+        """Return a member of a consumer group whose records have an event as their ``value``.
+
+        One member at a time gets all events in their order. The arguments are those of
+        ``client.group_consumer``. Close the consumer before the store.
+        """
+        return self._group_consumer(
+            group, start=start, auto_commit_s=auto_commit_s, ttl_s=ttl_s, codec=self._codec()
+        )
+
+    def _codec(self) -> RecordCodec[Event]:
+        return RecordCodec(partial(DeliveredEvent, self._types, self._subjects), self._prepare)
+
+    async def _prepare(self) -> None:
+        await self._log._open_reader("latest")  # creates the topic
+        await self._check_keys()

@@ -1,0 +1,122 @@
+"""Finds the groups, queues and checkpoints of a topic, with their lag (decision 0058).
+
+It fetches no record. So it needs no permission to read the topic, and does not change its rates.
+"""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final, Literal
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.client.admin.cluster import topic_messages
+from quorumlog.client.groups.admin import TABLES, Kind, groups_among
+from quorumlog.client.groups.joining import PARALLEL_CALLS, position_key
+from quorumlog.client.groups.stored import StoredGroup
+from quorumlog.client.models import OffsetRange
+from quorumlog.errors import QuorumlogError
+from quorumlog.protocol.group_keys import Source
+from quorumlog.protocol.group_progress import PartitionProgress
+from quorumlog.protocol.topic_id import first_group_of, parse_topic_id
+
+if TYPE_CHECKING:
+    from quorumlog.client.client import AsyncClient
+
+MAX_GROUPS: Final = 1000
+"""Only this number of groups is asked whether it reads the topic, in the order of their names."""
+TIMEOUT_S: Final = 3.0
+"""For the groups and checkpoints, and again for the offsets."""
+
+_Kind = Literal["consumer", "queue", "checkpoint"]
+_Progress = Mapping[int, PartitionProgress]
+
+
+@dataclass(frozen=True, slots=True)
+class TopicConsumer:
+    """``lag`` is the number of unfinished records, or None if a partition has no leader.
+    ``members`` is the number of those that read the topic, or None for a checkpoint."""
+
+    name: str
+    kind: _Kind
+    members: int | None
+    lag: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class TopicConsumers:
+    """Groups that the caller may not read are left out. ``has_all_consumers``: no others are."""
+
+    consumers: tuple[TopicConsumer, ...]
+    has_all_consumers: bool
+
+
+async def consumers_of(client: "AsyncClient", topic: str, topic_id: str) -> TopicConsumers:
+    """Return what is found in time. A partition without a leader holds up no other one."""
+    number = first_group_of(parse_topic_id(topic_id or None))
+    search, ranges = _Search(client, Source(topic, number, 0)), None
+    with suppress(TimeoutError):
+        async with asyncio.timeout(TIMEOUT_S):
+            await asyncio.gather(search.find_groups(), search.find_checkpoints())
+    if search.found:
+        # After the positions, so that none is beyond the end.
+        with suppress(QuorumlogError, TimeoutError):
+            async with asyncio.timeout(TIMEOUT_S):
+                ranges = await client.offsets(topic)
+    consumers = (
+        TopicConsumer(name, kind, members, None if ranges is None else _lag(progress, ranges))
+        for (name, kind), (members, progress) in sorted(search.found.items())
+    )
+    return TopicConsumers(tuple(consumers), not search.missing)
+
+
+def _lag(progress: _Progress, ranges: Mapping[int, OffsetRange]) -> int:
+    unread = PartitionProgress()
+    return sum(progress.get(at, unread).lag(each.start, each.end) for at, each in ranges.items())
+
+
+class _Search:
+    """``missing`` is the number of searches that have not succeeded."""
+
+    def __init__(self, client: "AsyncClient", first: Source) -> None:
+        self.found: dict[tuple[str, _Kind], tuple[int | None, _Progress]] = {}
+        self.missing = 2
+        self._client = client
+        self._first = first
+        self._slots = asyncio.Semaphore(PARALLEL_CALLS)
+
+    async def find_checkpoints(self) -> None:
+        with suppress(QuorumlogError):
+            for name, offsets in (await self._client.checkpoints(self._first.topic)).items():
+                progress = {at: PartitionProgress(offset) for at, offset in offsets.items()}
+                self.found[name, "checkpoint"] = None, progress
+            self.missing -= 1
+
+    async def find_groups(self) -> None:
+        with suppress(QuorumlogError):
+            topics = await topic_messages(self._client._nodes, TIMEOUT_S)
+            groups = groups_among([each.name for each in topics if each.config.table])
+            readable = await self._readable([*groups][:MAX_GROUPS])
+            self.missing += len(readable) - (len(groups) <= MAX_GROUPS)
+            await asyncio.gather(*(self._read(name, groups[name]) for name in readable))
+
+    async def _readable(self, groups: Sequence[str]) -> list[str]:
+        """Asks first, because each refusal would be a line of the audit log."""
+        questions = [("read", f"group:{name}") for name in groups]
+        decisions = await self._client.permissions.decide(questions) if groups else ()
+        return [name for name, each in zip(groups, decisions, strict=True) if each.allowed]
+
+    async def _read(self, name: str, kind: Kind) -> None:
+        table, first = self._client.table(TABLES[kind] + name), self._first
+        with suppress(QuorumlogError):
+            async with self._slots:
+                if await table.get(position_key(first)) is not None:
+                    stored = await StoredGroup.read(table)
+                    progress = {
+                        source.partition: replace(each, end=stored.redriven.get(source))
+                        for source, each in stored.progress.items()
+                        if source[:2] == first[:2]
+                    }
+                    members = sum(first.topic in each.topics for each in stored.members)
+                    self.found[name, kind] = members, progress
+            self.missing -= 1

@@ -1,0 +1,1 @@
+"""Writes records as lines, JSON lines, CSV or Parquet."""

@@ -1,0 +1,81 @@
+"""What all outputs of ``quorumlog consume`` have in common, and those that write lines."""
+
+import base64
+import json
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from quorumlog.client.reports.documents import record_document
+from quorumlog.files.rows import Notify
+
+if TYPE_CHECKING:
+    from quorumlog.client.consuming.consumed import ConsumedBatch
+    from quorumlog.client.models import ConsumedRecord
+
+Write = Callable[[bytes], None]
+"""Writes all of the bytes, and flushes them."""
+
+
+class Output(ABC):
+    """Writes records in one format.
+
+    Where the format cannot hold a value as it is, an output raises InvalidArgument, or says what
+    it writes instead. It says so for each such value: its ``Notify`` must drop the repetitions.
+    """
+
+    @abstractmethod
+    def add_batch(self, batch: "ConsumedBatch") -> None:
+        """Write the records, or hold them back for :meth:`rest`."""
+
+    def rest(self) -> Iterator[bytes]:
+        """Return what the caller must write after the last record of a read that has succeeded.
+
+        It can be the whole file, so it comes in pieces, and the caller can stop between them.
+        """
+        return iter(())
+
+    def failure_mark(self) -> bytes:
+        """Return what the caller must write after a failure, so that the output so far does not
+        look like a whole file."""
+        return b""
+
+
+class LineOutput(Output):
+    """Writes each record at once, in the format ``value``, ``raw`` or ``json``."""
+
+    def __init__(self, write: Write, format: str, notify: Notify) -> None:
+        self._write = write
+        self._format = format
+        self._notify = notify
+
+    def add_batch(self, batch: "ConsumedBatch") -> None:
+        if self._format == "json":
+            self.add(batch)
+        else:
+            self._add_values(batch.values())  # faster than decoding whole records
+
+    def add(self, records: "Iterable[ConsumedRecord]") -> None:
+        if self._format == "json":
+            self._write(b"".join([_json_line(record) for record in records]))
+        else:
+            self._add_values([record.value for record in records])
+
+    def _add_values(self, values: Sequence[bytes | None]) -> None:
+        if None in values:
+            self._notify("a tombstone is printed as an empty value: --output json tells them apart")
+        end = b"" if self._format == "raw" else b"\n"
+        data = end.join([value or b"" for value in values] + [b""])
+        if self._format == "value" and data.count(b"\n") > len(values):
+            self._notify("a value has several lines: --output json prints one for each record")
+        self._write(data)
+
+
+def _json_line(record: "ConsumedRecord") -> bytes:
+    document = record_document(record)
+    if record.headers and any(name.endswith("_base64") for name in record.headers):
+        # In `headers`, such a name cannot be told from that of a binary header.
+        document["headers_base64"] = {
+            name: base64.b64encode(content).decode() for name, content in record.headers.items()
+        }
+    return json.dumps(document, ensure_ascii=False).encode() + b"\n"

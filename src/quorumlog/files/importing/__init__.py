@@ -1,0 +1,1 @@
+"""The files around an import: its parts, its bad rows, and its checked records."""

@@ -1,0 +1,1 @@
+"""Reads Parquet files. All modules need pyarrow."""

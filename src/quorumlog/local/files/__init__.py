@@ -1,0 +1,1 @@
+"""The rules for the files of a ``file:`` directory, which it shares with its user."""

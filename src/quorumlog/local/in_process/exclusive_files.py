@@ -1,0 +1,460 @@
+"""The files of exclusive directories, which share the process with a program (decision 0078).
+
+- **Descriptors.** An event store needs nine besides its locks, and a program may open hundreds of
+  directories. So a file is closed when others need its descriptor, and opened at its next use.
+- **Forks.** The child gets neither the lock, nor a file, nor a connection of SQLite.
+- **A directory that is moved or deleted.** Its path is not used again, because another store may
+  be there by now.
+"""
+
+import errno
+import os
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from typing import TYPE_CHECKING, Final, Protocol
+
+from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
+from quorumlog.errors import WrongContext
+from quorumlog.local.files.own_files import InheritingDisk
+from quorumlog.runtime.affinity import at_fork
+from quorumlog.runtime.system import SystemFile, SystemLock, descriptor_limit
+from quorumlog.types import Buffer, GroupId
+
+if TYPE_CHECKING:
+    from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
+
+_PART_OF_LIMIT: Final = 4
+"""The files of all directories together may use the limit of the process divided by this."""
+_INDEX_DESCRIPTORS: Final = 5
+"""Two connections of SQLite with a database and a WAL each, and their shared memory."""
+
+
+class _Holder(Protocol):
+    """Has descriptors that it can open again."""
+
+    descriptors: int
+
+    def give_back(self) -> None:
+        """Close the descriptors, unless they are in use. This never waits for another thread."""
+        ...
+
+
+class _Process:
+    """What all exclusive directories of this process share."""
+
+    def __init__(self) -> None:
+        self.inherited_paths: set[str] = set()
+        """The directories whose indexes a parent had open when it forked without the hooks."""
+        self.reset()
+
+    def reset(self) -> None:
+        self.disks: set[ExclusiveDisk] = set()
+        self.no_fork = threading.Lock()
+        """Held while a lock or an index exists that its disk does not know yet, and by a fork."""
+        self._fork = ExitStack()
+        self._is_prepared = False
+        self._holders: dict[_Holder, None] = {}
+        """Those that have descriptors now, in the order in which they have opened them."""
+        self._descriptors = 0
+        self._counting = threading.Lock()
+
+    def make_room(self, holder: _Holder) -> None:
+        """Count the descriptors that ``holder`` is about to open, and close those of others."""
+        with self._counting:
+            if holder not in self._holders:
+                self._holders[holder] = None
+                self._descriptors += holder.descriptors
+        budget = descriptor_limit() // _PART_OF_LIMIT
+        if self._descriptors <= budget:
+            return
+        with self._counting:
+            oldest_first = list(self._holders)
+        for other in oldest_first:
+            if self._descriptors <= budget:
+                break
+            if other is not holder:
+                other.give_back()
+
+    def forget(self, holder: _Holder) -> None:
+        """``holder`` has closed its descriptors."""
+        with self._counting:
+            if holder in self._holders:
+                del self._holders[holder]
+                self._descriptors -= holder.descriptors
+
+    def before_fork(self) -> None:
+        """SQLite keeps a table of the files that its process has locked. A child with a copy of
+        that table would damage an index that it opens later."""
+        self.no_fork.acquire()
+        self._fork.callback(self.no_fork.release)
+        for disk in list(self.disks):
+            for index in list(disk.indexes.values()):
+                self._fork.enter_context(index.store.disconnected())
+        self._is_prepared = True
+
+    def after_fork_in_parent(self) -> None:
+        self._is_prepared = False
+        self._fork.close()
+
+    def after_fork_in_child(self) -> None:
+        for disk in self.disks:
+            disk.disown()
+            if disk.indexes and not self._is_prepared:
+                self.inherited_paths.add(disk.path)
+        self.reset()
+
+
+_process: Final = _Process()
+at_fork(
+    before=_process.before_fork,
+    after_in_parent=_process.after_fork_in_parent,
+    after_in_child=_process.after_fork_in_child,
+)
+
+
+class ExclusiveDisk:
+    """Implements ``Disk`` for the node of the directory ``path``. Any thread may use it."""
+
+    def __init__(self, path: str) -> None:
+        """Raises WrongContext."""
+        if path in _process.inherited_paths:
+            raise WrongContext(
+                f"{path} was open with exclusive=1 when the server forked this worker: make the "
+                "first call in the worker, or connect without exclusive=1"
+            )
+        self.path = path
+        self.indexes: dict[GroupId, _Index] = {}
+        self._real = real = InheritingDisk(path)
+        self._files: set[_File] = set()
+        self._locks: list[_Lock] = []
+        self._watched: _Lock | None = None
+        self._has_moved = False
+        self.has_lost_files = False
+        # These change nothing.
+        self.has_spare_handles, self.space, self.exists = (
+            real.has_spare_handles,
+            real.space,
+            real.exists,
+        )
+        self.directory_stamp, self.file_stamps = real.directory_stamp, real.file_stamps
+        self.is_locked = real.is_locked
+        self.prepare_database = real.prepare_database
+        _process.disks.add(self)
+
+    def watch(self) -> None:
+        """From now on, the directory is the one whose lock this disk holds."""
+        self._watched = self._locks[0]
+
+    def is_in_place(self) -> bool:
+        """Whether the path still leads to the directory. Once False, it stays so."""
+        if self._watched is not None and not self._has_moved:
+            self._has_moved = not self._watched.is_at_its_path()
+        return not self._has_moved
+
+    def give_up_files(self) -> None:
+        """Refuse the open files too, because a copy may have been written into them."""
+        self._has_moved = self.has_lost_files = True
+
+    def check(self) -> None:
+        if not self.is_in_place():
+            raise OSError(errno.ESTALE, "the directory was moved or deleted", self.path)
+
+    def give_back(self) -> None:
+        """Close all descriptors that are not in use, except those of the lock."""
+        holders: list[_Holder] = [*self._files, *self.indexes.values()]
+        for holder in holders:
+            holder.give_back()
+
+    def close(self) -> None:
+        """Close what the node has left open. No thread may use this disk any more."""
+        for index in self.indexes.values():
+            index.close()
+        for file in list(self._files):
+            file.close()
+        _process.disks.discard(self)
+
+    def disown(self) -> None:
+        """Close the copies of all descriptors in the child of a fork."""
+        self._has_moved = True
+        for lock in self._locks:
+            lock.system_lock.release()
+        for file in self._files:
+            if file.system_file is not None:
+                file.system_file.close()
+
+    def open(self, path: str, *, create: bool = False) -> "_File":
+        return _File(self, self._files, path, self._real.open, create=create)
+
+    def open_readonly(self, path: str) -> "_File":
+        return _File(self, self._files, path, self._real.open_readonly)
+
+    def lock(self, path: str) -> "_Lock":
+        with _process.no_fork:
+            return _Lock(self._locks, path, self._real.lock(path))
+
+    def list_directory(self, path: str) -> list[str]:
+        self.check()
+        return self._real.list_directory(path)
+
+    def make_directory(self, path: str) -> None:
+        self.check()
+        self._real.make_directory(path)
+
+    def sync_directory(self, path: str) -> None:
+        self.check()
+        self._real.sync_directory(path)
+
+    def link(self, source: str, target: str) -> None:
+        self.check()
+        self._real.link(source, target)
+
+    def rename(self, source: str, target: str) -> None:
+        with self._losing(target), self._holding(source) as files:
+            self._real.rename(source, target)
+            for file in files:
+                file.path = target + file.path.removeprefix(source)
+
+    def remove(self, path: str) -> None:
+        with self._losing(path):
+            self._real.remove(path)
+
+    def remove_directory(self, path: str) -> None:
+        with self._losing(path):
+            self._real.remove_directory(path)
+
+    def remove_empty_directory(self, path: str) -> None:
+        self.check()
+        self._real.remove_empty_directory(path)
+
+    @contextmanager
+    def _losing(self, path: str) -> Iterator[None]:
+        """Files that lose their name could not be opened again, so they keep their descriptors."""
+        with self._holding(path) as files:
+            for file in files:
+                file.has_name = False
+            yield
+
+    @contextmanager
+    def _holding(self, path: str) -> Iterator[list["_File"]]:
+        """Give descriptors to the open files at or below ``path``, while that path changes."""
+        self.check()
+        held = []
+        with ExitStack() as stack:
+            for file in list(self._files):
+                if file.path == path or file.path.startswith(f"{path}/"):
+                    with suppress(_ClosedFile):
+                        stack.enter_context(file)
+                        held.append(file)
+            yield held
+
+
+class _Lock:
+    """A lock that is in ``held`` until it is released."""
+
+    def __init__(self, held: list["_Lock"], path: str, system_lock: SystemLock) -> None:
+        self.system_lock = system_lock
+        self._held = held
+        self._path = path
+        self._status = system_lock.status()
+        held.append(self)
+
+    def is_at_its_path(self) -> bool:
+        try:
+            return os.path.samestat(self._status, os.stat(self._path))
+        except OSError:
+            return False
+
+    def release(self) -> None:
+        with _process.no_fork:
+            if self in self._held:
+                self._held.remove(self)
+                # A child that has just been forked may not have closed its copy yet.
+                self.system_lock.unlock()
+                self.system_lock.release()
+
+
+class _ClosedFile(OSError):
+    """The node has closed the file."""
+
+
+class _File:
+    """Implements ``File``. Within ``with``, it has a descriptor.
+
+    Attributes:
+        system_file: None while the descriptor is given back.
+        has_name: ``path`` leads to this file.
+    """
+
+    descriptors = 1
+
+    def __init__(
+        self,
+        disk: ExclusiveDisk,
+        open_files: set["_File"],
+        path: str,
+        open_file: Callable[..., SystemFile],
+        **first_time: bool,
+    ) -> None:
+        self.path = path
+        self.has_name = True
+        self.system_file: SystemFile | None = None
+        self._disk = disk
+        self._open_files = open_files
+        self._open_file = open_file
+        self._mutex = threading.Lock()
+        self._users = 0
+        self._is_closed = False
+        self._changes = self._synced_changes = 0
+        self._sync_error: OSError | None = None
+        """Of a sync that the node has not asked for. Its next sync raises it."""
+        with self._mutex:
+            self._open(**first_time)
+        open_files.add(self)
+
+    def __enter__(self) -> SystemFile:
+        if self._disk.has_lost_files:
+            self._disk.check()
+        with self._mutex:
+            file = self.system_file or self._open()
+            self._users += 1
+            return file
+
+    def __exit__(self, *error: object) -> None:
+        with self._mutex:
+            self._users -= 1
+
+    def read_at(self, position: int, size_bytes: int) -> bytes:
+        with self as file:
+            return file.read_at(position, size_bytes)
+
+    def size_bytes(self) -> int:
+        with self as file:
+            return file.size_bytes()
+
+    def write_at(self, position: int, buffers: Sequence[Buffer]) -> None:
+        with self as file:
+            self._changes += 1
+            file.write_at(position, buffers)
+
+    def allocate(self, size_bytes: int) -> None:
+        with self as file:
+            self._changes += 1
+            file.allocate(size_bytes)
+
+    def truncate(self, size_bytes: int) -> None:
+        with self as file:
+            self._changes += 1
+            file.truncate(size_bytes)
+
+    def sync(self) -> None:
+        with self as file:
+            if self._sync_error is not None:
+                raise self._sync_error
+            # A write of another thread may still be on its way, and is then not covered.
+            covered = self._changes if self._users == 1 else self._synced_changes
+            file.sync()
+            self._synced_changes = covered
+
+    def close(self) -> None:
+        with self._mutex:
+            self._is_closed = True
+            self._open_files.discard(self)
+            self._close_descriptor()
+
+    def give_back(self) -> None:
+        if not self._mutex.acquire(blocking=False):
+            return
+        try:
+            file = self.system_file
+            if file is None or self._users or not self.has_name:
+                return
+            if self._changes != self._synced_changes and self._sync_error is None:
+                # The kernel may forget a failed write of a file that no process has open.
+                try:
+                    file.sync()
+                except OSError as error:
+                    self._sync_error = error
+                self._synced_changes = self._changes
+            with suppress(OSError):  # the descriptor is closed all the same
+                self._close_descriptor()
+        finally:
+            self._mutex.release()
+
+    def _open(self, **first_time: bool) -> SystemFile:
+        if self._is_closed:
+            raise _ClosedFile(errno.EBADF, os.strerror(errno.EBADF), self.path)
+        _process.make_room(self)
+        try:
+            self._disk.check()
+            self.system_file = self._open_file(self.path, **first_time)
+        except BaseException:
+            _process.forget(self)
+            raise
+        return self.system_file
+
+    def _close_descriptor(self) -> None:
+        file, self.system_file = self.system_file, None
+        _process.forget(self)
+        if file is not None:
+            file.close()
+
+
+class ExclusiveKeyStores(SqliteKeyStores):
+    """The key indexes in the directory of ``disk``."""
+
+    def __init__(self, disk: ExclusiveDisk) -> None:
+        super().__init__(f"{disk.path}/{KEY_INDEXES}")
+        self._disk = disk
+
+    def open(self, group: GroupId) -> "SqliteKeyStore":
+        self._disk.check()
+        self._directory.mkdir(exist_ok=True)
+        with _process.no_fork:
+            self._close(group)
+            index = self._disk.indexes[group] = _Index(self._disk, str(self.path_of(group)))
+        return index.store
+
+    def remove(self, group: GroupId) -> None:
+        self._disk.check()
+        self._close(group)
+        super().remove(group)
+
+    def _close(self, group: GroupId) -> None:
+        index = self._disk.indexes.pop(group, None)
+        if index is not None:
+            index.close()
+
+
+class _Index:
+    """Counts the descriptors of a key index."""
+
+    descriptors = _INDEX_DESCRIPTORS
+    store: "SqliteKeyStore"
+
+    def __init__(self, disk: ExclusiveDisk, path: str) -> None:
+        # Imported here, because a directory without key indexes does not need SQLite.
+        from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
+
+        self._disk = disk
+        self._path = path
+        self._is_open = False
+        try:
+            self.store = SqliteKeyStore(path, before_use_of_path=self._before_use_of_path)
+        except BaseException:
+            _process.forget(self)
+            raise
+        self._is_open = True
+
+    def give_back(self) -> None:
+        if self._is_open:
+            self.store.disconnect_if_unused(then=lambda: _process.forget(self))
+
+    def close(self) -> None:
+        self.store.close()
+        _process.forget(self)
+
+    def _before_use_of_path(self) -> None:
+        self._disk.check()
+        _process.make_room(self)
+        self._disk.prepare_database(self._path)

@@ -1,0 +1,250 @@
+"""A node in the process of its clients, which runs for as long as one of them is connected.
+
+``memory:`` and the exclusive mode of ``file:`` differ only in the disk that they give it.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from typing import Any
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.client.known_store import KnownStore
+from quorumlog.client.local_transport import ClientLink
+from quorumlog.errors import QuorumlogError
+from quorumlog.local.files.watch import DirectoryWatch
+from quorumlog.local.node.lone_node import LocalNode
+from quorumlog.local.sessions import Session
+from quorumlog.net.local_calls import Link
+from quorumlog.runtime.cancellation import finish
+from quorumlog.runtime.logger import get_logger
+
+_log = get_logger(__name__)
+
+
+def _always() -> bool:
+    return True
+
+
+@dataclass(frozen=True, slots=True)
+class OpenNode:
+    """A node that has started. If one of its checks returns False, it stops, and its clients
+    connect again.
+
+    Attributes:
+        may_receive: called before requests are passed to the node.
+        may_respond: called before responses are passed to a client.
+        keeps_data: the data outlasts the node, so due work is done before it stops.
+        watch: that of its directory, if the node writes to one.
+    """
+
+    node: LocalNode
+    may_receive: Callable[[], bool] = _always
+    may_respond: Callable[[], bool] = _always
+    keeps_data: bool = False
+    watch: DirectoryWatch | None = None
+
+
+class InProcessNode:
+    """Starts a node for the first client, and stops it when the last one has left. All methods run
+    in the event loop of the node.
+
+    Args:
+        start: starts a node, and registers what stops it with the stack, also if it fails.
+    """
+
+    def __init__(self, start: Callable[[AsyncExitStack], Awaitable[OpenNode]]) -> None:
+        self._start = start
+        self._open: OpenNode | None = None
+        self._stack = AsyncExitStack()
+        self._sessions: set[Session] = set()
+        self._is_usable = False
+        self._finishing: asyncio.Task[None] | None = None
+        self._turn = asyncio.Lock()
+        """Held while the node starts or stops."""
+        self.clients = 0
+        """The number of calls of :meth:`serve` that have not returned."""
+
+    @property
+    def has_lost_its_place(self) -> bool:
+        """Whether the node is open, and may not receive requests any more."""
+        if self._open is None:
+            return False
+        if self._open.watch is not None:
+            return self._open.watch.refusal() is not None
+        return not self._open.may_receive()
+
+    async def serve(
+        self,
+        link: ClientLink,
+        client_loop: asyncio.AbstractEventLoop,
+        *,
+        may_write: bool = True,
+        store: KnownStore | None = None,
+    ) -> None:
+        """Connect ``link``, which belongs to ``client_loop``, and return when that connection has
+        ended. If it was the last one, the node has stopped by then.
+
+        Args:
+            store: what the client has seen in the directory of the node.
+
+        Raises:
+            QuorumlogError: the node cannot start, or has another store.
+        """
+        self.clients += 1
+        try:
+            await self._serve(link, client_loop, may_write, store)
+        finally:
+            self.clients -= 1
+
+    async def stop(self) -> None:
+        """End all connections, and stop the node. A client that connects again starts another."""
+        async with self._turn:
+            await self._stop()
+
+    async def _serve(
+        self,
+        link: ClientLink,
+        client_loop: asyncio.AbstractEventLoop,
+        may_write: bool,
+        store: KnownStore | None,
+    ) -> None:
+        if self._finishing is not None:
+            self._finishing.cancel()  # the next node continues that work
+        async with self._turn:
+            opened = await self._usable_node()
+            session = _CheckedSession(opened, self._give_up, may_write=may_write)
+            self._sessions.add(session)
+        try:
+            if store is not None:
+                store.connected()
+                store.own_run = opened.watch
+            _connect(session, link, client_loop)
+            await session.ended.wait()
+        finally:
+            await finish(self._leave(session))
+
+    async def _usable_node(self) -> OpenNode:
+        if self._open is not None and self._is_usable and not self.has_lost_its_place:
+            return self._open
+        await finish(self._stop())
+        try:
+            self._open = opened = await self._start(self._stack)
+        except BaseException:
+            await finish(self._stop())
+            raise
+        self._is_usable = True
+        opened.node.failure.add_done_callback(lambda _: self._give_up(opened))
+        return opened
+
+    def _give_up(self, opened: OpenNode) -> None:
+        """End all connections to a node that cannot continue. The last one stops it."""
+        if opened is self._open:
+            self._is_usable = False
+            for session in self._sessions:
+                session.abort()
+
+    async def _leave(self, session: Session) -> None:
+        await session.end_calls()
+        async with self._turn:
+            self._sessions.discard(session)
+            if not self._sessions:
+                await self._stop()
+
+    async def _stop(self) -> None:
+        while self._sessions:
+            await self._sessions.pop().end_calls()
+        may_write = self._is_usable and not self.has_lost_its_place
+        opened, self._open = self._open, None
+        if opened is not None and opened.keeps_data and may_write:
+            self._finishing = asyncio.create_task(opened.node.finish_due_work())
+            await asyncio.wait([self._finishing])
+            self._finishing = None
+        try:
+            await self._stack.aclose()
+        except (QuorumlogError, OSError) as error:
+            # All that was acknowledged is stored, and the next start recovers as after a crash.
+            _log.warning("node_not_closed_cleanly", error=str(error))
+
+
+async def serve_link(session: Session, link: ClientLink) -> None:
+    """Connect both within this event loop, until one of them ends the connection."""
+    _connect(session, link, asyncio.get_running_loop())
+    try:
+        await link.ended.wait()
+    finally:
+        await session.end_calls()
+
+
+class _CheckedSession(Session):
+    """Applies the checks of an :class:`OpenNode`, and calls ``give_up`` if one fails."""
+
+    def __init__(
+        self, opened: OpenNode, give_up: Callable[[OpenNode], None], *, may_write: bool
+    ) -> None:
+        super().__init__(opened.node.services.methods, may_write=may_write)
+        self._opened = opened
+        self._give_up = give_up
+        self.watch = opened.watch
+
+    def data_received(self, data: bytes) -> None:
+        if self.ended.is_set():
+            return
+        may_receive = self._opened.may_receive()
+        if may_receive:
+            super().data_received(data)
+        if not may_receive or (self.watch is not None and self.watch.is_lost):
+            self._give_up(self._opened)
+
+    def send(self, kind: int, call: int = 0, payload: bytes = b"") -> None:
+        if self._opened.may_respond():
+            super().send(kind, call, payload)
+        else:
+            self._give_up(self._opened)
+
+
+def _connect(session: Session, link: ClientLink, client_loop: asyncio.AbstractEventLoop) -> None:
+    """Called in the event loop of ``session``."""
+    loop = asyncio.get_running_loop()
+    if client_loop is loop:
+        to_node, to_client = loop.call_soon, loop.call_soon
+    else:
+        to_node, to_client = loop.call_soon_threadsafe, client_loop.call_soon_threadsafe
+    node_end, client_end = _PipeEnd(session, link, to_client), _PipeEnd(link, session, to_node)
+    session.connection_made(node_end)
+    node_end.call_other(link.connection_made, client_end)
+
+
+class _PipeEnd(asyncio.Transport):
+    """The transport of ``own``, which passes its data to ``other``.
+
+    Args:
+        call_soon: schedules a call in the event loop of ``other``.
+    """
+
+    def __init__(self, own: Link, other: Link, call_soon: Callable[..., object]) -> None:
+        super().__init__()
+        self._own, self._other = own, other
+        self._call_soon = call_soon
+        self._is_closing = False
+
+    def write(self, data: "bytes | bytearray | memoryview[Any]") -> None:
+        self.call_other(self._other.data_received, bytes(data))
+
+    def get_write_buffer_size(self) -> int:
+        return 0
+
+    def is_closing(self) -> bool:
+        return self._is_closing
+
+    def abort(self) -> None:
+        if not self._is_closing:
+            self._is_closing = True
+            asyncio.get_running_loop().call_soon(self._own.connection_lost, None)
+            self.call_other(self._other.abort)
+
+    def call_other(self, function: Callable[..., object], *arguments: object) -> None:
+        try:
+            self._call_soon(function, *arguments)
+        except RuntimeError:  # the program has closed the event loop of its client
+            self.abort()

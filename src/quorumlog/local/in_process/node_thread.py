@@ -1,0 +1,129 @@
+"""The thread that runs the nodes of exclusive directories and of ``memory:NAME`` (decision 0078).
+
+One thread serves all of them, because an event loop for each would take seven descriptors. It is
+never a thread of the program, so Ctrl-C cannot interrupt a node in the middle of a step.
+"""
+
+import asyncio
+import atexit
+import threading
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AsyncExitStack
+from typing import Any, Final
+
+from quorumlog.client.known_store import KnownStore
+from quorumlog.client.local_transport import ClientLink
+from quorumlog.local.in_process.hosting import InProcessNode, OpenNode
+from quorumlog.local.node.worker_share import OrderedShare, WorkerShare
+from quorumlog.node.core import Workers, new_threads
+from quorumlog.runtime.affinity import at_fork, check_threads, is_subinterpreter
+from quorumlog.runtime.background_loop import close_in_subinterpreter
+from quorumlog.runtime.loop_thread import LoopThread
+
+_BUSY_NODES: Final = 8
+"""The number of nodes that can build a key index at once, and the number that can compact. Both can
+take hours, and a node can neither open nor close without these workers."""
+
+
+class NodeThread(LoopThread):
+    """An event loop in a daemon thread, and the workers of its nodes. It lasts as long as the
+    process, and sleeps while no node has work.
+
+    Attributes:
+        nodes: those that have clients. The child of a fork must never finalize them, because
+            that would write to their files. Python keeps what the frames of a thread refer to when
+            the thread disappears in a fork, and so it keeps these.
+    """
+
+    def __init__(self) -> None:
+        self.nodes: dict[object, InProcessNode] = {}
+        # They must outlast the functions of `atexit`, which may use a client or close it.
+        self._workers = new_threads(nodes=_BUSY_NODES, closes_at_exit=False)
+        super().__init__(shares_clock=False, name="quorumlog-node")
+
+    def workers(self) -> Workers:
+        """Return the workers of one node, which closes them."""
+        disk, hard_state, key_index, compaction = self._workers
+        return Workers(
+            WorkerShare(disk),
+            WorkerShare(hard_state),
+            OrderedShare(key_index),
+            OrderedShare(compaction),
+        )
+
+    def close(self) -> None:
+        """Stop all nodes, and end all threads."""
+        self.end(self._stop_nodes())
+        for worker in self._workers:
+            worker.close()
+
+    async def _stop_nodes(self) -> None:
+        await asyncio.gather(*(node.stop() for node in self.nodes.values()))
+
+
+class _OnePerProcess:
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        # Reentrant, because a signal handler may use a client in the thread that holds it.
+        self.lock = threading.RLock()
+        self.thread: NodeThread | None = None
+
+
+_process: Final = _OnePerProcess()
+at_fork(after_in_child=_process.reset)
+
+
+def node_thread() -> NodeThread:
+    """Return the thread of this process. The first call starts it. Raises WrongContext."""
+    with _process.lock:
+        if _process.thread is None:
+            check_threads("this client")
+            _process.thread = NodeThread()
+        return _process.thread
+
+
+def started_thread() -> NodeThread | None:
+    """Like :func:`node_thread`, but it starts none."""
+    return _process.thread
+
+
+async def serve_shared(
+    key: object,
+    start: Callable[[AsyncExitStack], Awaitable[OpenNode]],
+    link: ClientLink,
+    client_loop: asyncio.AbstractEventLoop,
+    *,
+    may_write: bool = True,
+    store: KnownStore | None = None,
+) -> None:
+    """As :meth:`InProcessNode.serve`, with the one node that this process has for ``key``. Runs in
+    the thread of the nodes."""
+    nodes = node_thread().nodes
+    if key not in nodes:
+        nodes[key] = InProcessNode(start)
+    node = nodes[key]
+    try:
+        await node.serve(link, client_loop, may_write=may_write, store=store)
+    finally:
+        if not node.clients:
+            del nodes[key]
+
+
+async def in_node_thread(work: Coroutine[Any, Any, None]) -> None:
+    """Await ``work`` in the thread of the nodes, from any event loop."""
+    loop = node_thread().loop
+    if loop is asyncio.get_running_loop():
+        await work
+    else:
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, loop))
+
+
+@atexit.register
+def _end_in_subinterpreter() -> None:
+    """Python aborts the process if a subinterpreter ends while it has threads."""
+    if _process.thread is not None and is_subinterpreter():
+        close_in_subinterpreter()  # the clients, which need the thread for that
+        _process.thread.close()
+        _process.reset()

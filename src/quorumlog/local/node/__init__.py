@@ -1,0 +1,1 @@
+"""The node without a network, whichever process runs it."""

@@ -1,0 +1,105 @@
+"""Opens the partitions of a directory when they are first used (decision 0081).
+
+Opening and closing a partition costs ten syncs, and a script uses few of them. A client asks for
+the metadata of a topic before it reads or writes, so that call opens the topic. Calls that may look
+at any partition, such as a status or a deletion, open all of them first.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+from quorumlog.api.services import Services
+from quorumlog.api.serving.methods import Method
+from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.controller import Controller
+from quorumlog.broker.metadata.model import Topic
+from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
+from quorumlog.types import GroupId
+
+OPEN_ALL_AFTER_S: Final = 5.0
+"""A node that runs for this time is not that of a script, and does all periodic work."""
+
+_ADMIN: Final = "/quorumlog.v1.Admin/"
+
+_SERVICES_WITH_ROUTES: Final = (
+    "/quorumlog.v1.Log/",
+    "/quorumlog.v1.Records/",
+    "/quorumlog.tables.v1.Tables/",
+)
+"""For a closed partition, their calls raise NotLeader. The client then asks for the metadata."""
+
+_TOPICS_OF_CALL: Final[Mapping[str, Callable[[Any], Sequence[str]]]] = {
+    _ADMIN + "GetMetadata": lambda request: request.topics,
+    _ADMIN + "DescribeTopic": lambda request: [request.name],
+    _ADMIN + "CreateTopic": lambda request: [request.name],
+}
+"""The calls that need only the topics that they name. Without names, they are about all topics."""
+
+_Handler = Callable[[Any, Caller], Awaitable[Any]]
+
+
+class _Methods(dict[str, Method]):
+    """Calls ``complete`` once, when a path is first looked up that it lacks."""
+
+    def __init__(self, methods: Mapping[str, Method], complete: Callable[[], None]) -> None:
+        super().__init__(methods)
+        self._complete: Callable[[], None] | None = complete
+
+    def get(self, path: str, default: Any = None) -> Any:
+        if path not in self and self._complete is not None:
+            self._complete()
+            self._complete = None
+        return super().get(path, default)
+
+
+class FirstUse:
+    """Makes each method of ``services`` wait until the partitions that it needs are open, and adds
+    the rare services when a client first asks for one."""
+
+    def __init__(self, controller: Controller, services: Services) -> None:
+        self._controller = controller
+        self._services = services
+        self._is_deferring = bool(controller.deferred)
+        self._guard(services.methods.values())
+        services.methods = _Methods(services.methods, self._add_rare_services)
+
+    def _add_rare_services(self) -> None:
+        methods = self._services.methods
+        before = set(methods)
+        self._services.add_rare_services()
+        self._guard(method for path, method in methods.items() if path not in before)
+
+    def _guard(self, methods: Iterable[Method]) -> None:
+        for method in methods:
+            if not method.is_stream and not method.path.startswith(_SERVICES_WITH_ROUTES):
+                method.handler = partial(self._open_and_call, method.path, method.handler)
+
+    async def open_all_later(self) -> None:
+        if self._is_deferring:
+            await asyncio.sleep(OPEN_ALL_AFTER_S)
+            await self._open_all()
+
+    async def _open_and_call(self, path: str, call: _Handler, request: Any, caller: Caller) -> Any:
+        await self._open(_TOPICS_OF_CALL[path](request) if path in _TOPICS_OF_CALL else ())
+        return await call(request, caller)
+
+    async def _open(self, names: Sequence[str]) -> None:
+        # The node itself reads topics for groups and queues.
+        if not names or any(name.startswith((GROUP_TABLE, QUEUE_TABLE)) for name in names):
+            await self._open_all()
+            return
+        metadata = self._controller.metadata
+        topics = [metadata.topic(name) for name in names if metadata.has_topic(name)]
+        await self._controller.open_partitions(_groups_of(topics))
+
+    async def _open_all(self) -> None:
+        if self._is_deferring:
+            # Also those that another call has begun to open.
+            await self._controller.open_partitions(_groups_of(self._controller.metadata.topics()))
+            self._is_deferring = False
+
+
+def _groups_of(topics: Iterable[Topic]) -> list[GroupId]:
+    return [partition.group for topic in topics for partition in topic.partitions]

@@ -1,0 +1,319 @@
+"""A cluster of one node without a network. Its data directory is that of any node."""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterable, Sequence
+from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+import quorumlog
+from quorumlog.api.services import Services
+from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.access.audit import AuditLog
+from quorumlog.broker.access.gate import Gate
+from quorumlog.broker.limits import Limits
+from quorumlog.broker.metadata.levels import NEWEST, parse_level
+from quorumlog.broker.metadata.model import LOCAL_ADDRESS
+from quorumlog.errors import OwnedByNode, QuorumlogError, Unavailable
+from quorumlog.local.node.due_work import do_due_work, partitions_to_visit
+from quorumlog.local.node.first_use import FirstUse
+from quorumlog.local.node.idle import Sleeper
+from quorumlog.local.node.last_run import LastRun, load_last_run, save_last_run
+from quorumlog.local.node.worker_share import WorkerShare
+from quorumlog.node.config import NodeConfig
+from quorumlog.node.core import Machine, NodeCore, failure_of, load_keys, replication_config
+from quorumlog.node.identity import Seat
+from quorumlog.node.storage import DataDirectory, unusable
+from quorumlog.ports import Member, MemberState
+from quorumlog.protocol.releases import Level
+from quorumlog.replication.config import ReplicationConfig
+from quorumlog.replication.core.members import Members
+from quorumlog.runtime.system import ThreadWorker
+from quorumlog.types import NodeId
+
+if TYPE_CHECKING:
+    from quorumlog.node.metrics.node_metrics import NodeMetrics
+    from quorumlog.node.metrics.problems import Reports
+
+_OWN_LOOP_FLUSH_S: Final = 0.004
+"""Without peers, a flush in the event loop delays no heartbeat. And while the programs keep all
+cores busy, even a flush to a fast disk takes more than the usual limit (decision 0080)."""
+_SCRUB_AFTER_S: Final = 60.0
+_PARTITIONS_S: Final = 0.5
+_FIRST_SETTINGS: Final = metadata_pb2.SetCluster(balance=True)
+"""The directory may become the first node of a cluster. Only then does it keep deleted topics."""
+
+
+class LocalNode:
+    """
+    Args:
+        is_read_only: append nothing to the logs but the empty batches of elections.
+        owns_loop: no other node runs in this event loop.
+        on_sleep: called when the node has been idle for some seconds.
+
+    Attributes:
+        failure: completes with the error after which the node must be closed.
+    """
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        machine: Machine,
+        *,
+        is_read_only: bool = False,
+        owns_loop: bool = False,
+        on_sleep: Callable[[], None] = lambda: None,
+    ) -> None:
+        self.failure: asyncio.Future[QuorumlogError] = asyncio.get_running_loop().create_future()
+        self._config = config
+        self._machine = machine
+        self._is_read_only = is_read_only
+        self._owns_loop = owns_loop
+        self._on_sleep = on_sleep
+        self._stack = AsyncExitStack()
+        self._tasks: list[asyncio.Task[Any]] = []
+        self._metrics: NodeMetrics | None = None
+        self._last_run: LastRun | None = None
+        self._is_ready = False
+
+    async def start(self) -> None:
+        """Return when ``services`` can be called. Call :meth:`close` also if this fails.
+
+        Raises:
+            OwnedByNode: the cluster of the directory has other nodes.
+            QuorumlogError: as ``Node.start``.
+        """
+        try:
+            await self._open()
+        except OSError as error:
+            raise unusable(self._config.data_dir, error) from error
+        self._run(self.services.run())
+        interval_s = self._config.retention_interval_ms / 1000
+        sleeper = Sleeper(self.core, interval_s, self._on_sleep, is_read_only=self._is_read_only)
+        self._run(sleeper.run())
+        if self._config.scrub_bytes_s:
+            self._run(self._scrub_later())
+        ready = self._run(self._wait_ready())
+        await asyncio.wait([ready, self.failure], return_when=asyncio.FIRST_COMPLETED)
+        if self.failure.done():
+            raise self.failure.result()
+        self._is_ready = True
+
+    async def finish_due_work(self) -> None:
+        """Delete, compact and expire what is due, because the last client has left. This takes
+        about a millisecond if nothing is due. It can be cancelled, and raises nothing."""
+        if self._is_read_only or self.failure.done():
+            return
+        visited = partitions_to_visit(
+            self.core.controller.metadata,
+            since_ms=self._last_run.clock.wall_ms if self._last_run else 0,
+            now_ms=self._machine.clock.wall_ms(),
+            interval_ms=self._config.retention_interval_ms,
+        )
+        work = self._run(do_due_work(self.core, visited))
+        try:
+            await asyncio.wait([work, self.failure], return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            work.cancel()
+            self._tasks.remove(work)
+
+    async def close(self) -> None:
+        if self._is_ready:
+            self._is_ready = False
+            self._save_run(is_settled=self._is_settled())
+        for task in self._tasks:
+            task.cancel()
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+        await self._stack.aclose()
+
+    async def _open(self) -> None:
+        config, machine, stack = self._config, self._machine, self._stack
+        keys = load_keys(config)
+        data = self._data = DataDirectory.open(machine.disk, config.data_dir, "", self._new_id)
+        stack.callback(data.release)
+        for worker in machine.workers:
+            if isinstance(worker, ThreadWorker | WorkerShare):
+                stack.callback(worker.close)  # its writes end before the lock does
+        self._form_cluster()
+        identity = data.identity
+        self._name = config.name or f"node-{identity.node_id[:8]}"
+        tags = {
+            "id": identity.node_id,
+            "cluster": identity.cluster_id,
+            "rpc": LOCAL_ADDRESS,
+            "ver": quorumlog.__version__,
+        } | (machine.capacity.tags() if machine.capacity else {})
+        self._peers = peers = _NoPeers(Member(self._name, "", 0, MemberState.ALIVE, tags))
+        self.core: NodeCore = NodeCore(
+            stack,
+            config,
+            machine,
+            data,
+            keys=keys,
+            replication=self._replication_config(),
+            transport=peers,
+            membership=peers,
+            calls=peers,
+            on_event=lambda replica, event: self.core.controller.replica_event(replica, event),
+            on_failure=self._fail,
+            require_level=self._require_level,
+        )
+        controller = self.core.controller
+        audit = AuditLog((config.audit_log, machine.workers.disk) if config.audit_log else None)
+        await audit.open()
+        stack.push_async_callback(audit.close)
+        gate = Gate(controller.metadata, audit=audit)
+        stack.callback(gate.close)
+        self.services = Services(
+            self.core.broker,
+            gate,
+            Limits(max_record_bytes=config.max_record_bytes),
+            peers,
+            self._name,
+            self._problems,
+            release=quorumlog.__version__,
+            is_complete=False,
+        )
+        voters = Members((identity.node_id,))
+        last_run = self._last_run = load_last_run(machine.disk, config.data_dir)
+        last_clock = last_run.clock if last_run else None
+        await controller.start(
+            identity.cluster_id, voters, identity.first_level, _FIRST_SETTINGS, last_clock
+        )
+        self._check_alone(controller.replica.core.members.all_nodes)
+        self._defer_partitions()
+        self._save_run(is_settled=False)
+
+    def _defer_partitions(self) -> None:
+        """Leave the partitions closed until they are used. Call it before the reconcilers run.
+
+        After a crash, tables may have to complete transactions in any partition. And a node
+        recognises its bucket by the objects of all partitions."""
+        controller, last_run = self.core.controller, self._last_run
+        found_index = controller.first_last_index - 1  # this start has elected the node already
+        is_settled = last_run is not None and 0 < last_run.settled_index == found_index
+        if is_settled and not controller.has_bucket:
+            held = controller.metadata.groups_of(controller.node_id)
+            controller.deferred.update(partition.group for _, partition in held)
+        self._run(FirstUse(controller, self.services).open_all_later())
+
+    def _is_settled(self) -> bool:
+        """Whether the next node may open the partitions late."""
+        controller = self.core.controller
+        held = {each.group for _, each in controller.metadata.groups_of(controller.node_id)}
+        if self.failure.done() or held - controller.deferred - self.core.host.replicas.keys():
+            return False
+        return self.core.broker.tables.has_delivered_all()
+
+    def _save_run(self, *, is_settled: bool) -> None:
+        if not self._is_read_only:
+            controller = self.core.controller
+            index = controller.replica.log.last_index if is_settled else 0
+            run = LastRun(controller.lone_clock.state(), index)
+            save_last_run(self._machine.disk, self._config.data_dir, run)
+
+    def _replication_config(self) -> ReplicationConfig:
+        config = replication_config(self._config)
+        if self._owns_loop:
+            config = replace(config, loop_flush_s=_OWN_LOOP_FLUSH_S)
+        return replace(config, is_alone=True, is_read_only=self._is_read_only)
+
+    def _form_cluster(self) -> None:
+        identity = self._data.identity
+        seats = identity.accepted.seats if identity.accepted else identity.voters
+        self._check_alone([seat.node_id for seat in seats])
+        if not identity.cluster_id:
+            # `quorumlog serve` completes the seat.
+            seats = (Seat(identity.node_id, "", ""),)
+            formed = replace(identity, cluster_id=self._new_id(), voters=seats, accepted=None)
+            initial = self._config.initial_feature_level
+            level = parse_level(initial) if initial else NEWEST
+            self._data.save(replace(formed, level=level, first_level=level))
+
+    def _check_alone(self, nodes: Iterable[NodeId]) -> None:
+        if any(node != self._data.identity.node_id for node in nodes):
+            raise OwnedByNode(
+                f"{self._config.data_dir} belongs to a cluster of several nodes: run "
+                "`quorumlog serve` on it, and connect to quorumlog://HOST:PORT"
+            )
+
+    def _new_id(self) -> str:
+        return f"{self._machine.rng.getrandbits(128):032x}"
+
+    async def _wait_ready(self) -> None:
+        """A client would wait for partitions too, but in longer steps."""
+        controller = self.core.controller
+        await controller.wait_applied(self._is_registered)
+        held = (each.group for _, each in controller.metadata.groups_of(controller.node_id))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_PARTITIONS_S):
+                await controller.open_partitions(
+                    [it for it in held if it not in controller.deferred]
+                )
+
+    def _is_registered(self) -> bool:
+        controller = self.core.controller
+        is_known = self._is_read_only or controller.metadata.node(controller.node_id) is not None
+        return controller.caught_up and controller.replica.serving and is_known
+
+    async def _require_level(self, level: Level) -> None:
+        if level > self._data.identity.level:
+            try:
+                self._data.save(replace(self._data.identity, level=level))
+            except OSError as error:
+                raise unusable(self._config.data_dir, error) from error
+
+    async def _scrub_later(self) -> None:
+        await self.core.host.idleness.routine_sleep(_SCRUB_AFTER_S)
+        self.core.scrub(self._stack)
+
+    async def _problems(self, nodes: Sequence[NodeId]) -> "Reports":
+        if self._metrics is None:
+            # Here, because few programs ask for the status.
+            from quorumlog.node.metrics.node_metrics import NodeMetrics
+
+            self._metrics = NodeMetrics(
+                name=self._name,
+                config=self._config,
+                core=self.core,
+                machine=self._machine,
+                requests=self.services.requests,
+                is_ready=lambda: True,
+                calls=self._peers,
+            )
+            self._stack.push_async_callback(self._metrics.close)
+        return await self._metrics.problems.of_nodes(nodes)
+
+    def _run(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
+        def ended(task: "asyncio.Task[Any]") -> None:
+            if not task.cancelled() and (error := task.exception()) is not None:
+                self._fail(error)
+
+        self._tasks.append(task := asyncio.create_task(work))
+        task.add_done_callback(ended)
+        return task
+
+    def _fail(self, error: BaseException) -> None:
+        if not self.failure.done():
+            self.failure.set_result(failure_of(error))
+
+
+class _NoPeers:
+    """The transport, the membership and the calls of a node that has no peers."""
+
+    def __init__(self, own: Member) -> None:
+        self._own = own
+
+    def members(self) -> list[Member]:
+        return [self._own]
+
+    def _ignore(self, *arguments: Any, **named: Any) -> None:
+        pass
+
+    async def _refuse(self, *arguments: Any, **named: Any) -> NoReturn:
+        raise Unavailable("this node has no network")
+
+    send = on_message = on_change = set_tags = _ignore
+    propose = require_level = replacements = led_groups = replica_states = identify = _refuse
+    call_log = call_tables = call_quotas = await_change = backlogs = problems = usage = _refuse

@@ -1,0 +1,1 @@
+"""How a node forms or joins a cluster, and what it tells the other nodes about itself."""

@@ -1,0 +1,1 @@
+"""The ports on which a node serves clients, and the callers that they admit."""

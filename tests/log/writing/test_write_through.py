@@ -1,0 +1,145 @@
+"""Appends without an fdatasync that one thread writes at once, without group commit."""
+
+import errno
+from dataclasses import replace
+from pathlib import Path
+from random import Random
+from threading import Event, Thread
+
+import pytest
+
+import quorumlog
+from quorumlog.embedded import EmbeddedLog
+from quorumlog.errors import DiskFull, LogFenced, WrongExpectedOffset
+from quorumlog.log.config import LogConfig
+from quorumlog.log.format.batch import Draft
+from quorumlog.log.log import Log
+from sim.disk import SimDisk
+from sim.storage.batches import FixedClock
+
+DIRECTORY = "data"
+CONFIG = LogConfig(segment_bytes=4096, index_interval_bytes=1024, fsync="never")
+
+
+def started(disk: SimDisk, config: LogConfig = CONFIG) -> EmbeddedLog:
+    """A log whose next small append needs only one write."""
+    log = EmbeddedLog(disk, DIRECTORY, config, FixedClock())
+    log.append(b"first")
+    return log
+
+
+def values(log: EmbeddedLog) -> list[bytes | None]:
+    return [record.value for record in log.read()]
+
+
+def files(disk: SimDisk) -> dict[str, bytes]:
+    return {name: disk.content(f"{DIRECTORY}/{name}") for name in disk.list_directory(DIRECTORY)}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("tail_cache_bytes", [0, 1 << 20])
+def test_the_files_are_those_that_group_commit_writes(
+    monkeypatch: pytest.MonkeyPatch, tail_cache_bytes: int
+) -> None:
+    def history() -> list[object]:
+        disk, chosen = SimDisk(Random(1)), Random(2)
+        log = started(disk, replace(CONFIG, tail_cache_bytes=tail_cache_bytes))
+        states: list[object] = []
+        for number in range(150):
+            offset = log.append(chosen.randbytes(chosen.choice((0, 10, 100, 700))))
+            if number % 7 == 0:
+                log.append_batch([b"a", (b"key", None)])
+            if number % 40 == 39:
+                log.flush()
+            if number == 100:
+                log.delete_before(50)
+            states.append((list(log.read(offset)), log.source.commit_floor, hash(str(files(disk)))))
+        states.append(list(log.read()))
+        log.close()
+        return [*states, files(disk)]
+
+    written_through = history()
+    monkeypatch.setattr(Log, "write_through", lambda log, draft: None)
+    assert written_through == history()
+
+
+def test_only_a_batch_that_needs_nothing_but_a_write_is_written_through() -> None:
+    disk, clock = SimDisk(Random(1)), FixedClock()
+    log = Log.open(disk, DIRECTORY, replace(CONFIG, fsync="interval"), clock)
+    draft = Draft.of(b"body", 1)
+
+    def append_pending() -> None:
+        log.append([draft.stamp(log.next_index, 1, log.end_offset, 2_000)])
+
+    assert log.write_through(draft) is None
+    append_pending()
+    log.flush()
+    changes = disk.changes
+    header = log.write_through(draft)
+    assert header is not None
+    assert (header.index, header.base_offset, header.timestamp_ms) == (2, 1, 2_000)
+    assert (log.durable_index, log.commit_floor, disk.changes) == (2, 2, changes + 1)
+    assert log.write_through(Draft.of(bytes(4096), 1)) is None
+    append_pending()
+    assert log.write_through(draft) is None
+    log.flush()
+    clock.now_s += 1
+    assert log.write_through(draft) is None, "a sync is due"
+    assert log.last_index == 3
+
+
+def test_the_expected_end_is_checked() -> None:
+    log = started(SimDisk(Random(1)))
+    with pytest.raises(WrongExpectedOffset):
+        log.append(b"refused", expected_end=0)
+    assert log.append(b"second", expected_end=1) == 1
+
+
+def test_a_failed_write_fences_the_log() -> None:
+    disk = SimDisk(Random(1))
+    log = started(disk)
+    disk.fail_at(1)
+    for _ in range(2):
+        with pytest.raises(LogFenced, match="a write failed"):
+            log.append(b"lost")
+
+
+def test_an_append_to_a_full_disk_is_rolled_back() -> None:
+    disk = SimDisk(Random(1))
+    log = started(disk)
+    disk.fail_at(1, errno.ENOSPC)
+    with pytest.raises(DiskFull, match="rolled back"):
+        log.append(b"refused")
+    assert log.append(b"second") == 1
+    log.flush()
+    disk.crash()
+    assert values(EmbeddedLog(disk, DIRECTORY, CONFIG, FixedClock())) == [b"first", b"second"]
+
+
+def test_a_reader_at_the_end_gets_the_record() -> None:
+    log = started(SimDisk(Random(1)))
+    read: list[bytes | None] = []
+    reader = Thread(target=lambda: read.append(next(log.read(1, follow=True)).value), daemon=True)
+    reader.start()
+    while not log.commits.followers:
+        Event().wait(0.001)
+    log.append(b"second")
+    reader.join()
+    assert read == [b"second"]
+
+
+def test_threads_get_the_offsets_of_their_records(tmp_path: Path) -> None:
+    appended: dict[int, bytes] = {}
+
+    def append(thread: int) -> None:
+        for number in range(300):
+            value = b"%d %d" % (thread, number)
+            appended[log.append(value)] = value
+
+    with quorumlog.open(tmp_path, fsync="never", segment_bytes=20_000) as log:
+        threads = [Thread(target=append, args=(number,)) for number in range(4)]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+        assert values(log) == [appended[offset] for offset in range(1200)]
