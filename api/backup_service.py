@@ -15,7 +15,7 @@ from quorumlog.errors import InvalidArgument, ProtocolError, StorageError, Wrong
 from quorumlog.log.format.batch import ENCRYPTED, iterate_batches
 from quorumlog.log.state_snapshot import LogOrigin, decode_snapshot, encode_snapshot
 from quorumlog.protocol._pb import backup_pb2 as pb
-from quorumlog.types import GroupId, Index, Offset, Term
+from quorumlog.types import Index, Offset, RaftGroupId, Term
 
 BACKUPS: Final = pb.DESCRIPTOR.services_by_name["Backups"]
 
@@ -61,7 +61,7 @@ class BackupService:
         self._check_cluster(request.cluster_id)
         reading = self._broker.log_reading
         read = reading.read_deleted if request.deleted else reading.read
-        part = await read(GroupId(request.group), request.index, wants_state=request.state)
+        part = await read(RaftGroupId(request.group), request.index, wants_state=request.state)
         return pb.ReadLogResponse(
             origin=origin_message(part.origin),
             last_index=part.last_index,
@@ -103,12 +103,12 @@ class BackupService:
             raise InvalidArgument(f"the request is damaged: {error}") from error
         if not request.origin.start_index or any(it.header.flags & ENCRYPTED for it in batches):
             raise InvalidArgument("a log must have an origin, and batches that are not encrypted")
-        group, origin = GroupId(request.group), origin_of(request.origin)
+        group, origin = RaftGroupId(request.group), origin_of(request.origin)
         await self._broker.staging.write(group, origin, batches, state, is_last=request.is_last)
         return pb.Done()
 
     async def ActivateTopic(self, request: pb.ActivateTopicRequest, caller: Caller) -> pb.Done:
-        await activate_topic(self._broker, request.name, GroupId(request.first_group))
+        await activate_topic(self._broker, request.name, RaftGroupId(request.first_group))
         return pb.Done()
 
     async def ListObjects(
@@ -117,7 +117,7 @@ class BackupService:
         self._check_cluster(request.cluster_id)
         reading, catalog = self._broker.object_reading, _catalog_of(request.catalog)
         try:
-            extents = await reading.extents_in(GroupId(request.group), catalog, request.page)
+            extents = await reading.extents_in(RaftGroupId(request.group), catalog, request.page)
         except UNREADABLE as error:
             return pb.ListObjectsResponse(failure=str(error))
         return pb.ListObjectsResponse(extents=encode_extents(extents))
@@ -133,7 +133,7 @@ class BackupService:
             )
         (extent,) = decode_extents(request.extent)
         try:
-            found = await reading.find(GroupId(request.group), catalog, request.number, extent)
+            found = await reading.find(RaftGroupId(request.group), catalog, request.number, extent)
             if request.check:
                 head, crc = await reading.check(found)
                 return pb.ReadObjectResponse(head=head, crc=crc, object_storage=reading.location)
@@ -157,7 +157,9 @@ class BackupService:
             raise InvalidArgument(f"the request is damaged: {error}") from error
         if not batches or any(each.header.flags & ENCRYPTED for each in batches):
             raise InvalidArgument("an object must have batches, which are not encrypted")
-        catalog = await self._broker.staging.write_object(GroupId(request.group), before, batches)
+        catalog = await self._broker.staging.write_object(
+            RaftGroupId(request.group), before, batches
+        )
         return pb.WriteObjectResponse(catalog=catalog.encode())
 
     def _check_cluster(self, cluster_id: str) -> None:

@@ -14,7 +14,7 @@ from quorumlog.broker.reports.usage import Usage
 from quorumlog.node.core import tune_garbage_collector
 from quorumlog.ports import Space
 from quorumlog.protocol.topic_config import TopicConfig
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 _TIB: Final = 1 << 40
 
@@ -43,9 +43,9 @@ CASES: Final = {
 
 def planner_of(case: Case) -> BalancePlanner:
     rng, nodes = random.Random(0), [NodeId(f"n{number}") for number in range(case.nodes)]
-    sizes: dict[NodeId, dict[GroupId, int]] = {node: {} for node in nodes}
+    sizes: dict[NodeId, dict[RaftGroupId, int]] = {node: {} for node in nodes}
     partitions = []
-    for group in map(GroupId, range(1, MAX_PARTITIONS + 1)):
+    for group in map(RaftGroupId, range(1, MAX_PARTITIONS + 1)):
         replicas = tuple(nodes[(group + at) % case.used] for at in range(3))
         partitions.append(PartitionInfo((group - 1) % case.per_topic, group, replicas))
         size_bytes = rng.randrange(1 << 24)

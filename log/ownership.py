@@ -21,7 +21,7 @@ from quorumlog.log.log import Log
 from quorumlog.log.segments.paths import LOCK_NAME, first_indexes_of, parent_of
 from quorumlog.log.state_snapshot import snapshot_index_of
 from quorumlog.ports import Disk, Lock
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 _REPLICA_FILES: Final = ("hard-state", "recovering")
 _IDENTITY_NAME: Final = "node.json"
@@ -95,7 +95,7 @@ class ReplicaOwner:
     All calls block.
     """
 
-    def __init__(self, disk: Disk, directory: str, group: GroupId, node_id: NodeId) -> None:
+    def __init__(self, disk: Disk, directory: str, group: RaftGroupId, node_id: NodeId) -> None:
         self._disk = disk
         self._directory = directory
         self._path = f"{directory}/{LOCK_NAME}"

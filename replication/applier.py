@@ -19,7 +19,7 @@ from quorumlog.replication.state_machine import StateMachine
 from quorumlog.replication.trimmer import Trimmer
 from quorumlog.replication.watermark import Watermark
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, Index, Offset
+from quorumlog.types import Index, Offset, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -49,7 +49,7 @@ class Applier:
     def __init__(
         self,
         *,
-        group: GroupId,
+        group: RaftGroupId,
         core: RaftCore,
         log: Log,
         state_machine: StateMachine,

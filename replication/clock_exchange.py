@@ -16,7 +16,7 @@ from quorumlog.replication.clocks import (
     ClusterTime,
 )
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -61,7 +61,7 @@ class ClockExchange:
         first_interval_s: float,
         neighbours: Callable[[], Sequence[NodeId]],
         has_contact: Callable[[NodeId], bool],
-        send: Callable[[NodeId, GroupId, bytes], None],
+        send: Callable[[NodeId, RaftGroupId, bytes], None],
     ) -> None:
         """Sends nothing before :meth:`start`.
 

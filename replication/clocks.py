@@ -22,9 +22,9 @@ from typing import Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError
-from quorumlog.types import Buffer, GroupId, NodeId
+from quorumlog.types import Buffer, NodeId, RaftGroupId
 
-CLOCK_GROUP: Final = GroupId((1 << 64) - 2)
+CLOCK_GROUP: Final = RaftGroupId((1 << 64) - 2)
 """No group has this number."""
 
 _VERSION: Final = 1

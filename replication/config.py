@@ -49,7 +49,7 @@ class ReplicationConfig:
     average.
 
     That saves two switches between threads. More lets a slower disk block all groups of the node.
-    0: every flush runs on the worker.
+    0: every flush runs on the executor.
     """
     slow_disk_s: float = 2.0
     """If a flush takes longer, a leader transfers its leadership to a voter whose disk was faster.

@@ -30,9 +30,9 @@ from quorumlog.ports import Clock, Disk
 from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import Histogram
-from quorumlog.types import Buffer, GroupId, NodeId
+from quorumlog.types import Buffer, NodeId, RaftGroupId
 
-DISK_GROUP: Final = GroupId((1 << 64) - 3)
+DISK_GROUP: Final = RaftGroupId((1 << 64) - 3)
 """No group has this number."""
 
 SLOW_S: Final = 0.25
@@ -164,7 +164,7 @@ class DiskLatencyMonitor:
         normal_s: float,
         clock: Clock,
         neighbours: Callable[[], Sequence[NodeId]],
-        send: Callable[[NodeId, GroupId, bytes], None],
+        send: Callable[[NodeId, RaftGroupId, bytes], None],
         probe: Callable[[], Awaitable[object]],
         idleness: Idleness,
     ) -> None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from quorumlog.errors import DiskFull
 from quorumlog.log.hard_state import HardStateFile
 from quorumlog.log.writing.flusher import Flushed
-from quorumlog.ports import Clock, Worker
+from quorumlog.ports import Clock, Executor
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.raft import Role
 from quorumlog.replication.disk_latency import MAX_SLACK_S, SLOW_S, DiskLatencyMonitor
@@ -22,7 +22,7 @@ from quorumlog.replication.persister import Outgoing, Persister
 from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.wire import encode
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, Index, NodeId
+from quorumlog.types import Index, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.replication.replica import Replica
@@ -51,19 +51,19 @@ class CoreDriver:
         hard_state_file: HardStateFile,
         config: ReplicationConfig,
         clock: Clock,
-        worker: Worker,
+        executor: Executor,
         place: FlushPlace,
         disk: DiskLatencyMonitor,
         space: SpaceMonitor,
-        send: Callable[[NodeId, GroupId, bytes], None],
+        send: Callable[[NodeId, RaftGroupId, bytes], None],
         timeout_slack_s: Callable[[], float],
-        hard_state_worker: Worker | None = None,
+        hard_state_executor: Executor | None = None,
     ) -> None:
         """``replica`` already has its group, core and log.
 
         Args:
             timeout_slack_s: gives :attr:`RaftCore.timeout_slack_s`.
-            hard_state_worker: see :class:`Persister`.
+            hard_state_executor: see :class:`Persister`.
         """
         self._replica = replica
         self._core = replica.core
@@ -76,14 +76,14 @@ class CoreDriver:
         self.persister = Persister(
             log=replica.log,
             hard_state_file=hard_state_file,
-            worker=worker,
+            executor=executor,
             place=place,
             latency=disk.latency,
             reserve=space.reserve,
             config=config,
             clock=clock,
             driver=self,
-            hard_state_worker=hard_state_worker,
+            hard_state_executor=hard_state_executor,
         )
         self._space = space
         self._full_in_a_row = 0

@@ -1,7 +1,7 @@
-"""Decides whether a flush runs in the event loop or on the worker.
+"""Decides whether a flush runs in the event loop or on the executor.
 
-The worker costs two switches between threads. On a busy machine, that is several times what a small
-write takes on a fast disk. But a flush in the event loop blocks all groups of the node.
+The executor costs two switches between threads. On a busy machine, that is several times what a
+small write takes on a fast disk. But a flush in the event loop blocks all groups of the node.
 """
 
 from typing import Final
@@ -10,8 +10,8 @@ _WEIGHT: Final = 0.125
 """The weight of the newest flush in the average."""
 _OUTLIER_FACTOR: Final = 8
 """A flush counts in the average as at most this many times the limit. So one that hung sends only
-the next few to the worker, not the next hundred. On a busy machine even the fastest disks have such
-flushes."""
+the next few to the executor, not the next hundred. On a busy machine even the fastest disks have
+such flushes."""
 _HUNG_S: Final = 0.05
 """A flush that blocks the event loop for longer than this delays heartbeats. With a disk that is
 slow now and then, the node would lose its leaderships each time."""
@@ -25,7 +25,7 @@ _MAX_PAUSE_S: Final = 60.0
 class FlushPlace:
     """One per node, because its groups share the event loop and usually the disk.
 
-    The first flush runs on the worker, because the speed of the disk is not known yet.
+    The first flush runs on the executor, because the speed of the disk is not known yet.
     """
 
     def __init__(self, limit_s: float, *, is_alone: bool = False) -> None:
@@ -34,7 +34,7 @@ class FlushPlace:
         self._limit_s = limit_s
         self._pause_factor = _PAUSE_FACTOR_ALONE if is_alone else _PAUSE_FACTOR
         self._mean_s: float | None = None
-        self._on_worker = 0
+        self._on_executor = 0
         self._paused_until_s = 0.0
         self._free_at_s = 0.0
         self._last_log_id = 0
@@ -53,7 +53,7 @@ class FlushPlace:
         """
         if self._mean_s is None or self._mean_s >= self._limit_s:
             return False
-        if self._on_worker or now_s < self._paused_until_s:
+        if self._on_executor or now_s < self._paused_until_s:
             return False
         follows_itself = unreplicated_log is not None and id(unreplicated_log) == self._last_log_id
         return follows_itself or now_s >= self._free_at_s
@@ -64,14 +64,14 @@ class FlushPlace:
         self._last_log_id = id(log)
         self._note(ended_s - began_s, ended_s)
 
-    def given_to_worker(self) -> None:
-        """A flush starts on the worker. :meth:`done_on_worker` follows."""
-        self._on_worker += 1
+    def given_to_executor(self) -> None:
+        """A flush starts on the executor. :meth:`done_on_executor` follows."""
+        self._on_executor += 1
 
-    def done_on_worker(self, took_s: float | None, ended_s: float) -> None:
+    def done_on_executor(self, took_s: float | None, ended_s: float) -> None:
         """The flush ended. ``took_s`` is None if it was not small. It excludes the time of waiting
         for a thread."""
-        self._on_worker -= 1
+        self._on_executor -= 1
         if took_s is not None:
             self._note(took_s, ended_s)
 

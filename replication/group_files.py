@@ -39,7 +39,7 @@ from quorumlog.replication.core.members import Members
 from quorumlog.replication.group_list import GroupList, groups_in
 from quorumlog.replication.saved_state import FoundStates
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, Index, NodeId, Term
+from quorumlog.types import Index, NodeId, RaftGroupId, Term
 
 ConfigEntries = tuple[tuple[Index, Members], ...]
 
@@ -92,10 +92,10 @@ class GroupFiles:
         self._node_id = node_id
         self.listed = GroupList(disk, directory)
 
-    def path_of(self, group: GroupId) -> str:
+    def path_of(self, group: RaftGroupId) -> str:
         return f"{self._directory}/{group}"
 
-    def open(self, group: GroupId, log_config: LogConfig) -> OpenedFiles:
+    def open(self, group: RaftGroupId, log_config: LogConfig) -> OpenedFiles:
         """Open the group's log and hard state, or create them.
 
         Raises:
@@ -149,7 +149,7 @@ class GroupFiles:
             removed_at(self._disk, directory),
         )
 
-    def may_have_lost_group(self, group: GroupId) -> bool:
+    def may_have_lost_group(self, group: RaftGroupId) -> bool:
         """Whether this node has no data of ``group``, but a list that was lost may have contained
         it."""
         directory = self.path_of(group)
@@ -160,7 +160,7 @@ class GroupFiles:
 
     def find_members(
         self,
-        group: GroupId,
+        group: RaftGroupId,
         log: Log,
         found: FoundStates,
         initial: Members,
@@ -207,11 +207,11 @@ class GroupFiles:
             return initial, entries
         return Members.decode(known.configuration), entries
 
-    def commit_install(self, group: GroupId) -> None:
+    def commit_install(self, group: RaftGroupId) -> None:
         """See :func:`quorumlog.log.opening.install.commit_install`."""
         commit_install(self._disk, self.path_of(group))
 
-    def start_resync(self, group: GroupId, reason: str) -> str | None:
+    def start_resync(self, group: RaftGroupId, reason: str) -> str | None:
         """See :func:`~quorumlog.replication.catch_up.resync.start_resync`."""
         directory, now_ms = self.path_of(group), self._clock.wall_ms()
         bound = self.listed.term_bound(group)
@@ -223,13 +223,13 @@ class GroupFiles:
             fallback = HardState()
         return start_resync(self._disk, directory, reason, now_ms, fallback, has_own_votes=False)
 
-    def remove_replica(self, group: GroupId, settled_index: Index) -> None:
+    def remove_replica(self, group: RaftGroupId, settled_index: Index) -> None:
         """See :func:`~quorumlog.replication.catch_up.replica_removal.remove_replica`."""
         remove_replica(self._disk, self.path_of(group), settled_index, self._clock.wall_ms())
         # The term and vote that were kept belong to this node only.
         self._owner_of(group).take()
 
-    def stored(self) -> list[GroupId]:
+    def stored(self) -> list[RaftGroupId]:
         """The groups that have data on this node, or had data that was lost and not deleted;
         sorted."""
         if self._disk.exists(self._directory):
@@ -241,7 +241,7 @@ class GroupFiles:
                     _log.warning("removed_replica_not_deleted", path=directory, error=str(error))
         return sorted({*groups_in(self._disk, self._directory), *self.listed.groups()})
 
-    def size_bytes(self, group: GroupId) -> int:
+    def size_bytes(self, group: RaftGroupId) -> int:
         """The size of the segment files of a group, which need not be open; 0 without any."""
         path = self.path_of(group)
         try:
@@ -250,13 +250,13 @@ class GroupFiles:
         except FileNotFoundError:
             return 0
 
-    def is_removed(self, group: GroupId) -> bool:
+    def is_removed(self, group: RaftGroupId) -> bool:
         """Whether only term and vote of ``group`` are left, because its replica was removed."""
         directory = self.path_of(group)
         finish_removal(self._disk, directory)
         return self._disk.exists(directory) and is_removed(self._disk, directory)
 
-    def delete(self, group: GroupId) -> None:
+    def delete(self, group: RaftGroupId) -> None:
         """Delete all data of the group, durably."""
         if self._disk.exists(self._directory):
             path = self.path_of(group)
@@ -268,10 +268,10 @@ class GroupFiles:
                     self._disk.sync_directory(self._directory)
         self.listed.forget(group)
 
-    def _owner_of(self, group: GroupId) -> ReplicaOwner:
+    def _owner_of(self, group: RaftGroupId) -> ReplicaOwner:
         return ReplicaOwner(self._disk, self.path_of(group), group, self._node_id)
 
-    def _check_is_new(self, group: GroupId) -> None:
+    def _check_is_new(self, group: RaftGroupId) -> None:
         """Raise Corrupt if the group, which has no files, was on this node before, or may have
         been."""
         bound, path = self.listed.term_bound(group), self.path_of(group)

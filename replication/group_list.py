@@ -39,14 +39,14 @@ from quorumlog.log.segments.paths import parent_of
 from quorumlog.ports import Disk
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, Term
+from quorumlog.types import RaftGroupId, Term
 
 TERMS_AHEAD: Final = 64
 """Terms between two writes of the list for a group, so that not every election needs one."""
 
 MAX_GROUPS: Final = 1 << 20
 
-UNKNOWN: Final = GroupId((1 << 64) - 1)
+UNKNOWN: Final = RaftGroupId((1 << 64) - 1)
 """``known_from`` of a list that may lack any group."""
 
 _GROUP_NAME: Final = re.compile(r"0|[1-9][0-9]{0,19}", re.ASCII)
@@ -76,21 +76,21 @@ class GroupList:
         self._lock = Lock()
         """Held only for short times, also while ``_writing`` is held, so that readers do not wait
         for writes."""
-        self._waiting: dict[GroupId, Term] = {}
+        self._waiting: dict[RaftGroupId, Term] = {}
         """Bounds for the next write, by any thread."""
         self._loaded = False
-        self._known_from = GroupId(0)
-        self._bounds: dict[GroupId, Term] = {}
+        self._known_from = RaftGroupId(0)
+        self._bounds: dict[RaftGroupId, Term] = {}
         self._is_saved = True
 
-    def term_bound(self, group: GroupId) -> Term | None:
+    def term_bound(self, group: RaftGroupId) -> Term | None:
         """The first term in which this node's replica of ``group`` cannot have voted; None:
         ``group`` is not in the list."""
         with self._lock:
             self._load()
             return self._bounds.get(group)
 
-    def may_have_lost(self, group: GroupId) -> bool:
+    def may_have_lost(self, group: RaftGroupId) -> bool:
         """Whether ``group`` may have been on this node although the list does not contain it."""
         with self._lock:
             self._load()
@@ -103,13 +103,13 @@ class GroupList:
             self._load()
             return self._known_from == 0
 
-    def groups(self) -> list[GroupId]:
+    def groups(self) -> list[RaftGroupId]:
         """The groups in the list, sorted."""
         with self._lock:
             self._load()
             return sorted(self._bounds)
 
-    def expect(self, group: GroupId) -> None:
+    def expect(self, group: RaftGroupId) -> None:
         """Add ``group``, whose first segment is durable, with the next write for any group.
 
         Then groups that are created together need few writes for their first terms.
@@ -117,7 +117,7 @@ class GroupList:
         with self._lock:
             self._waiting[group] = Term(TERMS_AHEAD)
 
-    def cover(self, group: GroupId, term: Term) -> None:
+    def cover(self, group: RaftGroupId, term: Term) -> None:
         """Add ``group`` with a bound above ``term``. To be called before a vote or an
         acknowledgement in that term. Durable when it returns.
 
@@ -141,11 +141,11 @@ class GroupList:
                 bounds = {**self._bounds, **waiting, group: bound}
             self._change(bounds, self._known_from)
 
-    def _covers(self, group: GroupId, term: Term) -> bool:
+    def _covers(self, group: RaftGroupId, term: Term) -> bool:
         """Whether ``term`` is below the durable bound. Requires ``_lock``."""
         return self._is_saved and self._bounds.get(group, 0) > term
 
-    def forget(self, group: GroupId) -> None:
+    def forget(self, group: RaftGroupId) -> None:
         """Remove ``group``, which was deleted by a command with its directory. Raises as
         :meth:`cover`."""
         with self._writing:
@@ -157,7 +157,7 @@ class GroupList:
                 left = {each: bound for each, bound in self._bounds.items() if each != group}
             self._change(left, self._known_from)
 
-    def set_known_from(self, group: GroupId) -> None:
+    def set_known_from(self, group: RaftGroupId) -> None:
         """No group from this number on was on this node before the list was lost.
 
         Does nothing if the list is complete, or has a lower number already. Raises as
@@ -177,7 +177,7 @@ class GroupList:
             is_complete: no other group was ever on this node.
         """
         with self._writing:
-            self._change(self._found(), GroupId(0) if is_complete else UNKNOWN)
+            self._change(self._found(), RaftGroupId(0) if is_complete else UNKNOWN)
 
     def _load(self) -> None:
         """Read the list, once. Requires ``_lock``."""
@@ -189,13 +189,13 @@ class GroupList:
             self._bounds = self._found()
             # Without a list and without any group, this node is new.
             is_new = isinstance(error, FileNotFoundError) and not self._bounds
-            self._known_from = GroupId(0) if is_new else UNKNOWN
+            self._known_from = RaftGroupId(0) if is_new else UNKNOWN
             if not is_new:
                 _log.error("group_list_lost", path=self._path, error=str(error))
             self._is_saved = is_new
         self._loaded = True
 
-    def _read(self) -> tuple[GroupId, dict[GroupId, Term]]:
+    def _read(self) -> tuple[RaftGroupId, dict[RaftGroupId, Term]]:
         file = self._disk.open_readonly(self._path)
         try:
             size_bytes = min(file.size_bytes(), _START.size + _HEAD.size + MAX_GROUPS * _ENTRY.size)
@@ -204,7 +204,7 @@ class GroupList:
             file.close()
         return decode_list(raw)
 
-    def _found(self) -> dict[GroupId, Term]:
+    def _found(self) -> dict[RaftGroupId, Term]:
         """The groups that have a directory, with bounds above their present terms.
 
         A group with a damaged term and vote is not listed, because its bound is not known.
@@ -219,7 +219,7 @@ class GroupList:
             found[group] = Term(state.term + TERMS_AHEAD)
         return found
 
-    def _change(self, bounds: dict[GroupId, Term], known_from: GroupId) -> None:
+    def _change(self, bounds: dict[RaftGroupId, Term], known_from: RaftGroupId) -> None:
         """Write the list. It is used once it is durable. Requires ``_writing``."""
         draft = f"{self._path}.new"
         try:
@@ -245,7 +245,7 @@ def list_path_of(groups_directory: str) -> str:
     return f"{groups_directory}.list"
 
 
-def groups_in(disk: Disk, groups_directory: str) -> list[GroupId]:
+def groups_in(disk: Disk, groups_directory: str) -> list[RaftGroupId]:
     """The groups that have a directory in ``groups_directory``, sorted.
 
     Only names that a node creates count, so neither ``007`` nor numbers that no group can have.
@@ -254,16 +254,16 @@ def groups_in(disk: Disk, groups_directory: str) -> list[GroupId]:
         return []
     names = disk.list_directory(groups_directory)
     numbers = (int(name) for name in names if _GROUP_NAME.fullmatch(name))
-    return sorted(GroupId(number) for number in numbers if number < UNKNOWN)
+    return sorted(RaftGroupId(number) for number in numbers if number < UNKNOWN)
 
 
-def encode_list(known_from: GroupId, bounds: dict[GroupId, Term]) -> bytes:
+def encode_list(known_from: RaftGroupId, bounds: dict[RaftGroupId, Term]) -> bytes:
     entries = (_ENTRY.pack(group, bounds[group]) for group in sorted(bounds))
     checked = b"".join((_HEAD.pack(known_from, len(bounds)), *entries))
     return _START.pack(_MAGIC, crc32c(checked)) + checked
 
 
-def decode_list(raw: bytes) -> tuple[GroupId, dict[GroupId, Term]]:
+def decode_list(raw: bytes) -> tuple[RaftGroupId, dict[RaftGroupId, Term]]:
     """Decode ``known_from`` and the bounds of the terms.
 
     Raises:
@@ -279,6 +279,6 @@ def decode_list(raw: bytes) -> tuple[GroupId, dict[GroupId, Term]]:
     entries = checked[_HEAD.size :]
     if len(entries) != count * _ENTRY.size:
         raise ProtocolError(f"{count} groups in {len(entries)} bytes")
-    return GroupId(known_from), {
-        GroupId(group): Term(bound) for group, bound in _ENTRY.iter_unpack(entries)
+    return RaftGroupId(known_from), {
+        RaftGroupId(group): Term(bound) for group, bound in _ENTRY.iter_unpack(entries)
     }

@@ -11,7 +11,7 @@ from quorumlog.errors import Closed, Corrupt, InvariantViolation, StorageError
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.log import LogConfig
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.ports import Clock, ClockReading, Disk, PeerTransport, Space, Worker
+from quorumlog.ports import Clock, ClockReading, Disk, Executor, PeerTransport, Space
 from quorumlog.replication.catch_up.clean_points import FIRST_CLEAN_TYPE, CleanPoints
 from quorumlog.replication.catch_up.messages import FIRST_TYPE, is_repair_message
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
@@ -42,14 +42,14 @@ from quorumlog.replication.space_monitor import SPACE_GROUP, SpaceMonitor
 from quorumlog.replication.state_machine import Compacting, StateMachine
 from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import METADATA_GROUP, GroupId, Index, NodeId
+from quorumlog.types import METADATA_GROUP, Index, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.log.cleaning.compaction import Compactor
     from quorumlog.log.cleaning.compaction_pass import OnRemoved
 
 HARD_STATE_THREADS: Final = 4
-"""Threads that save terms and votes, in addition to those of the worker for everything else."""
+"""Threads that save terms and votes, in addition to those of the executor for everything else."""
 
 _log = get_logger(__name__)
 
@@ -78,28 +78,28 @@ class GroupHost:
         directory: str,
         disk: Disk,
         clock: Clock,
-        worker: Worker,
+        executor: Executor,
         transport: PeerTransport,
         rng: random.Random,
         config: ReplicationConfig | None = None,
         events: Callable[[Replica, Event], None] = lambda replica, event: None,
-        hard_state_worker: Worker | None = None,
+        hard_state_executor: Executor | None = None,
     ) -> None:
-        """``hard_state_worker`` saves terms and votes, so that they do not wait behind the flushes
-        of all groups; None: ``worker`` does."""
+        """``hard_state_executor`` saves terms and votes, so that they do not wait behind the
+        flushes of all groups; None: ``executor`` does."""
         self.node_id = node_id
         self.counts = HostCounts()
-        self.replicas: dict[GroupId, Replica] = {}
+        self.replicas: dict[RaftGroupId, Replica] = {}
         self._files = GroupFiles(disk, directory, clock, node_id)
         self._disk = self.disk = disk
         self._directory = directory
         self._has_spare_handles = True
-        self.worker = worker
+        self.executor = executor
         self._config = config or ReplicationConfig()
         self._events = events
         self._closed = False
-        self._specs: dict[GroupId, GroupSpec] = {}
-        self._locks: dict[GroupId, asyncio.Lock] = {}
+        self._specs: dict[RaftGroupId, GroupSpec] = {}
+        self._locks: dict[RaftGroupId, asyncio.Lock] = {}
         self._reopener = Reopener(
             replicas=self.replicas,
             lock_of=self._lock_of,
@@ -139,7 +139,7 @@ class GroupHost:
             neighbours=self._quiescer.neighbours,
             send=transport.send,
             # It writes to the file that only reserves space.
-            probe=lambda: worker.run(partial(write_something, disk, f"{directory}.reserve")),
+            probe=lambda: executor.run(partial(write_something, disk, f"{directory}.reserve")),
             idleness=self.idleness,
         )
         self.space = SpaceMonitor(
@@ -149,7 +149,7 @@ class GroupHost:
             grows=self._config.is_alone,
             retry_s=self._config.disk_full_retry_s,
             clock=clock,
-            worker=worker,
+            executor=executor,
             replicas=self.replicas,
             send=transport.send,
             reopen=lambda replica: self._reopener.begin(replica, _nothing),
@@ -161,7 +161,7 @@ class GroupHost:
             replicas=self.replicas,
             disk=disk,
             clock=clock,
-            worker=worker,
+            executor=executor,
             pacer=pacer,
             rng=rng,
             send=transport.send,
@@ -174,7 +174,7 @@ class GroupHost:
             files=self._files,
             disk=disk,
             clock=self.clock,
-            worker=worker,
+            executor=executor,
             send=transport.send,
             rng=rng,
             config=self._config,
@@ -182,7 +182,7 @@ class GroupHost:
             last_contact_at=self._quiescer.last_contact_at,
             timeout_slack_s=self._quiescer.timeout_slack_s,
             disk_monitor=self.disk_monitor,
-            hard_state_worker=hard_state_worker,
+            hard_state_executor=hard_state_executor,
             is_closing=lambda: self._closed,
             space=self.space,
             on_event=self._report,
@@ -263,12 +263,12 @@ class GroupHost:
         """The newest reading of the clocks of each node that shares groups with this one."""
         return self._clocks.readings
 
-    def leaderless(self) -> list[GroupId]:
+    def leaderless(self) -> list[RaftGroupId]:
         """The groups whose local replica takes part and knows no leader. Cheap if most groups are
         quiesced."""
         return self._quiescer.leaderless()
 
-    def inactive(self) -> dict[GroupId, str]:
+    def inactive(self) -> dict[RaftGroupId, str]:
         """The groups whose local replica is open but takes no part, with the reasons. Checks all
         groups."""
         return {
@@ -312,7 +312,7 @@ class GroupHost:
         """Of the file system with the groups. Blocks."""
         return self._disk.space(self._directory)
 
-    def path_of(self, group: GroupId) -> str:
+    def path_of(self, group: RaftGroupId) -> str:
         return self._files.path_of(group)
 
     def create_compactor(
@@ -339,7 +339,7 @@ class GroupHost:
 
     async def open_group(
         self,
-        group: GroupId,
+        group: RaftGroupId,
         members: Members,
         state_machine: StateMachine,
         log_config: LogConfig,
@@ -378,10 +378,12 @@ class GroupHost:
                 replica.campaign()
             return replica
 
-    def _lock_of(self, group: GroupId) -> asyncio.Lock:
+    def _lock_of(self, group: RaftGroupId) -> asyncio.Lock:
         return self._locks.setdefault(group, asyncio.Lock())
 
-    async def _open(self, group: GroupId, spec: GroupSpec, machine_state: MachineState) -> Replica:
+    async def _open(
+        self, group: RaftGroupId, spec: GroupSpec, machine_state: MachineState
+    ) -> Replica:
         replica = await self._opener.open(group, spec, machine_state)
         self.replicas[group] = replica
         self._quiescer.opened(replica)
@@ -402,7 +404,7 @@ class GroupHost:
 
     # -- opening again -------------------------------------------------------------------------
 
-    def report_damage(self, group: GroupId, error: Corrupt) -> bool:
+    def report_damage(self, group: RaftGroupId, error: Corrupt) -> bool:
         """A reader found corruption in the log of ``group``. Returns whether the replica will
         resync.
 
@@ -435,9 +437,9 @@ class GroupHost:
         )
         self._reopener.begin(replica, partial(self._decide_install, group))
 
-    async def _decide_install(self, group: GroupId) -> None:
+    async def _decide_install(self, group: RaftGroupId) -> None:
         try:
-            await self.worker.run(partial(self._files.commit_install, group))
+            await self.executor.run(partial(self._files.commit_install, group))
         except (StorageError, OSError) as error:
             # The next open finds out what is on disk. With the old log, the transfer can be
             # repeated.
@@ -463,19 +465,21 @@ class GroupHost:
             raise Closed("this node is closing")
         await self._resync(group, error)
 
-    async def _resync(self, group: GroupId, error: Corrupt) -> None:
+    async def _resync(self, group: RaftGroupId, error: Corrupt) -> None:
         """Quarantine the closed log of ``group``. Raises as :func:`start_resync`."""
-        quarantined = await self.worker.run(partial(self._files.start_resync, group, error.damage))
+        quarantined = await self.executor.run(
+            partial(self._files.start_resync, group, error.damage)
+        )
         if quarantined is None:
             _log.error("missing_log_replaced", group=group, error=error.damage)
         else:
             _log.error("damaged_log_set_aside", group=group, path=quarantined, error=error.damage)
 
-    async def _reopen(self, group: GroupId, carried: StateSnapshot | None) -> None:
+    async def _reopen(self, group: RaftGroupId, carried: StateSnapshot | None) -> None:
         await self._open_or_resync(group, self._specs[group], carried)
 
     async def _open_or_resync(
-        self, group: GroupId, spec: GroupSpec, carried: StateSnapshot | None
+        self, group: RaftGroupId, spec: GroupSpec, carried: StateSnapshot | None
     ) -> Replica:
         machine_state = MachineState(carried)
         try:
@@ -495,13 +499,13 @@ class GroupHost:
 
     # -- files ---------------------------------------------------------------------------------
 
-    async def close_group(self, group: GroupId) -> None:
+    async def close_group(self, group: RaftGroupId) -> None:
         """Close the group. Raises the error of the log's last flush, but the group is closed all
         the same."""
         async with self._lock_of(group):
             await self._close_group(group)
 
-    async def _close_group(self, group: GroupId) -> None:
+    async def _close_group(self, group: RaftGroupId) -> None:
         replica = self.replicas.get(group)
         if replica is None:
             return
@@ -515,19 +519,19 @@ class GroupHost:
             raise
         self.replicas.pop(group, None)
 
-    async def stored_groups(self) -> list[GroupId]:
+    async def stored_groups(self) -> list[RaftGroupId]:
         """The groups that this node has data of, open or not, or had data of and lost it;
         sorted."""
-        return await self.worker.run(self._files.stored)
+        return await self.executor.run(self._files.stored)
 
-    async def stored_bytes(self, groups: Sequence[GroupId]) -> int:
+    async def stored_bytes(self, groups: Sequence[RaftGroupId]) -> int:
         """The size of the segment files of these groups, open or not. Raises OSError."""
-        return await self.worker.run(lambda: sum(map(self._files.size_bytes, groups)))
+        return await self.executor.run(lambda: sum(map(self._files.size_bytes, groups)))
 
     async def has_incomplete_group_list(self) -> bool:
         """Whether the list of this node's groups was lost. A group without a directory may have
         been here before that, and stays closed. See :meth:`set_groups_known_from`."""
-        return await self.worker.run(lambda: not self._files.listed.is_complete)
+        return await self.executor.run(lambda: not self._files.listed.is_complete)
 
     @property
     def is_group_list_complete(self) -> bool:
@@ -535,21 +539,21 @@ class GroupHost:
         was opened."""
         return self._files.listed.is_complete
 
-    async def may_have_lost_group(self, group: GroupId) -> bool:
+    async def may_have_lost_group(self, group: RaftGroupId) -> bool:
         """Whether this node has no data of ``group``, but may have had some, because its list of
         groups was lost. Not for open groups."""
-        return await self.worker.run(partial(self._files.may_have_lost_group, group))
+        return await self.executor.run(partial(self._files.may_have_lost_group, group))
 
-    async def set_groups_known_from(self, group: GroupId) -> None:
+    async def set_groups_known_from(self, group: RaftGroupId) -> None:
         """Groups from this number on were created after the list was lost, so they were not here
         before.
 
         Raises DiskFull, OSError.
         """
-        await self.worker.run(partial(self._files.listed.set_known_from, group))
+        await self.executor.run(partial(self._files.listed.set_known_from, group))
 
     async def remove_replica(
-        self, group: GroupId, settled_without: Callable[[Replica], Index | None]
+        self, group: RaftGroupId, settled_without: Callable[[Replica], Index | None]
     ) -> bool:
         """Close the group and delete its data, except term and vote: the replica may be added
         again.
@@ -576,23 +580,23 @@ class GroupHost:
                 await self._close_group(group)
             except StorageError as error:
                 _log.warning("group_closed_unflushed", group=group, error=str(error))
-            await self.worker.run(partial(self._files.remove_replica, group, settled_index))
+            await self.executor.run(partial(self._files.remove_replica, group, settled_index))
             self._specs.pop(group, None)
         _log.info("replica_removed", group=group)
         return True
 
-    async def is_replica_removed(self, group: GroupId) -> bool:
+    async def is_replica_removed(self, group: RaftGroupId) -> bool:
         """Whether only term and vote of ``group`` are on disk. The group must not be open.
 
         Raises StorageError, OSError: the directory cannot be read.
         """
-        return await self.worker.run(partial(self._files.is_removed, group))
+        return await self.executor.run(partial(self._files.is_removed, group))
 
-    async def delete_group(self, group: GroupId) -> None:
+    async def delete_group(self, group: RaftGroupId) -> None:
         """Close the group and delete its data. Only for a group whose deletion was committed."""
         async with self._lock_of(group):
             await self._close_group(group)
-            await self.worker.run(partial(self._files.delete, group))
+            await self.executor.run(partial(self._files.delete, group))
             self._specs.pop(group, None)
 
     remove_group = delete_group
@@ -615,7 +619,7 @@ class GroupHost:
         self._quiescer.close()
         await self.space.close()
 
-    def _receive(self, sender: NodeId, group: GroupId, payload: memoryview) -> None:
+    def _receive(self, sender: NodeId, group: RaftGroupId, payload: memoryview) -> None:
         replica = self.replicas.get(group)
         if replica is not None:
             if not payload or payload[0] < FIRST_TYPE:

@@ -10,7 +10,7 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Closed, Corrupt, StorageError
 from quorumlog.log.log import Log, LogConfig
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.ports import Clock, Disk, Worker
+from quorumlog.ports import Clock, Disk, Executor
 from quorumlog.replication.catch_up.catch_up import CatchUp
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.config import ReplicationConfig
@@ -25,7 +25,7 @@ from quorumlog.replication.saved_state import FoundStates, MachineState, StateSa
 from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.state_machine import StateMachine
 from quorumlog.runtime.cancellation import finish
-from quorumlog.types import GroupId, Index, NodeId
+from quorumlog.types import Index, NodeId, RaftGroupId
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,15 +47,15 @@ class Opener:
         files: GroupFiles,
         disk: Disk,
         clock: Clock,
-        worker: Worker,
-        send: Callable[[NodeId, GroupId, bytes], None],
+        executor: Executor,
+        send: Callable[[NodeId, RaftGroupId, bytes], None],
         rng: random.Random,
         config: ReplicationConfig,
         pacer: CatchUpPacer,
         last_contact_at: Callable[[NodeId | None], float | None],
         timeout_slack_s: Callable[[], float],
         disk_monitor: DiskLatencyMonitor,
-        hard_state_worker: Worker | None,
+        hard_state_executor: Executor | None,
         is_closing: Callable[[], bool],
         space: SpaceMonitor,
         on_event: Callable[[Replica, Event], None],
@@ -71,7 +71,7 @@ class Opener:
         self._files = files
         self._disk = disk
         self._clock = clock
-        self._worker = worker
+        self._executor = executor
         self._send = send
         self._rng = rng
         self._config = config
@@ -80,14 +80,16 @@ class Opener:
         self._last_contact_at = last_contact_at
         self._timeout_slack_s = timeout_slack_s
         self._disk_monitor = disk_monitor
-        self._hard_state_worker = hard_state_worker
+        self._hard_state_executor = hard_state_executor
         self._is_closing = is_closing
         self._space = space
         self._on_event = on_event
         self._on_damage = on_damage
         self._install = install
 
-    async def open(self, group: GroupId, spec: GroupSpec, machine_state: MachineState) -> Replica:
+    async def open(
+        self, group: RaftGroupId, spec: GroupSpec, machine_state: MachineState
+    ) -> Replica:
         """Open the group's log, or create it. ``machine_state`` is updated with the restored state.
 
         Raises:
@@ -98,7 +100,7 @@ class Opener:
         taken: list[OpenedFiles] = []
         try:
             # A node with a full disk has to open its groups, because only they can free space.
-            opening = self._worker.run(partial(self._space.reserve.covering, open_files))
+            opening = self._executor.run(partial(self._space.reserve.covering, open_files))
             opened = await finish(opening, taken.append)
             found, members, configurations = await self._read(
                 group, spec, opened.log, machine_state
@@ -114,7 +116,7 @@ class Opener:
         return self._make_replica(group, spec, opened, found, members, configurations)
 
     async def _read(
-        self, group: GroupId, spec: GroupSpec, log: Log, machine_state: MachineState
+        self, group: RaftGroupId, spec: GroupSpec, log: Log, machine_state: MachineState
     ) -> tuple[FoundStates, Members, ConfigEntries]:
         """Find the saved states and the configurations that belong to ``log``."""
         if log.recovery.was_created:
@@ -124,11 +126,11 @@ class Opener:
             disk=self._disk,
             directory=self._files.path_of(group),
             log=log,
-            worker=self._worker,
+            executor=self._executor,
             state_machine=spec.state_machine,
             machine_state=machine_state,
         )
-        members, configurations = await self._worker.run(
+        members, configurations = await self._executor.run(
             partial(
                 self._files.find_members,
                 group,
@@ -143,7 +145,7 @@ class Opener:
 
     def _make_replica(
         self,
-        group: GroupId,
+        group: RaftGroupId,
         spec: GroupSpec,
         opened: OpenedFiles,
         found: FoundStates,
@@ -170,7 +172,7 @@ class Opener:
             group=group,
             disk=self._disk,
             directory=self._files.path_of(group),
-            worker=self._worker,
+            executor=self._executor,
             reserve=self._space.reserve,
             state_machine=state_machine,
             interval_bytes=self._config.state_interval_bytes,
@@ -193,7 +195,7 @@ class Opener:
             saver=saver,
             config=self._config,
             clock=self._clock,
-            worker=self._worker,
+            executor=self._executor,
             place=self._place,
             disk=self._disk_monitor,
             space=self._space,
@@ -203,7 +205,7 @@ class Opener:
             timeout_slack_s=self._timeout_slack_s,
             catch_up=partial(self._catch_up_of, opened.removed_at),
             on_damage=self._on_damage,
-            hard_state_worker=self._hard_state_worker,
+            hard_state_executor=self._hard_state_executor,
         )
 
     def _catch_up_of(self, removed_at: Index | None, replica: Replica) -> CatchUp:
@@ -213,7 +215,7 @@ class Opener:
             disk=self._disk,
             directory=self._files.path_of(replica.group),
             clock=self._clock,
-            worker=self._worker,
+            executor=self._executor,
             pacer=self._pacer,
             rng=self._rng,
             send=self._send,

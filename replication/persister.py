@@ -10,7 +10,7 @@ from quorumlog.log.format.batch import Kind
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log
 from quorumlog.log.writing.flusher import Flushed
-from quorumlog.ports import Clock, Worker
+from quorumlog.ports import Clock, Executor
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.messages import Message
 from quorumlog.replication.disk_latency import DiskLatency
@@ -28,7 +28,7 @@ class Persister:
     """Runs at most one save of term and vote at a time, and at most one flush of the log.
 
     A save does not wait for a flush, because a slow disk would delay votes by seconds. A flush
-    waits for a save, so that no batch is on disk before its term. Both run on a worker. A small
+    waits for a save, so that no batch is on disk before its term. Both run on an executor. A small
     flush runs in the event loop if ``place`` allows it.
 
     Attributes:
@@ -43,23 +43,23 @@ class Persister:
         *,
         log: Log,
         hard_state_file: HardStateFile,
-        worker: Worker,
+        executor: Executor,
         place: FlushPlace,
         latency: DiskLatency,
         reserve: SpaceReserve,
         config: ReplicationConfig,
         clock: Clock,
         driver: "CoreDriver",
-        hard_state_worker: Worker | None = None,
+        hard_state_executor: Executor | None = None,
     ) -> None:
-        """``hard_state_worker`` saves term and vote; None: ``worker`` does."""
+        """``hard_state_executor`` saves term and vote; None: ``executor`` does."""
         self.full: DiskFull | None = None
         self.has_waiting_leader = False
         self.is_only_member = False
         self._log = log
         self._hard_state_file = hard_state_file
-        self._worker = worker
-        self._hard_state_worker = hard_state_worker or worker
+        self._executor = executor
+        self._hard_state_executor = hard_state_executor or executor
         self._place = place
         self._latency = latency
         self._reserve = reserve
@@ -149,7 +149,7 @@ class Persister:
             # In the next turn of the event loop, so that the messages of this one are sent first.
             self._scheduled_flush = self._loop.call_soon(self._run_scheduled_flush)
         else:
-            self._flush_on_worker()
+            self._flush_on_executor()
 
     def flush_at_once(self) -> bool:
         """Flush now if the event loop may do it, and no message should be sent first: on a follower
@@ -166,7 +166,7 @@ class Persister:
         )
 
     def _save(self) -> None:
-        """Save term and vote on their worker."""
+        """Save term and vote on their executor."""
         hard_state, self._hard_state = self._hard_state, None
         messages, self._hard_state_messages = self._hard_state_messages, []
         if hard_state is None:
@@ -194,7 +194,7 @@ class Persister:
 
         began = self._latency.began(self._clock.monotonic_s())
         self._saving = asyncio.ensure_future(
-            self._hard_state_worker.run(
+            self._hard_state_executor.run(
                 partial(self._reserve.covering, partial(self._hard_state_file.save, hard_state))
             )
         )
@@ -215,7 +215,7 @@ class Persister:
         return flushed
 
     def _is_flush_small(self) -> bool:
-        """With other members, several batches go to the worker, because the event loop has their
+        """With other members, several batches go to the executor, because the event loop has their
         messages to handle meanwhile."""
         batches = self._log.small_flush_batches
         return batches == 1 or (batches > 1 and self.is_only_member)
@@ -233,7 +233,7 @@ class Persister:
             return
         if not self._can_flush_in_loop():
             # More batches have arrived, or another group has started a flush.
-            self._flush_on_worker()
+            self._flush_on_executor()
         elif self._flush_in_loop():
             self._driver.disk_idle()
 
@@ -254,7 +254,7 @@ class Persister:
         self._latency.record(ended_s - began_s, ended_s)
         return error is None
 
-    def _flush_on_worker(self) -> None:
+    def _flush_on_executor(self) -> None:
         messages, self._messages = self._messages, []
         is_small = self._is_flush_small()
         took_s: float | None = None
@@ -270,7 +270,7 @@ class Persister:
             self._flush = None
             now = self._clock.monotonic_s()
             self._latency.ended(began, now)
-            self._place.done_on_worker(took_s if is_small else None, now)
+            self._place.done_on_executor(took_s if is_small else None, now)
             if not done.cancelled():
                 error = done.exception()
                 flushed = done.result() if error is None else None
@@ -281,8 +281,8 @@ class Persister:
         now = self._clock.monotonic_s()
         self._slow_from_s = now + self._config.slow_disk_s
         began = self._latency.began(now)
-        self._place.given_to_worker()
-        self._flush = asyncio.ensure_future(self._worker.run(flush))
+        self._place.given_to_executor()
+        self._flush = asyncio.ensure_future(self._executor.run(flush))
         self._flush.add_done_callback(ended)
 
     async def close(self, *, usable: bool) -> None:
@@ -297,7 +297,7 @@ class Persister:
         under_way = [each for each in (self._saving, self._flush) if each is not None]
         if under_way:
             await asyncio.wait(under_way)
-        await self._worker.run(lambda: self._close_files(usable))
+        await self._executor.run(lambda: self._close_files(usable))
 
     def _close_files(self, usable: bool) -> None:
         try:

@@ -10,7 +10,7 @@ from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -28,14 +28,14 @@ class Reopener:
     def __init__(
         self,
         *,
-        replicas: Mapping[GroupId, Replica],
-        lock_of: Callable[[GroupId], asyncio.Lock],
-        reopen: Callable[[GroupId, StateSnapshot | None], Awaitable[object]],
+        replicas: Mapping[RaftGroupId, Replica],
+        lock_of: Callable[[RaftGroupId], asyncio.Lock],
+        reopen: Callable[[RaftGroupId, StateSnapshot | None], Awaitable[object]],
         retry_s: float,
     ) -> None:
         """``reopen`` opens a group whose state machine has the given state, or None. It puts the
         new replica into ``replicas``, which has the old one until then."""
-        self.failed: dict[GroupId, str] = {}
+        self.failed: dict[RaftGroupId, str] = {}
         """The groups that could not be opened again so far, with the reasons."""
         self._replicas = replicas
         self._lock_of = lock_of
@@ -96,7 +96,7 @@ class _Attempt:
         self,
         replica: Replica,
         change: Callable[[], Awaitable[None]],
-        reopen: Callable[[GroupId, StateSnapshot | None], Awaitable[object]],
+        reopen: Callable[[RaftGroupId, StateSnapshot | None], Awaitable[object]],
     ) -> None:
         self._replica = replica
         self._change = change

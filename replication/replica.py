@@ -26,7 +26,7 @@ from quorumlog.log.format.batch import HEADER_SIZE, Batch, Draft
 from quorumlog.log.hard_state import HardStateFile
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.ports import Clock, Worker
+from quorumlog.ports import Clock, Executor
 from quorumlog.replication.applier import Applier
 from quorumlog.replication.barriers import Barriers
 from quorumlog.replication.catch_up.catch_up import CatchUp
@@ -52,7 +52,7 @@ from quorumlog.replication.trimmer import Trimmer
 from quorumlog.replication.wire import decode
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import shielded
-from quorumlog.types import GroupId, Index, NodeId
+from quorumlog.types import Index, NodeId, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -63,7 +63,7 @@ class Replica:
     def __init__(
         self,
         *,
-        group: GroupId,
+        group: RaftGroupId,
         core: RaftCore,
         log: Log,
         hard_state_file: HardStateFile,
@@ -73,17 +73,17 @@ class Replica:
         saver: StateSaver,
         config: ReplicationConfig,
         clock: Clock,
-        worker: Worker,
+        executor: Executor,
         place: FlushPlace,
         disk: DiskLatencyMonitor,
         space: SpaceMonitor,
-        send: Callable[[NodeId, GroupId, bytes], None],
+        send: Callable[[NodeId, RaftGroupId, bytes], None],
         on_event: Callable[["Replica", Event], None],
         last_contact_at: Callable[[NodeId | None], float | None],
         timeout_slack_s: Callable[[], float],
         catch_up: Callable[["Replica"], CatchUp],
         on_damage: Callable[["Replica", Corrupt], None],
-        hard_state_worker: Worker | None = None,
+        hard_state_executor: Executor | None = None,
     ) -> None:
         """``state_machine`` has the state of ``restored``, or none yet.
 
@@ -122,20 +122,20 @@ class Replica:
             hard_state_file=hard_state_file,
             config=config,
             clock=clock,
-            worker=worker,
+            executor=executor,
             place=place,
             disk=disk,
             space=space,
             send=send,
             timeout_slack_s=timeout_slack_s,
-            hard_state_worker=hard_state_worker,
+            hard_state_executor=hard_state_executor,
         )
         self.trimmer = Trimmer(
             log=log,
             core=core,
             state_machine=state_machine,
             saver=saver,
-            worker=worker,
+            executor=executor,
             wake=self._driver.schedule_drain,
             failed=self._fence,
         )

@@ -23,12 +23,12 @@ from quorumlog.log.state_snapshot import (
     load_newest,
     save_snapshot,
 )
-from quorumlog.ports import Disk, Worker
+from quorumlog.ports import Disk, Executor
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.state_machine import PartwiseSnapshot, StateMachine
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, Index
+from quorumlog.types import Index, RaftGroupId
 
 _NO_BOUND: Final = (1 << 64) - 1
 
@@ -40,15 +40,15 @@ _log = get_logger(__name__)
 
 
 class StateSaver:
-    """Saves the applied state on the worker, one snapshot at a time. Called in the event loop."""
+    """Saves the applied state on the executor, one snapshot at a time. Called in the event loop."""
 
     def __init__(
         self,
         *,
-        group: GroupId,
+        group: RaftGroupId,
         disk: Disk,
         directory: str,
-        worker: Worker,
+        executor: Executor,
         reserve: SpaceReserve,
         state_machine: StateMachine,
         interval_bytes: int,
@@ -67,7 +67,7 @@ class StateSaver:
         self._group = group
         self._disk = disk
         self._directory = directory
-        self._worker = worker
+        self._executor = executor
         self._reserve = reserve
         self._state_machine = state_machine
         self._interval_bytes = interval_bytes
@@ -225,12 +225,12 @@ class StateSaver:
         save = partial(save_snapshot, self._disk, self._directory, snapshot, durable_index)
         try:
             try:
-                await self._worker.run(save)
+                await self._executor.run(save)
             except OSError as error:
                 if not is_full(error) or not self._state_machine.needs_saved_state:
                     raise
                 # Without a saved state, no part of the log can be deleted.
-                await self._worker.run(partial(self._reserve.covering, save))
+                await self._executor.run(partial(self._reserve.covering, save))
         except (StorageError, OSError) as error:
             _log.warning("state_not_saved", group=self._group, error=str(error))
             # If nothing more is applied, the next attempt has to save this state.
@@ -267,11 +267,11 @@ async def _complete(snapshot: StateSnapshot, parts: Iterator[bytes]) -> StateSna
 
 async def restore_state(
     *,
-    group: GroupId,
+    group: RaftGroupId,
     disk: Disk,
     directory: str,
     log: Log,
-    worker: Worker,
+    executor: Executor,
     state_machine: StateMachine,
 ) -> StateSnapshot | None:
     """Restore ``state_machine`` from the newest saved state in ``directory`` that belongs to
@@ -282,7 +282,7 @@ async def restore_state(
     """
     at_most_index: int = log.last_index
     while True:
-        found = await worker.run(partial(_find, disk, directory, log, at_most_index))
+        found = await executor.run(partial(_find, disk, directory, log, at_most_index))
         for error in found.damage:
             _log.warning("state_snapshot_refused", group=group, error=str(error))
         snapshot = found.snapshot
@@ -318,11 +318,11 @@ class FoundStates:
 
 async def find_states(
     *,
-    group: GroupId,
+    group: RaftGroupId,
     disk: Disk,
     directory: str,
     log: Log,
-    worker: Worker,
+    executor: Executor,
     state_machine: StateMachine,
     machine_state: MachineState,
 ) -> FoundStates:
@@ -338,18 +338,18 @@ async def find_states(
             disk=disk,
             directory=directory,
             log=log,
-            worker=worker,
+            executor=executor,
             state_machine=state_machine,
         )
         if restored is not None:
             return FoundStates(restored, None)
     above_index = log.last_index if carried is None else carried.index
-    pending_state = await _find_pending(disk, directory, log, worker, above_index)
+    pending_state = await _find_pending(disk, directory, log, executor, above_index)
     return FoundStates(None, pending_state or carried)
 
 
 async def _find_pending(
-    disk: Disk, directory: str, log: Log, worker: Worker, above_index: int
+    disk: Disk, directory: str, log: Log, executor: Executor, above_index: int
 ) -> StateSnapshot | None:
     """The state of another replica that was installed here, if it is of a batch after
     ``above_index``. It takes effect when ``log`` has passed that batch.
@@ -359,7 +359,7 @@ async def _find_pending(
     """
     if log.start_index == 1:
         return None
-    found = await worker.run(partial(load_newest, disk, directory, _NO_BOUND))
+    found = await executor.run(partial(load_newest, disk, directory, _NO_BOUND))
     snapshot = found.snapshot
     if snapshot is None or snapshot.origin is None or snapshot.index <= above_index:
         return None

@@ -25,20 +25,20 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import Closed, QuorumlogError
-from quorumlog.ports import Clock, Disk, Worker
+from quorumlog.ports import Clock, Disk, Executor
 from quorumlog.replication.core.role import Role
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.state_machine import LogStart
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import shielded
-from quorumlog.types import GroupId, Index, NodeId, Offset
+from quorumlog.types import Index, NodeId, Offset, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.replication.replica import Replica
 
 _log = get_logger(__name__)
 
-SPACE_GROUP: Final = GroupId((1 << 64) - 4)
+SPACE_GROUP: Final = RaftGroupId((1 << 64) - 4)
 """No group has this number."""
 
 _VERSION: Final = 1
@@ -75,9 +75,9 @@ class SpaceMonitor:
         grows: bool,
         retry_s: float,
         clock: Clock,
-        worker: Worker,
-        replicas: Mapping[GroupId, "Replica"],
-        send: Callable[[NodeId, GroupId, bytes], None],
+        executor: Executor,
+        replicas: Mapping[RaftGroupId, "Replica"],
+        send: Callable[[NodeId, RaftGroupId, bytes], None],
         reopen: Callable[["Replica"], None],
     ) -> None:
         """Does nothing before :meth:`start`.
@@ -101,13 +101,13 @@ class SpaceMonitor:
         self._grows = grows
         self._retry_s = retry_s
         self._clock = clock
-        self._worker = worker
+        self._executor = executor
         self._replicas = replicas
         self._send = send
         self._reopen = reopen
         self._checks = 0
         """Checks since the disk became short of space."""
-        self._blocked: dict[GroupId, tuple[Index, int]] = {}
+        self._blocked: dict[RaftGroupId, tuple[Index, int]] = {}
         """For groups that this node leads and whose followers have no space: the commit index, and
         the number of their questions since it last changed."""
         self._on_low: list[Callable[[], object]] = []
@@ -179,12 +179,12 @@ class SpaceMonitor:
 
     async def _restore(self) -> None:
         was_low = self.is_low
-        if await self._worker.run(self.reserve.restore) and was_low:
+        if await self._executor.run(self.reserve.restore) and was_low:
             _log.info("disk_has_space_again")
 
     # -- replicas that cannot write ------------------------------------------------------------
 
-    def handle_full_disk(self, group: GroupId, tries: int) -> None:
+    def handle_full_disk(self, group: RaftGroupId, tries: int) -> None:
         """A replica failed to write ``tries`` times in a row because the disk was full.
 
         A leader with an urgent batch drops the batches that are only in memory, as a crash would:
@@ -205,7 +205,7 @@ class SpaceMonitor:
             question = _MESSAGE.pack(_VERSION, 0, replica.group, 0, 0)
             self._send(core.leader_id, SPACE_GROUP, question)
 
-    def drop_unwritten(self, group: GroupId) -> bool:
+    def drop_unwritten(self, group: RaftGroupId) -> bool:
         """Continue the replica with what is on disk. Returns False if there is nothing to drop."""
         replica = self._replicas.get(group)
         if not self._has_reserve or replica is None or not replica.log.unflushed_bytes:
@@ -219,7 +219,7 @@ class SpaceMonitor:
         if len(payload) < _MESSAGE.size or payload[0] != _VERSION:
             return
         _, kind, number, start_offset, free_index = _MESSAGE.unpack_from(payload)
-        replica = self._replicas.get(GroupId(number))
+        replica = self._replicas.get(RaftGroupId(number))
         if replica is None or not replica.takes_part:
             return
         if kind == 0 and replica.core.role is Role.LEADER:
@@ -253,7 +253,7 @@ class SpaceMonitor:
             self._reopen(replica)
 
 
-def _note(group: GroupId, done: "asyncio.Future[int]") -> None:
+def _note(group: RaftGroupId, done: "asyncio.Future[int]") -> None:
     error = None if done.cancelled() else done.exception()
     if isinstance(error, Closed) or error is None:
         return

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from quorumlog.errors import Closed, StorageError
 from quorumlog.log.cleaning.compaction_plan import Order
 from quorumlog.log.log import Log, SegmentInfo
-from quorumlog.ports import Worker
+from quorumlog.ports import Executor
 from quorumlog.protocol.retention import Retention
 from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.saved_state import StateSaver
@@ -28,8 +28,8 @@ T = TypeVar("T")
 
 
 class Trimmer:
-    """Owned by a replica. Called in the event loop. Blocking work runs on the worker, one call at a
-    time.
+    """Owned by a replica. Called in the event loop. Blocking work runs on the executor, one call at
+    a time.
 
     All methods except :meth:`apply_log_start` raise LogFenced or Closed if the log is fenced or
     closed.
@@ -42,7 +42,7 @@ class Trimmer:
         core: RaftCore,
         state_machine: StateMachine,
         saver: StateSaver,
-        worker: Worker,
+        executor: Executor,
         wake: Callable[[], None],
         failed: Callable[[Exception], None],
     ) -> None:
@@ -51,7 +51,7 @@ class Trimmer:
         self._core = core
         self._state_machine = state_machine
         self._saver = saver
-        self._worker = worker
+        self._executor = executor
         self._wake = wake
         self._failed = failed
         self._work: asyncio.Future[Any] | None = None
@@ -132,13 +132,13 @@ class Trimmer:
         return await self._remove(start.free_index)
 
     async def compact(
-        self, compactor: "Compactor", order: Order, retention: Retention, worker: Worker
+        self, compactor: "Compactor", order: Order, retention: Retention, executor: Executor
     ) -> "CompactionReport | None":
-        """Run one pass on ``worker``, because it may take hours. The other methods can be called in
-        the meantime. Returns and raises as :meth:`Compactor.run`."""
+        """Run one pass on ``executor``, because it may take hours. The other methods can be called
+        in the meantime. Returns and raises as :meth:`Compactor.run`."""
         self._check_open()
         run = partial(compactor.run, order=order, retention=retention)
-        self._pass = asyncio.ensure_future(worker.run(run))
+        self._pass = asyncio.ensure_future(executor.run(run))
         return await shielded(self._pass)
 
     async def close(self) -> None:
@@ -156,6 +156,6 @@ class Trimmer:
         while self._work is not None and not self._work.done():
             await asyncio.wait([self._work])
         self._check_open()
-        self._work = work = asyncio.ensure_future(self._worker.run(function))
+        self._work = work = asyncio.ensure_future(self._executor.run(function))
         # It continues if the caller is cancelled. close() waits for it.
         return await shielded(work)

@@ -15,7 +15,7 @@ from quorumlog.broker.reports.replica_states import (
     ReplicaView,
 )
 from quorumlog.protocol._pb import quorumlog_pb2
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 EXPOSED_TAG: Final = "exposed"
 """The gossip tag of a node that accepts clear text beyond loopback."""
@@ -123,7 +123,7 @@ class ReplicationSummary:
                 if len(status.closed) < MAX_CLOSED_NAMED:
                     status.closed.append(self._closed(node, group, reason))
 
-    def _closed(self, node: NodeId, group: GroupId, reason: str) -> quorumlog_pb2.ClosedReplica:
+    def _closed(self, node: NodeId, group: RaftGroupId, reason: str) -> quorumlog_pb2.ClosedReplica:
         partition = self._metadata.group(group)
         if group == METADATA_GROUP:
             return quorumlog_pb2.ClosedReplica(node=node, reason=reason)

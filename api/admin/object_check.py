@@ -10,7 +10,7 @@ from quorumlog.errors import InvalidArgument, NotLeader, Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.runtime.tasks import for_each
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 _MAX_POSITIONS: Final = 1000
 _AT_ONCE: Final = 4
@@ -45,7 +45,7 @@ async def check_objects(broker: Broker, request: pb.CheckObjectsRequest) -> pb.C
         nonlocal lost_count
         page: int | None = position.page
         while page is not None and loop.time() < end_s and lost_count < _MAX_LOST:
-            part = await _check_page(broker, GroupId(position.group), page)
+            part = await _check_page(broker, RaftGroupId(position.group), page)
             if part is None:
                 return
             parts.append(part)
@@ -57,7 +57,7 @@ async def check_objects(broker: Broker, request: pb.CheckObjectsRequest) -> pb.C
 
 
 async def _check_page(
-    broker: Broker, group: GroupId, page: int
+    broker: Broker, group: RaftGroupId, page: int
 ) -> pb.CheckObjectsResponse.Part | None:
     """None: another node is responsible for the partition."""
     part = pb.CheckObjectsResponse.Part(group=group)

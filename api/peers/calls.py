@@ -54,7 +54,7 @@ from quorumlog.protocol._pb import (
 from quorumlog.protocol.releases import Level, level_text
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -138,21 +138,21 @@ class GrpcPeerCalls:
         return replacements_of(reply)
 
     async def led_groups(
-        self, peer: NodeId, groups: Sequence[GroupId]
-    ) -> Mapping[GroupId, LedGroup]:
+        self, peer: NodeId, groups: Sequence[RaftGroupId]
+    ) -> Mapping[RaftGroupId, LedGroup]:
         """Return those of ``groups`` that ``peer`` leads."""
         address = self._address_of(peer)
         request = peer_pb2.LedGroupsRequest(groups=groups)
         return led_groups_of(await self.call(address, "LedGroups", request, _READ_TIMEOUT_S))
 
-    async def replica_states(self, peer: NodeId, groups: Sequence[GroupId]) -> NodeReport:
+    async def replica_states(self, peer: NodeId, groups: Sequence[RaftGroupId]) -> NodeReport:
         """Return the state of the replicas of ``groups`` that ``peer`` leads."""
         address = self._address_of(peer)
         request = peer_pb2.ReplicaStatesRequest(groups=groups)
         reply = await self.call(address, "ReplicaStates", request, _SURVEY_TIMEOUT_S)
         return node_report_of(peer, reply)
 
-    async def usage(self, peer: NodeId, topic: GroupId | None) -> Usage:
+    async def usage(self, peer: NodeId, topic: RaftGroupId | None) -> Usage:
         address, request = self._address_of(peer), peer_pb2.UsageRequest(topic=topic)
         return usage_of(await self.call(address, "Usage", request, _SURVEY_TIMEOUT_S))
 

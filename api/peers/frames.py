@@ -14,7 +14,7 @@ offset  size  field    meaning
 import struct
 
 from quorumlog.errors import ProtocolError
-from quorumlog.types import Buffer, GroupId
+from quorumlog.types import Buffer, RaftGroupId
 
 FORMAT = 2
 """Version of the frames and of the messages in them. Nodes exchange it in the hello."""
@@ -23,11 +23,11 @@ _HEAD = struct.Struct("<QI")
 HEAD_SIZE = _HEAD.size
 
 
-def frame_head(group: GroupId, payload: Buffer) -> bytes:
+def frame_head(group: RaftGroupId, payload: Buffer) -> bytes:
     return _HEAD.pack(group, len(payload))
 
 
-def split_frame(frame: bytes) -> list[tuple[GroupId, memoryview]]:
+def split_frame(frame: bytes) -> list[tuple[RaftGroupId, memoryview]]:
     """Return the messages of a frame.
 
     A message can stay in memory for long, and a view of the frame keeps the whole frame in memory.

@@ -8,7 +8,7 @@ from typing import Protocol
 from quorumlog.api.peers.frames import HEAD_SIZE, frame_head, split_frame
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import Wakeup
-from quorumlog.types import Buffer, GroupId, NodeId
+from quorumlog.types import Buffer, NodeId, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -33,7 +33,7 @@ it has few turns, and small frames pile up in gRPC for seconds. All of its infor
 outdated. With a pause, the messages that are queued meanwhile share a frame. From TCP, a process
 reads all that has arrived."""
 
-MessageHandler = Callable[[NodeId, GroupId, memoryview], None]
+MessageHandler = Callable[[NodeId, RaftGroupId, memoryview], None]
 
 
 class FrameStream(Protocol):
@@ -62,7 +62,7 @@ class PeerLink:
         """The address that this node has connected to; None if the other node opened the stream."""
         self.last_received_s = 0.0
         self.dropped = 0
-        self._queue: deque[tuple[GroupId, Buffer]] = deque()
+        self._queue: deque[tuple[RaftGroupId, Buffer]] = deque()
         self._queued_bytes = 0
         self._wakeup = Wakeup()
         self._idle_stream: FrameStream | None = None
@@ -75,7 +75,7 @@ class PeerLink:
     def connected(self) -> bool:
         return self._stream is not None
 
-    def send(self, group: GroupId, payload: Buffer) -> None:
+    def send(self, group: RaftGroupId, payload: Buffer) -> None:
         if self._stream is None:
             return
         # One message leaves at once after each frame that was received, or sent by the task. So a

@@ -20,7 +20,7 @@ from quorumlog.broker.reports.usage import Usage
 from quorumlog.errors import ProtocolError
 from quorumlog.ports import Space
 from quorumlog.protocol._pb import peer_pb2
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 
 def introduction_message(own: Introduction) -> peer_pb2.Introduction:
@@ -55,7 +55,7 @@ _STATES: Final = {state.value: state for state in ReplicaState}
 _BUCKET_FAULTS: Final = {fault.value: fault for fault in BucketFault}
 
 
-def led_groups_reply(led: Mapping[GroupId, LedGroup]) -> peer_pb2.LedGroupsReply:
+def led_groups_reply(led: Mapping[RaftGroupId, LedGroup]) -> peer_pb2.LedGroupsReply:
     """Encode for another node."""
     return peer_pb2.LedGroupsReply(
         groups=[
@@ -71,10 +71,10 @@ def led_groups_reply(led: Mapping[GroupId, LedGroup]) -> peer_pb2.LedGroupsReply
     )
 
 
-def led_groups_of(reply: peer_pb2.LedGroupsReply) -> dict[GroupId, LedGroup]:
+def led_groups_of(reply: peer_pb2.LedGroupsReply) -> dict[RaftGroupId, LedGroup]:
     """Decode from another node."""
     return {
-        GroupId(each.group): LedGroup(
+        RaftGroupId(each.group): LedGroup(
             each.term,
             tuple(NodeId(node) for node in each.voters),
             tuple(NodeId(node) for node in each.outgoing),
@@ -132,14 +132,16 @@ def usage_reply(usage: Usage) -> peer_pb2.UsageReply:
 
 def usage_of(reply: peer_pb2.UsageReply) -> Usage:
     space = Space(reply.total_bytes, reply.free_bytes) if reply.total_bytes else None
-    sizes = dict(zip(map(GroupId, reply.groups), reply.sizes, strict=False))
+    sizes = dict(zip(map(RaftGroupId, reply.groups), reply.sizes, strict=False))
     rates, length = reply.topic_rates, len(reply.topic_rates) // max(len(reply.topics), 1)
     of_topics = {
-        GroupId(topic): rates[number * length : (number + 1) * length]
+        RaftGroupId(topic): rates[number * length : (number + 1) * length]
         for number, topic in enumerate(reply.topics)
     }
-    uploaded = {GroupId(group): size_bytes for group, size_bytes in reply.uploaded.items()}
-    index_sizes = {GroupId(group): size_bytes for group, size_bytes in reply.index_sizes.items()}
+    uploaded = {RaftGroupId(group): size_bytes for group, size_bytes in reply.uploaded.items()}
+    index_sizes = {
+        RaftGroupId(group): size_bytes for group, size_bytes in reply.index_sizes.items()
+    }
     bucket = _bucket_report_of(reply.bucket) if reply.HasField("bucket") else None
     return Usage(
         sizes,
@@ -180,8 +182,8 @@ def _bucket_report_of(message: peer_pb2.BucketReport) -> BucketReport:
         is_announced=message.is_announced,
         is_confirmed=message.is_confirmed,
         keys=dict(message.keys),
-        kept={GroupId(group): version for group, version in message.kept.items()},
-        known_groups=[GroupId(group) for group in message.known_groups],
+        kept={RaftGroupId(group): version for group, version in message.kept.items()},
+        known_groups=[RaftGroupId(group) for group in message.known_groups],
         newest_objects=dict(message.newest_objects),
         found_processes=dict(message.found_processes),
     )
@@ -192,7 +194,7 @@ def node_report_of(node: NodeId, reply: peer_pb2.ReplicaStatesReply) -> NodeRepo
     return NodeReport(
         [
             Led(
-                [GroupId(group) for group in led.groups],
+                [RaftGroupId(group) for group in led.groups],
                 led.terms,
                 GroupView(
                     node,
@@ -212,7 +214,7 @@ def node_report_of(node: NodeId, reply: peer_pb2.ReplicaStatesReply) -> NodeRepo
             for led in reply.led
             if len(led.groups) == len(led.terms)
         ],
-        {GroupId(each.group): each.reason for each in reply.closed},
+        {RaftGroupId(each.group): each.reason for each in reply.closed},
         reply.clock,
     )
 

@@ -20,7 +20,7 @@ from quorumlog.broker.status.backlogs import MAX_POSITIONS, Backlog, Position
 from quorumlog.errors import InvalidArgument, OutcomeUnknown
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
 from quorumlog.runtime.time_slices import TimeSlices
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 PEER: Final = peer_pb2.DESCRIPTOR.services_by_name["Peer"]
 
@@ -57,11 +57,11 @@ class PeerPort(Protocol):
     @property
     def replacements(self) -> Sequence[Replacement]: ...
 
-    def led_groups(self, groups: Sequence[GroupId]) -> Mapping[GroupId, LedGroup]: ...
+    def led_groups(self, groups: Sequence[RaftGroupId]) -> Mapping[RaftGroupId, LedGroup]: ...
 
-    async def replica_states(self, groups: Sequence[GroupId]) -> NodeReport: ...
+    async def replica_states(self, groups: Sequence[RaftGroupId]) -> NodeReport: ...
 
-    async def usage(self, topic: GroupId | None) -> Usage: ...
+    async def usage(self, topic: RaftGroupId | None) -> Usage: ...
 
     async def backlogs(self, positions: Sequence[Position]) -> Mapping[Position, Backlog]: ...
 
@@ -129,17 +129,17 @@ class PeerService:
     async def LedGroups(
         self, request: peer_pb2.LedGroupsRequest, caller: Caller
     ) -> peer_pb2.LedGroupsReply:
-        groups = [GroupId(group) for group in request.groups]
+        groups = [RaftGroupId(group) for group in request.groups]
         return led_groups_reply(self._port.led_groups(groups))
 
     async def ReplicaStates(
         self, request: peer_pb2.ReplicaStatesRequest, caller: Caller
     ) -> peer_pb2.ReplicaStatesReply:
-        groups = [GroupId(group) for group in request.groups]
+        groups = [RaftGroupId(group) for group in request.groups]
         return replica_states_reply(await self._port.replica_states(groups))
 
     async def Usage(self, request: peer_pb2.UsageRequest, caller: Caller) -> peer_pb2.UsageReply:
-        return usage_reply(await self._port.usage(GroupId(request.topic) or None))
+        return usage_reply(await self._port.usage(RaftGroupId(request.topic) or None))
 
     async def Problems(
         self, request: peer_pb2.ProblemsRequest, caller: Caller
@@ -159,7 +159,7 @@ class PeerService:
             raise InvalidArgument(
                 f"a call must have at most {MAX_POSITIONS} positions, not {len(request.positions)}"
             )
-        positions = [(GroupId(each.group), each.offset) for each in request.positions]
+        positions = [(RaftGroupId(each.group), each.offset) for each in request.positions]
         found = await self._port.backlogs(positions)
         reply, slices = peer_pb2.BacklogsReply(), TimeSlices()
         for (group, offset), (start, end, age_ms) in found.items():

@@ -36,7 +36,7 @@ from quorumlog.net.tls.certificates import Certificates
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.runtime.backoff import doubled
 from quorumlog.runtime.logger import error_text, get_logger
-from quorumlog.types import Buffer, GroupId, NodeId
+from quorumlog.types import Buffer, NodeId, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -103,7 +103,7 @@ class GrpcPeers:
 
     # -- PeerTransport -------------------------------------------------------------------------
 
-    def send(self, peer: NodeId, group: GroupId, payload: Buffer) -> None:
+    def send(self, peer: NodeId, group: RaftGroupId, payload: Buffer) -> None:
         link = self._links.get(peer)
         if link is not None:
             link.send(group, payload)

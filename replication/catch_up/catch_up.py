@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from quorumlog.errors import ProtocolError
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.ports import Clock, Disk, Worker
+from quorumlog.ports import Clock, Disk, Executor
 from quorumlog.replication.catch_up.feeder import Feeder
 from quorumlog.replication.catch_up.messages import (
     CatchUpMessage,
@@ -25,7 +25,7 @@ from quorumlog.replication.catch_up.resync import remove_marker
 from quorumlog.replication.catch_up.state_receiver import StateReceiver
 from quorumlog.replication.catch_up.state_sender import StateSender
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, Index, NodeId
+from quorumlog.types import Index, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.replication.replica import Replica
@@ -44,10 +44,10 @@ class CatchUp:
         disk: Disk,
         directory: str,
         clock: Clock,
-        worker: Worker,
+        executor: Executor,
         pacer: CatchUpPacer,
         rng: random.Random,
-        send: Callable[[NodeId, GroupId, bytes], None],
+        send: Callable[[NodeId, RaftGroupId, bytes], None],
         install: Callable[[StateSnapshot], None],
         removed_at: Index | None = None,
     ) -> None:
@@ -63,7 +63,7 @@ class CatchUp:
         self._loop = asyncio.get_running_loop()
         self._disk = disk
         self._directory = directory
-        self._worker = worker
+        self._executor = executor
         self._marker_removal: asyncio.Future[None] | None = None
         self._closed = False
         self._sender = StateSender(replica.group, replica.state_for_peer, self._send_chunk)
@@ -79,12 +79,12 @@ class CatchUp:
                 self._send,
                 self._on_recovered,
             )
-        self._feeder = Feeder(replica, worker, pacer)
+        self._feeder = Feeder(replica, executor, pacer)
         self._receiver = StateReceiver(
             group=replica.group,
             disk=disk,
             directory=directory,
-            worker=worker,
+            executor=executor,
             send=self._send,
             complete=install,
         )
@@ -138,7 +138,7 @@ class CatchUp:
     def _on_recovered(self) -> None:
         """The replica may vote again as soon as its marker is removed durably. A restart before
         that would recover again."""
-        forget = self._worker.run(partial(remove_marker, self._disk, self._directory))
+        forget = self._executor.run(partial(remove_marker, self._disk, self._directory))
         self._marker_removal = asyncio.ensure_future(forget)
         self._marker_removal.add_done_callback(self._marker_removed)
 

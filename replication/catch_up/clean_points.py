@@ -32,7 +32,7 @@ from quorumlog.errors import ProtocolError, QuorumlogError
 from quorumlog.log.cleaning.compaction_plan import clean_point_of
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import Buffer, GroupId, Index, NodeId, Offset
+from quorumlog.types import Buffer, Index, NodeId, Offset, RaftGroupId
 
 FIRST_CLEAN_TYPE: Final = 70
 
@@ -70,7 +70,7 @@ class CleanMessage(NamedTuple):
             raise ProtocolError(f"unknown message about compaction: {error}") from error
 
 
-RemoveReplica = Callable[[GroupId, Callable[[Replica], Index | None]], Awaitable[bool]]
+RemoveReplica = Callable[[RaftGroupId, Callable[[Replica], Index | None]], Awaitable[bool]]
 """See :meth:`GroupHost.remove_replica`."""
 
 
@@ -87,7 +87,7 @@ class CleanPoints:
         *,
         node_id: NodeId,
         rng: random.Random,
-        send: Callable[[NodeId, GroupId, bytes], None],
+        send: Callable[[NodeId, RaftGroupId, bytes], None],
         remove: RemoveReplica,
     ) -> None:
         self.on_emptied: Callable[[], None] = lambda: None
@@ -98,7 +98,7 @@ class CleanPoints:
         self._asked: dict[tuple[NodeId, int], asyncio.Future[Offset]] = {}
         self._empty_at: WeakKeyDictionary[Replica, dict[NodeId, int]] = WeakKeyDictionary()
         """For each replica that leads, the newest index that each node has answered."""
-        self._tasks: dict[GroupId, asyncio.Task[None]] = {}
+        self._tasks: dict[RaftGroupId, asyncio.Task[None]] = {}
         self._is_closed = False
 
     async def close(self) -> None:
@@ -128,7 +128,7 @@ class CleanPoints:
         is_same = replica.serving and before == (core.term, core.members_index)
         return min([own, *answers.values()]) if is_same and len(answers) == len(peers) else None
 
-    async def _ask(self, group: GroupId, peers: list[NodeId]) -> Mapping[NodeId, Offset]:
+    async def _ask(self, group: RaftGroupId, peers: list[NodeId]) -> Mapping[NodeId, Offset]:
         nonce = self._rng.getrandbits(64)
         futures = {peer: asyncio.get_running_loop().create_future() for peer in peers}
         try:
@@ -179,7 +179,7 @@ class CleanPoints:
         else:
             self._begin(replica.group, self._empty(replica.group, Index(number)))
 
-    def _begin(self, group: GroupId, work: Coroutine[Any, Any, None]) -> None:
+    def _begin(self, group: RaftGroupId, work: Coroutine[Any, Any, None]) -> None:
         self._tasks[group] = task = asyncio.create_task(work)
         task.add_done_callback(lambda _: self._tasks.pop(group))
 
@@ -191,7 +191,7 @@ class CleanPoints:
         answer = CleanMessage(CleanType.CLEAN_ANSWER, nonce, clean_point)
         self._send(leader, replica.group, answer.encode())
 
-    async def _empty(self, group: GroupId, settled_index: Index) -> None:
+    async def _empty(self, group: RaftGroupId, settled_index: Index) -> None:
         def settled_without(replica: Replica) -> Index | None:
             # The request may be old. If this node was added since, the group may count on its log.
             is_member = self._node_id in replica.core.members.all_nodes

@@ -1,4 +1,4 @@
-"""Reads batches for followers that are far behind, on the worker and at a limited rate."""
+"""Reads batches for followers that are far behind, on the executor and at a limited rate."""
 
 import asyncio
 from functools import partial
@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import Closed, IndexOutOfRange, LogFenced
 from quorumlog.log.format.batch import Batch
-from quorumlog.ports import Worker
+from quorumlog.ports import Executor
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.core.leadership import ColdRead, Leadership
 from quorumlog.types import Index, NodeId, Term
@@ -22,14 +22,14 @@ do not wait long behind it in an event loop, on a connection or for a disk."""
 class Feeder:
     """One read per follower at a time. Called in the event loop.
 
-    Only committed batches are read. They are never truncated, so the worker needs no lock. The core
-    itself sends batches that are in memory, without this limit, so it does not affect a follower
-    that keeps up.
+    Only committed batches are read. They are never truncated, so the executor needs no lock. The
+    core itself sends batches that are in memory, without this limit, so it does not affect a
+    follower that keeps up.
     """
 
-    def __init__(self, replica: "Replica", worker: Worker, pacer: CatchUpPacer) -> None:
+    def __init__(self, replica: "Replica", executor: Executor, pacer: CatchUpPacer) -> None:
         self._replica = replica
-        self._worker = worker
+        self._executor = executor
         self._pacer = pacer
         self._reads: dict[NodeId, asyncio.Task[list[Batch]]] = {}
         self._closing = asyncio.Event()
@@ -88,7 +88,7 @@ class Feeder:
             return []
         floor = log.commit_floor
         try:
-            batches = await self._worker.run(partial(log.slice, request.first_index, max_bytes))
+            batches = await self._executor.run(partial(log.slice, request.first_index, max_bytes))
         except (Closed, LogFenced, IndexOutOfRange):
             return []  # deleted meanwhile: the core will ask for other batches if it needs any
         # A batch is always read as a whole, even if it is larger. Then the next reads wait longer.

@@ -32,7 +32,7 @@ from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Batch, iterate_batches, join_batches
 from quorumlog.log.pacer import Stopped
 from quorumlog.log.writing.segment_repair import DamagedSegment, SegmentRepair, find_damaged
-from quorumlog.ports import Clock, Disk, Worker
+from quorumlog.ports import Clock, Disk, Executor
 from quorumlog.replication.catch_up.feeder import MAX_READ_BYTES
 from quorumlog.replication.catch_up.messages import (
     BatchAnswer,
@@ -44,7 +44,7 @@ from quorumlog.replication.catch_up.messages import (
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import Buffer, GroupId, NodeId
+from quorumlog.types import Buffer, NodeId, RaftGroupId
 
 ANSWER_TIMEOUT_S: Final = 5.0
 """A replica that does not answer within this time is not asked again. The time for sending earlier
@@ -64,19 +64,19 @@ class SegmentRepairer:
         self,
         *,
         node_id: NodeId,
-        replicas: Mapping[GroupId, Replica],
+        replicas: Mapping[RaftGroupId, Replica],
         disk: Disk,
         clock: Clock,
-        worker: Worker,
+        executor: Executor,
         pacer: CatchUpPacer,
         rng: random.Random,
-        send: Callable[[NodeId, GroupId, bytes], None],
+        send: Callable[[NodeId, RaftGroupId, bytes], None],
     ) -> None:
         self._node_id = node_id
         self._replicas = replicas
         self._disk = disk
         self._clock = clock
-        self._worker = worker
+        self._executor = executor
         self._pacer = pacer
         self._rng = rng
         self._send_bytes = send
@@ -95,7 +95,7 @@ class SegmentRepairer:
         if self._answers:
             await asyncio.wait(tuple(self._answers))
 
-    def receive(self, sender: NodeId, group: GroupId, payload: memoryview) -> None:
+    def receive(self, sender: NodeId, group: RaftGroupId, payload: memoryview) -> None:
         try:
             message = decode_repair_message(payload)
         except ProtocolError as error:
@@ -122,7 +122,7 @@ class SegmentRepairer:
         """
         find = partial(find_damaged, self._disk, directory, error.file)
         try:
-            damaged = await self._worker.run(find)
+            damaged = await self._executor.run(find)
         except OSError as failure:
             _log.warning("segment_not_mended", group=replica.group, error=str(failure))
             return False
@@ -151,7 +151,7 @@ class SegmentRepairer:
         return False
 
     async def _repair_from(
-        self, peer: NodeId, group: GroupId, damaged: DamagedSegment, config: LogConfig
+        self, peer: NodeId, group: RaftGroupId, damaged: DamagedSegment, config: LogConfig
     ) -> str | None:
         """Repair the segment with the batches of ``peer``.
 
@@ -164,7 +164,7 @@ class SegmentRepairer:
             Stopped: this node closes.
         """
         begin = partial(SegmentRepair, self._disk, damaged, config, self._clock, self._stop)
-        repair = await self._worker.run(begin)
+        repair = await self._executor.run(begin)
         try:
             is_all, before = False, 0
             while not is_all:
@@ -176,14 +176,14 @@ class SegmentRepairer:
                 batches = list(iterate_batches(answer))
                 if not batches:
                     raise ProtocolError(f"{peer} has no committed batch {question.first_index}")
-                is_all = await self._worker.run(partial(repair.append, batches))
-            return await self._worker.run(repair.finish)
+                is_all = await self._executor.run(partial(repair.append, batches))
+            return await self._executor.run(repair.finish)
         except BaseException:
-            await self._worker.run(repair.abandon)
+            await self._executor.run(repair.abandon)
             raise
 
     async def _ask(
-        self, peer: NodeId, group: GroupId, question: BatchQuestion, before: int
+        self, peer: NodeId, group: RaftGroupId, question: BatchQuestion, before: int
     ) -> Buffer:
         """Ask ``peer`` for batches. ``before``: the size of its previous answer, which may delay
         this one."""
@@ -202,7 +202,7 @@ class SegmentRepairer:
 
     # -- the others ----------------------------------------------------------------------------
 
-    async def _answer(self, sender: NodeId, group: GroupId, question: BatchQuestion) -> None:
+    async def _answer(self, sender: NodeId, group: RaftGroupId, question: BatchQuestion) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(self._pacer.reserve(MAX_READ_BYTES)):
                 await self._closing.wait()
@@ -210,7 +210,7 @@ class SegmentRepairer:
         if not self._stop.is_set():
             self._send(sender, group, BatchAnswer(question.nonce, join_batches(batches)))
 
-    async def _read(self, group: GroupId, question: BatchQuestion) -> list[Batch]:
+    async def _read(self, group: RaftGroupId, question: BatchQuestion) -> list[Batch]:
         replica = self._replicas.get(group)
         if replica is None or not replica.takes_part:
             return []
@@ -220,7 +220,7 @@ class SegmentRepairer:
             return []
         try:
             read = partial(replica.log.slice, question.first_index, MAX_READ_BYTES)
-            batches = await self._worker.run(read)
+            batches = await self._executor.run(read)
         except (Closed, LogFenced, IndexOutOfRange):
             return []
         except (StorageError, OSError) as error:
@@ -231,5 +231,5 @@ class SegmentRepairer:
         self._pacer.reserve(max(0, size_bytes - MAX_READ_BYTES))
         return [batch for batch in batches if batch.header.next_index - 1 <= last_index]
 
-    def _send(self, peer: NodeId, group: GroupId, message: RepairMessage) -> None:
+    def _send(self, peer: NodeId, group: RaftGroupId, message: RepairMessage) -> None:
         self._send_bytes(peer, group, encode_repair_message(message))

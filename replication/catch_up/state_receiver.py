@@ -8,10 +8,10 @@ from quorumlog.errors import StorageError
 from quorumlog.log.log import Log
 from quorumlog.log.opening.install import DRAFT_NAME
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, read_snapshot
-from quorumlog.ports import Disk, Worker
+from quorumlog.ports import Disk, Executor
 from quorumlog.replication.catch_up.messages import ChunkAnswer, StateChunk, StateId
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -40,10 +40,10 @@ class StateReceiver:
     def __init__(
         self,
         *,
-        group: GroupId,
+        group: RaftGroupId,
         disk: Disk,
         directory: str,
-        worker: Worker,
+        executor: Executor,
         send: Callable[[NodeId, ChunkAnswer], None],
         complete: Callable[[StateSnapshot], None],
     ) -> None:
@@ -52,7 +52,7 @@ class StateReceiver:
         self._group = group
         self._disk = disk
         self._draft = f"{directory}/{DRAFT_NAME}"
-        self._worker = worker
+        self._executor = executor
         self._send = send
         self._complete = complete
         self._state: StateId | None = None
@@ -88,11 +88,11 @@ class StateReceiver:
     async def _write(self, leader: NodeId, chunk: StateChunk) -> None:
         data = bytes(chunk.data)
         try:
-            await self._worker.run(partial(self._write_draft, chunk.position, data))
+            await self._executor.run(partial(self._write_draft, chunk.position, data))
             self._received_bytes = chunk.position + len(data)
             snapshot = None
             if self._received_bytes == chunk.state.size_bytes:
-                snapshot = await self._worker.run(partial(read_snapshot, self._disk, self._draft))
+                snapshot = await self._executor.run(partial(read_snapshot, self._disk, self._draft))
         except (StorageError, OSError) as error:
             # The disk is probably full. The leader sends the chunk again, and the transfer starts
             # from the beginning.

@@ -15,7 +15,7 @@ from quorumlog.replication.catch_up.messages import (
     StateId,
 )
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, NodeId, Term
+from quorumlog.types import NodeId, RaftGroupId, Term
 
 RETRY_S: Final = 1.0
 """A chunk without an answer is sent again after this time. So is a whole state if the follower is
@@ -57,7 +57,7 @@ class StateSender:
 
     def __init__(
         self,
-        group: GroupId,
+        group: RaftGroupId,
         take: Callable[[], StateSnapshot | None],
         send: Callable[[NodeId, StateChunk], float],
     ) -> None:

@@ -36,9 +36,9 @@ from typing import Final
 
 from quorumlog.errors import ProtocolError
 from quorumlog.log.format.fast_dataclass import fast_dataclass
-from quorumlog.types import Buffer, GroupId, Index, Term
+from quorumlog.types import Buffer, Index, RaftGroupId, Term
 
-HEARTBEAT_GROUP: Final = GroupId((1 << 64) - 1)
+HEARTBEAT_GROUP: Final = RaftGroupId((1 << 64) - 1)
 """No group has this number."""
 
 MAX_ENTRIES: Final = 16_384
@@ -56,14 +56,14 @@ _NO_ECHO: Final = _U64
 
 @fast_dataclass(frozen=True, slots=True)
 class QuiescedGroup:
-    group: GroupId
+    group: RaftGroupId
     term: Term
     last_index: Index
 
 
 @fast_dataclass(frozen=True, slots=True)
 class UnquiescedGroup:
-    group: GroupId
+    group: RaftGroupId
     announced_in: int = 0
 
 
@@ -150,11 +150,11 @@ def decode(payload: Buffer) -> Heartbeat:
             f"cannot have {len(payload)} bytes"
         )
     quiesced = tuple(
-        QuiescedGroup(GroupId(group), Term(term), Index(last_index))
+        QuiescedGroup(RaftGroupId(group), Term(term), Index(last_index))
         for group, term, last_index in _QUIESCED.iter_unpack(payload[_HEAD.size : unquiesced_at])
     )
     unquiesced = tuple(
-        UnquiescedGroup(GroupId(group), announced_in)
+        UnquiescedGroup(RaftGroupId(group), announced_in)
         for group, announced_in in _UNQUIESCED.iter_unpack(payload[unquiesced_at:])
     )
     return Heartbeat(

@@ -20,7 +20,7 @@ from quorumlog.replication.quiescence.heartbeat import (
     UnquiescedGroup,
     mix,
 )
-from quorumlog.types import GroupId, Index, NodeId, Term
+from quorumlog.types import Index, NodeId, RaftGroupId, Term
 
 MAX_UNQUIESCED_AT_ONCE: Final = 32
 """Groups that are unquiesced between two checks; the others follow with later checks.
@@ -35,16 +35,16 @@ class LocalGroups(Protocol):
     """The groups of this node, as the protocol needs them. They do not call the protocol back."""
 
     def quiesce_follower(
-        self, group: GroupId, leader: NodeId, term: Term, last_index: Index
+        self, group: RaftGroupId, leader: NodeId, term: Term, last_index: Index
     ) -> bool:
         """Quiesce the local member if its log and term agree; whether it is quiesced."""
         ...
 
-    def stay_quiesced_without(self, group: GroupId, peer: NodeId) -> bool:
+    def stay_quiesced_without(self, group: RaftGroupId, peer: NodeId) -> bool:
         """``peer`` has failed. Whether the group, which is led here, has a majority without it."""
         ...
 
-    def unquiesce(self, group: GroupId, last_contact_at: float | None) -> None:
+    def unquiesce(self, group: RaftGroupId, last_contact_at: float | None) -> None:
         """Unquiesce the local member. ``last_contact_at``: of its leader; None: now."""
         ...
 
@@ -53,16 +53,16 @@ class _Announcements:
     """Groups that one node has announced to another as quiesced, and their digest."""
 
     def __init__(self) -> None:
-        self.entries: dict[GroupId, tuple[Term, int]] = {}
+        self.entries: dict[RaftGroupId, tuple[Term, int]] = {}
         """The term, and the sequence of the heartbeat with the announcement."""
         self.digest = 0
 
-    def add(self, group: GroupId, term: Term, sequence: int) -> None:
+    def add(self, group: RaftGroupId, term: Term, sequence: int) -> None:
         self.remove(group)
         self.entries[group] = (term, sequence)
         self.digest ^= mix(group, term)
 
-    def remove(self, group: GroupId) -> bool:
+    def remove(self, group: RaftGroupId) -> bool:
         entry = self.entries.pop(group, None)
         if entry is not None:
             self.digest ^= mix(group, entry[0])
@@ -83,20 +83,20 @@ class _Peer:
         self.contact_since = _NEVER
         self.received = _Announcements()
         """Groups that it leads and has announced to this node."""
-        self.rejected: dict[GroupId, None] = {}
+        self.rejected: dict[RaftGroupId, None] = {}
         """Those of ``received`` that are active here. Every heartbeat repeats them until it
         withdraws them."""
         self.has_missed_news = False
         """Its digest does not match ``received``: it has to unquiesce all that it announced."""
         self.announced = _Announcements()
         """Groups that this node leads and has announced to it, or does with the next heartbeat."""
-        self.quiesced: dict[GroupId, QuiescedGroup] = {}
+        self.quiesced: dict[RaftGroupId, QuiescedGroup] = {}
         """Announcements for the next heartbeat."""
-        self.unquiesced: dict[GroupId, None] = {}
+        self.unquiesced: dict[RaftGroupId, None] = {}
         """Withdrawals for the next heartbeat."""
         self.next_sequence = 0
 
-    def withdraw(self, group: GroupId) -> None:
+    def withdraw(self, group: RaftGroupId) -> None:
         """Withdraw the announcement of ``group``, with the next heartbeat if it was sent."""
         if self.announced.remove(group) and self.quiesced.pop(group, None) is None:
             self.unquiesced[group] = None
@@ -109,15 +109,15 @@ class QuiescenceProtocol:
         self._contact_timeout_s = contact_timeout_s
         self._groups = groups
         self._peers: dict[NodeId, _Peer] = {}
-        self._led: dict[GroupId, tuple[NodeId, ...]] = {}
+        self._led: dict[RaftGroupId, tuple[NodeId, ...]] = {}
         """Quiesced groups that this node leads, with all of their other members."""
-        self._followed: dict[GroupId, NodeId] = {}
+        self._followed: dict[RaftGroupId, NodeId] = {}
         """Quiesced groups that another node leads."""
         self._checked_at: float | None = None
-        self._pending: dict[GroupId, float | None] = {}
+        self._pending: dict[RaftGroupId, float | None] = {}
         """Groups to unquiesce with a later check, with the last contact to their leaders. They are
         still quiesced, but in no list of announcements any more."""
-        self._leaderless: tuple[GroupId, ...] = ()
+        self._leaderless: tuple[RaftGroupId, ...] = ()
         self._remaining = MAX_UNQUIESCED_AT_ONCE
 
     # -- queries -------------------------------------------------------------------------------
@@ -144,7 +144,7 @@ class QuiescenceProtocol:
 
     def group_quiesced(
         self,
-        group: GroupId,
+        group: RaftGroupId,
         term: Term,
         last_index: Index,
         members: Iterable[NodeId],
@@ -161,7 +161,7 @@ class QuiescenceProtocol:
             peer.announced.add(group, term, peer.next_sequence)
             peer.quiesced[group] = QuiescedGroup(group, term, last_index)
 
-    def group_unquiesced(self, group: GroupId) -> None:
+    def group_unquiesced(self, group: RaftGroupId) -> None:
         """The local member is active, for any reason, or closed. It may have been so before."""
         self._followed.pop(group, None)
         self._pending.pop(group, None)
@@ -171,7 +171,7 @@ class QuiescenceProtocol:
             if group in peer.received.entries:
                 peer.rejected[group] = None
 
-    def report_leaderless(self, groups: Iterable[GroupId]) -> None:
+    def report_leaderless(self, groups: Iterable[RaftGroupId]) -> None:
         """The local members of ``groups`` know no leader. Every heartbeat says so until this is
         called again.
 
@@ -324,7 +324,7 @@ class QuiescenceProtocol:
         for group in groups[first:] + groups[:first]:
             self._unquiesce(group, last_contact_at)
 
-    def _unquiesce(self, group: GroupId, last_contact_at: float | None) -> None:
+    def _unquiesce(self, group: RaftGroupId, last_contact_at: float | None) -> None:
         if not self._remaining:
             self._pending.setdefault(group, last_contact_at)
             return

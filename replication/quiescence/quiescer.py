@@ -17,7 +17,7 @@ from quorumlog.replication.quiescence.round_trips import RoundTrips
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, Index, NodeId, Term
+from quorumlog.types import Index, NodeId, RaftGroupId, Term
 
 _log = get_logger(__name__)
 
@@ -50,10 +50,10 @@ class Quiescer:
         *,
         node_id: NodeId,
         incarnation: int,
-        replicas: Mapping[GroupId, Replica],
+        replicas: Mapping[RaftGroupId, Replica],
         config: ReplicationConfig,
         clock: Clock,
-        send: Callable[[NodeId, GroupId, bytes], None],
+        send: Callable[[NodeId, RaftGroupId, bytes], None],
         idleness: Idleness,
     ) -> None:
         """``incarnation``: 64 random bits that identify this process. ``replicas``: the open ones;
@@ -70,7 +70,7 @@ class Quiescer:
             raft.heartbeat_s, MAX_SLACK_TIMEOUTS * raft.election_timeout_s
         )
         self._rest = Rest(raft, config.idle_after_s, clock.monotonic_s())
-        self._active: dict[GroupId, _ActiveGroup] = {}
+        self._active: dict[RaftGroupId, _ActiveGroup] = {}
         self._neighbours: tuple[NodeId, ...] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
@@ -158,7 +158,7 @@ class Quiescer:
     # -- called by the protocol (:class:`LocalGroups`) -----------------------------------------
 
     def quiesce_follower(
-        self, group: GroupId, leader: NodeId, term: Term, last_index: Index
+        self, group: RaftGroupId, leader: NodeId, term: Term, last_index: Index
     ) -> bool:
         replica = self._replicas.get(group)
         if replica is None or not replica.takes_part:
@@ -168,11 +168,11 @@ class Quiescer:
             self._active.pop(group, None)
         return is_quiesced
 
-    def stay_quiesced_without(self, group: GroupId, peer: NodeId) -> bool:
+    def stay_quiesced_without(self, group: RaftGroupId, peer: NodeId) -> bool:
         replica = self._replicas.get(group)
         return replica is not None and replica.core.stay_quiesced_without(peer)
 
-    def unquiesce(self, group: GroupId, last_contact_at: float | None) -> None:
+    def unquiesce(self, group: RaftGroupId, last_contact_at: float | None) -> None:
         replica = self._replicas.get(group)
         if replica is not None and replica.core.quiesced:
             replica.unquiesce(last_contact_at)
@@ -211,7 +211,7 @@ class Quiescer:
             heartbeat = self._protocol.heartbeat_for(peer, echo)
             self._send(peer, HEARTBEAT_GROUP, encode(heartbeat))
 
-    def leaderless(self) -> list[GroupId]:
+    def leaderless(self) -> list[RaftGroupId]:
         """The groups whose local replica takes part and knows no leader."""
         return [
             group

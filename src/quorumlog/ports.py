@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import StorageError, Unavailable
-from quorumlog.types import Buffer, GroupId, NodeId
+from quorumlog.types import Buffer, NodeId, RaftGroupId
 
 T = TypeVar("T")
 
@@ -176,7 +176,7 @@ class Disk(Protocol):
         ...
 
 
-class Worker(Protocol):
+class Executor(Protocol):
     """Runs blocking functions outside of the event loop."""
 
     def run(self, function: Callable[[], T]) -> Awaitable[T]:
@@ -258,11 +258,11 @@ class PeerTransport(Protocol):
     of other clusters are not delivered.
     """
 
-    def send(self, peer: NodeId, group: GroupId, payload: Buffer) -> None:
+    def send(self, peer: NodeId, group: RaftGroupId, payload: Buffer) -> None:
         """Queue one message. It is dropped if the queue is full or the peer is not connected."""
         ...
 
-    def on_message(self, handler: Callable[[NodeId, GroupId, memoryview], None]) -> None:
+    def on_message(self, handler: Callable[[NodeId, RaftGroupId, memoryview], None]) -> None:
         """Call ``handler(sender, group, payload)`` for each message, in the event loop."""
         ...
 

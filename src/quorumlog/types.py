@@ -37,12 +37,12 @@ Term = NewType("Term", int)
 NodeId = NewType("NodeId", str)
 """The permanent id of a node, which its data directory stores (32 hexadecimal digits)."""
 
-GroupId = NewType("GroupId", int)
+RaftGroupId = NewType("RaftGroupId", int)
 """The number of a Raft group: 0 for the cluster's metadata, and another one for each partition."""
 
 Buffer = bytes | bytearray | memoryview
 
-METADATA_GROUP = GroupId(0)
+METADATA_GROUP = RaftGroupId(0)
 
 DEFAULT_TOPIC = "default"
 """The topic of the proglog-compatible service ``log.v1.Log``."""

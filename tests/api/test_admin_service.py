@@ -25,7 +25,7 @@ from quorumlog.errors import (
 )
 from quorumlog.ports import Member, MemberState
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 from support.brokers import Brokers
 from support.handler_calls import failure, settle
 from support.requests import produce
@@ -413,7 +413,7 @@ async def test_a_node_can_be_stopped_only_while_the_others_are_in_sync(
     # The replica that is behind is not needed.
     assert (await service.CanStop(pb.CanStopRequest(node="c"), caller)).can_stop
     behind.clear()
-    behind.add((NodeId("c"), GroupId(0)))
+    behind.add((NodeId("c"), RaftGroupId(0)))
     answer = await service.CanStop(request, caller)
     assert [each.name for each in answer.obstacles] == ["metadata"]
 

@@ -19,14 +19,14 @@ from quorumlog.log.config import LogConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 from sim.clock import SimClock
 from sim.disk import SimDisk
+from sim.executor import ExecutorSpeed, SimExecutor
 from sim.key_stores import SimKeyStores
 from sim.loop import SimLoop
 from sim.membership import StaticMembership, member
 from sim.process import Process
-from sim.worker import SimWorker, WorkerSpeed
 
 
 class NoPeers:
@@ -43,10 +43,12 @@ class NoPeers:
     async def replacements(self, peer: NodeId) -> list[Replacement]:
         raise AssertionError("a single node asks nobody")
 
-    async def led_groups(self, peer: NodeId, groups: Sequence[GroupId]) -> dict[GroupId, LedGroup]:
+    async def led_groups(
+        self, peer: NodeId, groups: Sequence[RaftGroupId]
+    ) -> dict[RaftGroupId, LedGroup]:
         raise AssertionError("a single node asks nobody")
 
-    async def replica_states(self, peer: NodeId, groups: Sequence[GroupId]) -> NodeReport:
+    async def replica_states(self, peer: NodeId, groups: Sequence[RaftGroupId]) -> NodeReport:
         raise AssertionError("a single node asks nobody")
 
     async def identify(self, address: str, caller: NodeId | None = None) -> Introduction:
@@ -70,7 +72,7 @@ def test_a_bug_in_a_task_of_the_controller_is_reported_and_not_retried() -> None
             directory="groups",
             disk=SimDisk(random.Random(1)),
             clock=SimClock(loop),
-            worker=SimWorker(Process("n1"), random.Random(1), WorkerSpeed()),
+            executor=SimExecutor(Process("n1"), random.Random(1), ExecutorSpeed()),
             transport=peers,
             rng=random.Random(1),
         )
@@ -83,8 +85,8 @@ def test_a_bug_in_a_task_of_the_controller_is_reported_and_not_retried() -> None
             clock=SimClock(asyncio.get_running_loop()),
             on_failure=failures.append,
             key_stores=SimKeyStores(random.Random(1)),
-            index_worker=SimWorker(Process("n1"), random.Random(1), WorkerSpeed()),
-            compaction_worker=SimWorker(Process("n1"), random.Random(1), WorkerSpeed()),
+            index_executor=SimExecutor(Process("n1"), random.Random(1), ExecutorSpeed()),
+            compaction_executor=SimExecutor(Process("n1"), random.Random(1), ExecutorSpeed()),
         )
         controller._local_replicas.reconcile = broken
         await controller.start("cluster", Members((node,)))
@@ -110,7 +112,7 @@ def make() -> Controller:
         directory="groups",
         disk=SimDisk(random.Random(1)),
         clock=SimClock(loop),
-        worker=SimWorker(Process("n1"), random.Random(1), WorkerSpeed()),
+        executor=SimExecutor(Process("n1"), random.Random(1), ExecutorSpeed()),
         transport=peers,
         rng=random.Random(1),
     )
@@ -122,8 +124,8 @@ def make() -> Controller:
         log_config=lambda topic: LogConfig(fsync=topic.fsync),
         clock=SimClock(loop),
         key_stores=SimKeyStores(random.Random(1)),
-        index_worker=SimWorker(Process("n1"), random.Random(1), WorkerSpeed()),
-        compaction_worker=SimWorker(Process("n1"), random.Random(1), WorkerSpeed()),
+        index_executor=SimExecutor(Process("n1"), random.Random(1), ExecutorSpeed()),
+        compaction_executor=SimExecutor(Process("n1"), random.Random(1), ExecutorSpeed()),
     )
 
 

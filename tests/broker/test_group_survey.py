@@ -11,23 +11,23 @@ from quorumlog.broker.status.survey import ELECTION_WAIT_S, MAX_GROUPS, GroupSur
 from quorumlog.errors import Unavailable
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.host import GroupHost
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 from support.virtual_time import simulated
 
 A, B, C = NodeId("a"), NodeId("b"), NodeId("c")
-ONE, TWO, THREE = GroupId(1), GroupId(2), GroupId(3)
+ONE, TWO, THREE = RaftGroupId(1), RaftGroupId(2), RaftGroupId(3)
 
 
 class Others:
     """The answers of the other nodes. A node without an entry does not answer."""
 
-    def __init__(self, **led: dict[GroupId, LedGroup]) -> None:
+    def __init__(self, **led: dict[RaftGroupId, LedGroup]) -> None:
         self.led = led
         self.asked: list[tuple[NodeId, int]] = []
 
     async def led_groups(
-        self, peer: NodeId, groups: Sequence[GroupId]
-    ) -> Mapping[GroupId, LedGroup]:
+        self, peer: NodeId, groups: Sequence[RaftGroupId]
+    ) -> Mapping[RaftGroupId, LedGroup]:
         self.asked.append((peer, len(groups)))
         await asyncio.sleep(0.01)
         if peer not in self.led:
@@ -37,7 +37,7 @@ class Others:
 
 def survey_of(
     others: Others,
-    replicas: Mapping[GroupId, object] | None = None,
+    replicas: Mapping[RaftGroupId, object] | None = None,
     election_timeout_s: float = 0.3,
 ) -> GroupSurvey:
     host = SimpleNamespace(replicas=dict(replicas or {}), election_timeout_s=election_timeout_s)
@@ -105,7 +105,7 @@ async def test_the_survey_waits_for_two_rounds_of_a_long_election_timeout() -> N
 
 @simulated
 async def test_a_survey_of_many_groups_sends_several_requests() -> None:
-    led = {GroupId(number): LedGroup(1, (B,)) for number in range(MAX_GROUPS + 7)}
+    led = {RaftGroupId(number): LedGroup(1, (B,)) for number in range(MAX_GROUPS + 7)}
     others = Others(b=led)
     assert await survey_of(others).led_groups(list(led), [B]) == led
     assert others.asked == [(B, MAX_GROUPS), (B, 7)]

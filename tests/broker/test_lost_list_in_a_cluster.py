@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.replication.group_list import list_path_of
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 from sim.node import DATA_DIRECTORY, SimNode
 from support.moving_cluster import MovingCluster
 
@@ -14,7 +14,7 @@ NODE = NodeId("n3")
 ALL = ("n1", "n2", "n3")
 
 
-async def given_out(cluster: MovingCluster, name: str, nodes: Sequence[str] = ALL) -> GroupId:
+async def given_out(cluster: MovingCluster, name: str, nodes: Sequence[str] = ALL) -> RaftGroupId:
     """Create a topic with one partition on ``nodes``."""
     create = pb.CreateTopic(name=name, partitions=1, replicas=len(nodes), candidates=nodes)
     await cluster.order(pb.Command(create_topic=create))
@@ -31,7 +31,7 @@ async def without_list(cluster: MovingCluster) -> SimNode:
     return node
 
 
-def has_open(node: SimNode, group: GroupId) -> bool:
+def has_open(node: SimNode, group: RaftGroupId) -> bool:
     return node.up and node.host is not None and group in node.host.replicas
 
 

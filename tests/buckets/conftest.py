@@ -1,7 +1,7 @@
 import pytest
 
 from quorumlog.net.buckets.locations import open_bucket
-from quorumlog.runtime.system import SystemDisk, ThreadWorker
+from quorumlog.runtime.system import SystemDisk, ThreadExecutor
 from support.azure_server import running_azure
 from support.s3_server import running_s3
 
@@ -20,12 +20,12 @@ def s3():
 
 @pytest.fixture
 def opened(monkeypatch):
-    worker = ThreadWorker(2)
+    executor = ThreadExecutor(2)
 
     def open_at(location, environment=()):
         for name, value in dict(environment).items():
             monkeypatch.setenv(name, value)
-        return open_bucket("bucket", str(location), SystemDisk(), worker)
+        return open_bucket("bucket", str(location), SystemDisk(), executor)
 
     yield open_at
-    worker.close()
+    executor.close()

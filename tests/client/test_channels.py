@@ -24,7 +24,7 @@ from quorumlog.net.channels import (
     Options,
     open_blocking_channel,
 )
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 from support.faults.proxy import FaultProxy
 from support.grpc_servers import stop_server
 
@@ -92,7 +92,7 @@ async def test_peers_300_ms_apart_have_a_stream() -> None:
         async with asyncio.timeout(REACHED_WITHIN_S):
             while not peers[0].connected(NodeId("b")):
                 await asyncio.sleep(0.01)
-            peers[0].send(NodeId("b"), GroupId(1), b"far")
+            peers[0].send(NodeId("b"), RaftGroupId(1), b"far")
             assert await heard.get() == b"far"
 
 

@@ -18,14 +18,14 @@ from quorumlog.backups.cluster.manifest import (
     encode_list,
 )
 from quorumlog.errors import Corrupt, UnusableDirectory
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 _ID: Final = "20260131T120000Z-77cefc"
 _OBJECT: Final = Stored(f"logs/{_ID}/1-0", 500, 7, Position(5, 3, 0, 1000))
 _PART: Final = Stored(f"logs/{_ID}/pack-1", 100, 8, Position(9, 4, 1, 2000), 64)
 _COPIES: Final = (ObjectCopy(_OBJECT, 0, 216, 11, 0, 12), ObjectCopy(_OBJECT, 3, 216, 13, 1, 14))
 _UPLOADED: Final = Uploaded(0, 1, (ObjectList(_PART, 1000),), (Offsets(1, 2),))
-_LOGS: Final = {GroupId(1): LogEntry(_OBJECT.end, (_PART,), _PART, uploaded=_UPLOADED)}
+_LOGS: Final = {RaftGroupId(1): LogEntry(_OBJECT.end, (_PART,), _PART, uploaded=_UPLOADED)}
 _MANIFEST: Final = Manifest(_ID, "", "cluster", "0.4.0", 1, 2, 3, "", 1, 600, _LOGS)
 
 

@@ -43,7 +43,7 @@ from quorumlog.replication.catch_up.resync import (
 from quorumlog.replication.quiescence import heartbeat as heartbeats
 from quorumlog.replication.quiescence.heartbeat import Heartbeat, QuiescedGroup, UnquiescedGroup
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
-from quorumlog.types import GroupId, Index, Offset, Term
+from quorumlog.types import Index, Offset, RaftGroupId, Term
 from sim.disk import SimDisk
 
 _MARKER_PATH: Final = f"group/{MARKER_NAME}"
@@ -57,10 +57,10 @@ _MARKER_HEAD_BYTES: Final = 24
 
 def _heartbeats() -> list[bytes]:
     quiesced = (
-        QuiescedGroup(GroupId(1), Term(2), Index(3)),
-        QuiescedGroup(GroupId(4), Term(5), Index(6)),
+        QuiescedGroup(RaftGroupId(1), Term(2), Index(3)),
+        QuiescedGroup(RaftGroupId(4), Term(5), Index(6)),
     )
-    unquiesced = (UnquiescedGroup(GroupId(7)), UnquiescedGroup(GroupId(8), 9))
+    unquiesced = (UnquiescedGroup(RaftGroupId(7)), UnquiescedGroup(RaftGroupId(8), 9))
     return [
         heartbeats.encode(Heartbeat(1, 2)),
         heartbeats.encode(Heartbeat(1, 2, 3, 4, quiesced, unquiesced, True)),

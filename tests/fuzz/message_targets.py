@@ -47,7 +47,7 @@ from quorumlog.replication.core.messages import (
     VoteResponse,
 )
 from quorumlog.replication.wire import decode, encode
-from quorumlog.types import GroupId, Index, NodeId, Term
+from quorumlog.types import Index, NodeId, RaftGroupId, Term
 
 _STREAM_STEP_BYTES: Final = 7
 
@@ -94,7 +94,9 @@ def _check_frame(data: bytes) -> None:
 
 def _frames() -> list[bytes]:
     return [
-        b"".join(frame_head(GroupId(group), body) + body for group, body in enumerate(_messages()))
+        b"".join(
+            frame_head(RaftGroupId(group), body) + body for group, body in enumerate(_messages())
+        )
     ]
 
 
@@ -135,7 +137,7 @@ def _snapshots() -> list[bytes]:
         *(NodeId("a"), "a", "127.0.0.1:7400", "0.1.0"), liveness=Liveness.LEFT, absent_since_ms=5
     )
     a, b, c = NodeId("a"), NodeId("b"), NodeId("c")
-    partition = PartitionInfo(0, GroupId(1), (a,), (b,), (c,), 7, 3)
+    partition = PartitionInfo(0, RaftGroupId(1), (a,), (b,), (c,), 7, 3)
     topic = Topic("orders", 1, TopicConfig("always"), (partition,))
     # Long values, because a mutation of a key is refused.
     ids = tuple(NodeId(letter * 32) for letter in "defgh")

@@ -15,14 +15,14 @@ from quorumlog.local.in_process.memory import SETTINGS
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
 from quorumlog.node.config import NodeConfig
-from quorumlog.node.core import Machine, Workers
+from quorumlog.node.core import Executors, Machine
 from sim.clock import SimClock
 from sim.disk import SimDisk, SimFile, SimulatedCrash
+from sim.executor import ExecutorSpeed, SimExecutor
 from sim.isolation import captured_logs, garbage_collector_disabled
 from sim.key_stores import SimKeyStores
 from sim.loop import SimLoop
 from sim.process import Process
-from sim.worker import SimWorker, WorkerSpeed
 from support.faults.directory_programs import TTL_S, User, check, has_progress
 from support.history.tables import Contradiction
 from support.thorough import share, times
@@ -72,9 +72,9 @@ class World:
 
     def start_node(self):
         async def start():
-            worker = SimWorker(self.process, self.rng, WorkerSpeed(slow_chance=0.01))
-            workers = Workers(worker, worker, worker, worker)
-            machine = Machine(self.disk, self._clock, workers, self._key_stores, self.rng)
+            executor = SimExecutor(self.process, self.rng, ExecutorSpeed(slow_chance=0.01))
+            executors = Executors(executor, executor, executor, executor)
+            machine = Machine(self.disk, self._clock, executors, self._key_stores, self.rng)
             node = LocalNode(NodeConfig(**SETTINGS), machine)
             await node.start()
             self.node = node

@@ -11,7 +11,7 @@ from quorumlog.node.metrics import families, files
 from quorumlog.node.metrics.scraper import REST_FACTOR, Scraper
 from quorumlog.runtime import time_slices
 from quorumlog.runtime.metrics import Samples
-from quorumlog.runtime.system import ThreadWorker
+from quorumlog.runtime.system import ThreadExecutor
 from support.scrapes import Scrape
 from support.virtual_time import simulated
 
@@ -68,9 +68,9 @@ async def test_other_tasks_run_while_the_text_is_written(monkeypatch):
 
 
 async def test_a_disk_that_hangs_takes_one_thread_and_does_not_hold_up_scrapes(monkeypatch):
-    responds, calls, worker = threading.Event(), [], ThreadWorker(4)
+    responds, calls, executor = threading.Event(), [], ThreadExecutor(4)
     disk = SimpleNamespace(space=lambda path: calls.append(responds.wait()))
-    part = files.FileMetrics(SimpleNamespace(replicas={}), disk, "data", worker, dict)
+    part = files.FileMetrics(SimpleNamespace(replicas={}), disk, "data", executor, dict)
     monkeypatch.setattr(files, "TIMEOUT_S", 0.01)
     try:
         for _ in range(3):
@@ -78,5 +78,5 @@ async def test_a_disk_that_hangs_takes_one_thread_and_does_not_hold_up_scrapes(m
                 await part.collect(Samples(), time_slices.TimeSlices())
     finally:
         responds.set()
-        worker.close()
+        executor.close()
     assert calls == [True]

@@ -16,7 +16,7 @@ from quorumlog.node.identity import Identity, IdentityFile, Proposal, Seat
 from quorumlog.node.storage import DataDirectory
 from quorumlog.replication.group_list import GroupList
 from quorumlog.runtime.system import SystemDisk
-from quorumlog.types import GroupId, NodeId, Term
+from quorumlog.types import NodeId, RaftGroupId, Term
 from sim.disk import SimDisk, SimulatedCrash
 
 
@@ -138,7 +138,7 @@ def test_a_directory_of_an_older_release_gets_a_group_list(tmp_path: Path) -> No
     assert again.identity.cluster_id == "c"
     listed = GroupList(SystemDisk(), str(tmp_path / "groups"))
     assert listed.is_complete
-    assert (listed.term_bound(GroupId(7)) or 0) > 5
+    assert (listed.term_bound(RaftGroupId(7)) or 0) > 5
 
 
 def test_a_lost_group_list_is_marked_as_incomplete(tmp_path: Path) -> None:
@@ -148,14 +148,14 @@ def test_a_lost_group_list_is_marked_as_incomplete(tmp_path: Path) -> None:
         DataDirectory.open(SystemDisk(), str(tmp_path)).release()
         listed = GroupList(SystemDisk(), str(tmp_path / "groups"))
         assert listed.groups() == []
-        assert listed.may_have_lost(GroupId(7))
+        assert listed.may_have_lost(RaftGroupId(7))
 
 
 def test_a_lost_group_stays_in_the_list_after_restarts(tmp_path: Path) -> None:
     DataDirectory.open(SystemDisk(), str(tmp_path)).release()
-    GroupList(SystemDisk(), str(tmp_path / "groups")).cover(GroupId(7), Term(3))
+    GroupList(SystemDisk(), str(tmp_path / "groups")).cover(RaftGroupId(7), Term(3))
     for _ in range(2):
         DataDirectory.open(SystemDisk(), str(tmp_path)).release()
         listed = GroupList(SystemDisk(), str(tmp_path / "groups"))
-        assert listed.groups() == [GroupId(7)]
+        assert listed.groups() == [RaftGroupId(7)]
         assert listed.is_complete

@@ -24,7 +24,7 @@ from quorumlog.log.segments.key_ring import write_new_key
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
 from quorumlog.runtime.system import SystemDisk
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 from support.waiting import until
 
 pytestmark = pytest.mark.skipif(not Path("/proc/self/fd").is_dir(), reason="needs /proc")
@@ -156,7 +156,7 @@ async def test_partitions_take_the_descriptors_that_a_node_counts(
 
         for (_, group), peak in peaks.items():
             if group:
-                topic = metadata.topic_of(GroupId(group))
+                topic = metadata.topic_of(RaftGroupId(group))
                 print(topic.name, peak)
                 assert peak <= descriptors_of(topic.config) + AT_WORK, topic.name
 

@@ -15,7 +15,7 @@ import quorumlog
 from quorumlog import AsyncClient, Node, NodeConfig
 from quorumlog.cli.main import run
 from quorumlog.errors import OwnedByNode
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 from support.waiting import until
 from upgrade.release import RELEASE_0_1, source_of
 
@@ -122,7 +122,7 @@ async def test_an_only_replica_with_foreign_records_is_served_after_confirmation
     with capture_logs() as logs:
         async with Node(config_in(stopped)) as node:
             await until(lambda: [line for line in logs if line["event"] == "partition_damaged"], 10)
-            assert GroupId(1) not in node.host.replicas
+            assert RaftGroupId(1) not in node.host.replicas
     assert f"delete {replica}/lock" in str(logs)
     (replica / "lock").unlink()
     async with Node(config_in(stopped)) as node:

@@ -21,7 +21,7 @@ from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
 from quorumlog.node.scrubbing import Scrubbing
 from quorumlog.ports import File
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 from sim.disk import SimDisk
 from sim.storage.batches import FixedClock, append
 from support.events import logged
@@ -64,7 +64,9 @@ class Bench:
     def __init__(self, groups: int = 3) -> None:
         self.disk = WatchedDisk()
         self.clock = FixedClock()
-        self.logs = {GroupId(number): self.filled(f"{number}") for number in range(1, groups + 1)}
+        self.logs = {
+            RaftGroupId(number): self.filled(f"{number}") for number in range(1, groups + 1)
+        }
 
     def filled(self, directory: str) -> Log:
         log = Log.open(self.disk, directory, _SMALL, self.clock)
@@ -74,7 +76,7 @@ class Bench:
         return log
 
     def path(self, group: int, segment: int) -> str:
-        return self.logs[GroupId(group)].segments()[segment].path
+        return self.logs[RaftGroupId(group)].segments()[segment].path
 
     async def opening_of(self, path: str) -> None:
         """Wait until the scrubber opens ``path`` again."""
@@ -131,9 +133,9 @@ async def test_a_group_that_is_closed_during_its_pass_does_not_delay_others(
     def remove(path: str) -> None:
         if path == second and bench.disk.exists(path):
             # One log is still listed, as while a host is removing it.
-            bench.logs[GroupId(1)].close()
+            bench.logs[RaftGroupId(1)].close()
             bench.disk.remove_directory("1")
-            bench.logs.pop(GroupId(3)).close()
+            bench.logs.pop(RaftGroupId(3)).close()
 
     bench.disk.on_open = remove
     with logged("rot_found", "scrub_failed") as events:
@@ -150,8 +152,8 @@ async def test_a_reopened_group_is_checked_again(bench: Bench) -> None:
     with logged("rot_found") as events:
         scrubbing = bench.scrubbing()
         first = await next_of(events)
-        bench.logs[GroupId(1)].close()
-        bench.logs[GroupId(1)] = Log.open(bench.disk, "1", _SMALL, bench.clock)
+        bench.logs[RaftGroupId(1)].close()
+        bench.logs[RaftGroupId(1)] = Log.open(bench.disk, "1", _SMALL, bench.clock)
         assert await next_of(events) == first
         await scrubbing.close()
 
@@ -170,7 +172,7 @@ async def test_the_rate_applies_to_all_groups_together(monkeypatch: pytest.Monke
     do."""
     bench = Bench(groups=10)
     monkeypatch.setattr(scrubbing_module, "Event", lambda: MovingStop(bench.clock))
-    alone = Scrubber(bench.logs[GroupId(1)], bench.disk, bench.clock, Event(), bytes_s=FAST)
+    alone = Scrubber(bench.logs[RaftGroupId(1)], bench.disk, bench.clock, Event(), bytes_s=FAST)
     while alone.check_next() is not None:
         pass
     last = bench.path(10, -2)
@@ -214,7 +216,7 @@ async def test_a_node_reports_corruption_in_a_partition(tmp_path: Path) -> None:
 
 async def test_on_damage_is_called_for_lost_data(bench: Bench) -> None:
     bench.disk.flip_bit(bench.path(2, 3), DATA_START + 90, 3)
-    heard: asyncio.Queue[tuple[GroupId, Corrupt]] = asyncio.Queue()
+    heard: asyncio.Queue[tuple[RaftGroupId, Corrupt]] = asyncio.Queue()
     scrubbing = Scrubbing(
         lambda: bench.logs,
         bench.disk,

@@ -17,7 +17,7 @@ from quorumlog.replication.clocks import (
     ClusterTime,
 )
 from quorumlog.replication.config import ReplicationConfig
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 from sim.clock import EPOCH_MS, SimClock
 from support.replica_cluster import Cluster
 from support.virtual_time import simulated
@@ -161,7 +161,7 @@ async def test_nodes_of_release_0_1_do_not_count_as_clocks() -> None:
     sent: list[NodeId] = []
     contacts = {B}
 
-    def send(peer: NodeId, group: GroupId, payload: bytes) -> None:
+    def send(peer: NodeId, group: RaftGroupId, payload: bytes) -> None:
         assert group == CLOCK_GROUP
         sent.append(peer)
 
@@ -191,7 +191,7 @@ async def test_nodes_of_release_0_1_do_not_count_as_clocks() -> None:
 async def test_neighbours_that_answer_are_asked_once_an_interval() -> None:
     asked: list[NodeId] = []
 
-    def send(peer: NodeId, group: GroupId, payload: bytes) -> None:
+    def send(peer: NodeId, group: RaftGroupId, payload: bytes) -> None:
         asked.append(peer)
         question = ClockMessage.decode(memoryview(payload))
         assert question is not None
@@ -226,7 +226,7 @@ async def test_neighbours_that_answer_are_asked_once_an_interval() -> None:
 async def test_the_workers_of_a_machine_count_as_one_clock(wrong, right, trust) -> None:
     """The ``wrong`` clocks agree with that of this node."""
 
-    def send(peer: NodeId, group: GroupId, payload: bytes) -> None:
+    def send(peer: NodeId, group: RaftGroupId, payload: bytes) -> None:
         question = ClockMessage.decode(memoryview(payload))
         answer = ClockMessage(True, question.token, question.wall_ms + 60_000 * (peer in right))
         asyncio.get_running_loop().call_soon(exchange.receive, peer, memoryview(answer.encode()))

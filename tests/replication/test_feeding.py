@@ -1,4 +1,4 @@
-"""Batches for followers that are far behind are read on the worker, at a limited rate."""
+"""Batches for followers that are far behind are read on the executor, at a limited rate."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -12,7 +12,7 @@ from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.messages import AppendRequest
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.wire import decode
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 from sim.disk import SimDisk, SimFile
 from support.replica_cluster import Cluster, draft, values_of
 from support.virtual_time import simulated
@@ -23,12 +23,12 @@ COUNT = 100
 
 
 class WatchedDisk(SimDisk):
-    """Counts the bytes that are read in the event loop. Workers are marked while they run."""
+    """Counts the bytes that are read in the event loop. Executors are marked while they run."""
 
-    in_worker = False
+    in_executor = False
     watched = False
     loop_bytes = 0
-    worker_bytes = 0
+    executor_bytes = 0
 
     def open_readonly(self, path: str) -> SimFile:
         return _watched(self, super().open_readonly(path))
@@ -40,8 +40,8 @@ def _watched(disk: WatchedDisk, file: SimFile) -> SimFile:
             return getattr(file, name)
 
         def read_at(self, position: int, size_bytes: int) -> bytes:
-            if disk.watched and disk.in_worker:
-                disk.worker_bytes += size_bytes
+            if disk.watched and disk.in_executor:
+                disk.executor_bytes += size_bytes
             elif disk.watched:
                 disk.loop_bytes += size_bytes
             return file.read_at(position, size_bytes)
@@ -73,20 +73,20 @@ async def far_behind(
 
 
 def _tell_when_it_works(leader: Replica, disk: WatchedDisk) -> None:
-    worker = leader._catch_up._feeder._worker
-    run = worker.run
+    executor = leader._catch_up._feeder._executor
+    run = executor.run
 
     def watched(function: Callable[[], object]) -> Any:
         def working() -> object:
-            disk.in_worker = True
+            disk.in_executor = True
             try:
                 return function()
             finally:
-                disk.in_worker = False
+                disk.in_executor = False
 
         return run(working)
 
-    worker.run = watched
+    executor.run = watched
 
 
 def tap_batches(cluster: Cluster, node: NodeId) -> list[tuple[float, int]]:
@@ -94,7 +94,7 @@ def tap_batches(cluster: Cluster, node: NodeId) -> list[tuple[float, int]]:
     seen: list[tuple[float, int]] = []
     deliver = cluster.wire.handlers[node]
 
-    def tap(sender: NodeId, group: GroupId, payload: memoryview) -> None:
+    def tap(sender: NodeId, group: RaftGroupId, payload: memoryview) -> None:
         if payload[0] == 3:
             message = decode(payload)
             assert isinstance(message, AppendRequest)
@@ -115,7 +115,7 @@ async def test_the_event_loop_reads_nothing_for_a_follower_far_behind() -> None:
     cluster, leader, lost, disk = await far_behind(ReplicationConfig())
     cluster.wire.cut.clear()
     await level(cluster, lost, leader)
-    assert disk.worker_bytes > COUNT * SIZE_BYTES
+    assert disk.executor_bytes > COUNT * SIZE_BYTES
     # Headers, to find where the logs agree.
     assert disk.loop_bytes < 10_000
     await cluster.close()

@@ -9,8 +9,8 @@ QUICK_S, SLOW_S, LIMIT_S = 0.0002, 0.1, 0.001
 
 def place_of_a_quick_disk() -> FlushPlace:
     place = FlushPlace(LIMIT_S)
-    place.given_to_worker()
-    place.done_on_worker(QUICK_S, 0.0)
+    place.given_to_executor()
+    place.done_on_executor(QUICK_S, 0.0)
     return place
 
 
@@ -24,18 +24,18 @@ def test_flushes_of_a_fast_disk_run_in_the_loop() -> None:
 
 def test_with_a_limit_of_zero_the_loop_never_waits_for_a_disk() -> None:
     place = FlushPlace(0.0)
-    place.given_to_worker()
-    place.done_on_worker(0.0, 0.0)
+    place.given_to_executor()
+    place.done_on_executor(0.0, 0.0)
     assert not place.allows_loop(0.0)
 
 
 def test_the_loop_does_not_wait_behind_the_flush_of_another_group() -> None:
     place = place_of_a_quick_disk()
-    place.given_to_worker()
-    place.given_to_worker()
-    place.done_on_worker(None, 0.0)
+    place.given_to_executor()
+    place.given_to_executor()
+    place.done_on_executor(None, 0.0)
     assert not place.allows_loop(0.0)
-    place.done_on_worker(QUICK_S, 0.0)
+    place.done_on_executor(QUICK_S, 0.0)
     assert place.allows_loop(0.0)
 
 
@@ -47,13 +47,13 @@ def test_flushes_use_at_most_half_of_the_time_of_the_loop() -> None:
 
 
 @pytest.mark.parametrize("hung_s", [0.05, 5.0])
-def test_after_a_flush_that_hung_the_next_few_run_on_the_worker(hung_s: float) -> None:
+def test_after_a_flush_that_hung_the_next_few_run_on_the_executor(hung_s: float) -> None:
     place = place_of_a_quick_disk()
     place.done_in_loop(1.0, 1.0 + hung_s)
     quick_flushes = 0
     while not place.allows_loop(99.0):
-        place.given_to_worker()
-        place.done_on_worker(QUICK_S, 0.0)
+        place.given_to_executor()
+        place.done_on_executor(QUICK_S, 0.0)
         quick_flushes += 1
     assert 2 <= quick_flushes <= 10
 
@@ -62,16 +62,16 @@ def test_the_loop_does_not_flush_to_a_disk_that_hangs_now_and_then() -> None:
     place = place_of_a_quick_disk()
     refused = 0
     for turn in range(200):
-        place.given_to_worker()
-        place.done_on_worker(SLOW_S if turn % 8 == 0 else QUICK_S, 0.0)
+        place.given_to_executor()
+        place.done_on_executor(SLOW_S if turn % 8 == 0 else QUICK_S, 0.0)
         refused += not place.allows_loop(0.0)
     assert refused > 100
 
 
 def test_a_large_flush_does_not_change_the_average_of_small_ones() -> None:
     place = place_of_a_quick_disk()
-    place.given_to_worker()
-    place.done_on_worker(None, 0.0)
+    place.given_to_executor()
+    place.done_on_executor(None, 0.0)
     assert place.allows_loop(0.0)
 
 
@@ -90,7 +90,7 @@ def test_a_log_without_other_members_leaves_the_loop_after_a_flush_that_hung(
     place, log = FlushPlace(LIMIT_S, is_alone=is_alone), object()
     place.done_in_loop(1.0, 1.1, log)
     for _ in range(50):
-        place.given_to_worker()
-        place.done_on_worker(QUICK_S, 1.2)
+        place.given_to_executor()
+        place.done_on_executor(QUICK_S, 1.2)
     assert not place.allows_loop(1.0 + pause_s, unreplicated_log=log)
     assert place.allows_loop(1.2 + pause_s, unreplicated_log=log)

@@ -12,7 +12,7 @@ from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.messages import AppendRequest, AppendResponse
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.wire import decode
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 from support.replica_cluster import GROUP, Cluster, draft, machine_of
 from support.virtual_time import simulated
 
@@ -25,7 +25,7 @@ def tap_requests(cluster: Cluster, node: NodeId) -> list[int]:
     seen: list[int] = []
     deliver = cluster.wire.handlers[node]
 
-    def tap(sender: NodeId, group: GroupId, payload: memoryview) -> None:
+    def tap(sender: NodeId, group: RaftGroupId, payload: memoryview) -> None:
         message = decode(payload) if group == GROUP else None
         if isinstance(message, AppendRequest) and message.batches:
             seen.append(len(message.batches))
@@ -79,7 +79,7 @@ async def leader_with_watched_responses(cluster: Cluster) -> tuple[Replica, list
     cluster.slow_down(node, 0.00001)
     deliver = cluster.wire.handlers[node]
 
-    def tap(sender: NodeId, group: GroupId, payload: memoryview) -> None:
+    def tap(sender: NodeId, group: RaftGroupId, payload: memoryview) -> None:
         deliver(sender, group, payload)
         if group == GROUP and isinstance(decode(payload), AppendResponse):
             unapplied.append(leader.core.commit_index - leader.applied_index)
@@ -149,7 +149,7 @@ async def test_the_only_member_commits_the_proposals_of_a_turn_in_the_next_one()
 
 
 @simulated
-async def test_the_only_member_flushes_many_bytes_on_the_worker() -> None:
+async def test_the_only_member_flushes_many_bytes_on_the_executor() -> None:
     cluster = Cluster(1)
     leader = await only_member(cluster)
     cluster.slow_down(cluster.nodes[0], 1.0)

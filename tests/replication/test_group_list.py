@@ -27,7 +27,7 @@ from quorumlog.replication.group_list import (
     encode_list,
 )
 from quorumlog.replication.replica import Replica
-from quorumlog.types import GroupId, NodeId, Term
+from quorumlog.types import NodeId, RaftGroupId, Term
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import FixedClock
 from support.replica_cluster import GROUP, Cluster, draft, values_of
@@ -37,7 +37,7 @@ from support.waiting import until
 GROUPS = "data/groups"
 LIST = "data/groups.list"
 GOLDEN = Path(__file__).parent / "golden" / "groups.list"
-SEVEN = GroupId(7)
+SEVEN = RaftGroupId(7)
 
 
 def new_disk(seed: int = 1) -> SimDisk:
@@ -50,7 +50,7 @@ def files_on(disk: SimDisk) -> GroupFiles:
     return GroupFiles(disk, GROUPS, FixedClock(), NodeId("n1"))
 
 
-def vote(disk: SimDisk, group: GroupId, term: int) -> None:
+def vote(disk: SimDisk, group: RaftGroupId, term: int) -> None:
     """Open the group as a new process does, save a term, and close it."""
     opened = files_on(disk).open(group, LogConfig())
     try:
@@ -59,7 +59,7 @@ def vote(disk: SimDisk, group: GroupId, term: int) -> None:
         opened.close()
 
 
-def empty(disk: SimDisk, group: GroupId, left: Sequence[str] = ()) -> None:
+def empty(disk: SimDisk, group: RaftGroupId, left: Sequence[str] = ()) -> None:
     """The directory stays, with only the files in ``left``."""
     disk.remove_directory(f"{GROUPS}/{group}")
     disk.make_directory(f"{GROUPS}/{group}")
@@ -72,20 +72,24 @@ def empty(disk: SimDisk, group: GroupId, left: Sequence[str] = ()) -> None:
 
 
 def test_the_file_of_format_1_is_read_and_written_byte_for_byte() -> None:
-    bounds = {GroupId(0): Term(65), GroupId(7): Term(300), GroupId(1 << 40): Term(1 << 33)}
+    bounds = {
+        RaftGroupId(0): Term(65),
+        RaftGroupId(7): Term(300),
+        RaftGroupId(1 << 40): Term(1 << 33),
+    }
     raw = GOLDEN.read_bytes()
-    assert decode_list(raw) == (GroupId(9), bounds)
-    assert encode_list(GroupId(9), bounds) == raw
+    assert decode_list(raw) == (RaftGroupId(9), bounds)
+    assert encode_list(RaftGroupId(9), bounds) == raw
 
 
 @given(
-    st.integers(0, UNKNOWN).map(GroupId),
+    st.integers(0, UNKNOWN).map(RaftGroupId),
     st.dictionaries(
-        st.integers(0, (1 << 64) - 1).map(GroupId), st.integers(0, (1 << 64) - 1).map(Term)
+        st.integers(0, (1 << 64) - 1).map(RaftGroupId), st.integers(0, (1 << 64) - 1).map(Term)
     ),
 )
 def test_a_list_is_decoded_as_it_was_encoded(
-    known_from: GroupId, bounds: dict[GroupId, Term]
+    known_from: RaftGroupId, bounds: dict[RaftGroupId, Term]
 ) -> None:
     assert decode_list(encode_list(known_from, bounds)) == (known_from, bounds)
 
@@ -159,7 +163,7 @@ def test_an_emptied_directory_counts_as_missing() -> None:
 
 def test_an_unfinished_directory_counts_as_new() -> None:
     disk = new_disk()
-    vote(disk, GroupId(3), 1)
+    vote(disk, RaftGroupId(3), 1)
     disk.make_directory(f"{GROUPS}/7")
     opened = files_on(disk).open(SEVEN, LogConfig())
     assert (opened.recovering, opened.hard_state) == (False, HardState())
@@ -200,7 +204,7 @@ def test_a_power_cut_at_every_call_neither_forgets_a_vote_nor_invents_a_loss() -
     for change in range(1, 70):
         for seed in range(4):
             disk = new_disk(seed * 1000 + change)
-            vote(disk, GroupId(3), 5)
+            vote(disk, RaftGroupId(3), 5)
             disk.crash_before(change)
             voted = 0
             try:
@@ -263,13 +267,13 @@ def test_a_failed_write_changes_nothing_and_can_be_repeated() -> None:
     while True:
         change += 1
         disk = new_disk(change)
-        vote(disk, GroupId(3), 5)
+        vote(disk, RaftGroupId(3), 5)
         listed = GroupList(disk, GROUPS)
         disk.fail_at(change)
         try:
             listed.cover(SEVEN, Term(9))
         except OSError:
-            assert GroupId(3) in listed.groups()
+            assert RaftGroupId(3) in listed.groups()
             listed.cover(SEVEN, Term(9))
         else:
             break
@@ -307,36 +311,36 @@ def test_after_the_loss_of_the_list_lost_groups_stay_closed(
     lose: Callable[[SimDisk], None],
 ) -> None:
     disk = new_disk()
-    vote(disk, GroupId(3), 5)
+    vote(disk, RaftGroupId(3), 5)
     vote(disk, SEVEN, 90)
     disk.remove_directory(f"{GROUPS}/7")
     lose(disk)
     with capture_logs() as logs:
         files = files_on(disk)
         # Groups with a directory are opened, and listed again.
-        files.open(GroupId(3), LogConfig()).close()
+        files.open(RaftGroupId(3), LogConfig()).close()
     assert [line["event"] for line in logs] == ["group_list_lost"]
     assert "repair" not in logs[0]["error"]
-    assert GroupList(disk, GROUPS).groups() == [GroupId(3)]
+    assert GroupList(disk, GROUPS).groups() == [RaftGroupId(3)]
     # Others may have been on this node, so they stay closed ...
-    for group in (SEVEN, GroupId(8)):
+    for group in (SEVEN, RaftGroupId(8)):
         with pytest.raises(Corrupt, match=r"may have been here.*Move the replica to another node"):
             files_on(disk).open(group, LogConfig())
         with pytest.raises(Corrupt, match="term and vote"):
             files_on(disk).start_resync(group, "gone")
     # ... until their numbers show that they were created later.
-    files_on(disk).listed.set_known_from(GroupId(8))
+    files_on(disk).listed.set_known_from(RaftGroupId(8))
     again = files_on(disk)
-    again.open(GroupId(8), LogConfig()).close()
-    again.listed.set_known_from(GroupId(9))
-    assert not again.listed.may_have_lost(GroupId(8))
+    again.open(RaftGroupId(8), LogConfig()).close()
+    again.listed.set_known_from(RaftGroupId(9))
+    assert not again.listed.may_have_lost(RaftGroupId(8))
     with pytest.raises(Corrupt, match="may have been here"):
         again.open(SEVEN, LogConfig())
 
 
 def test_a_directory_emptied_with_the_loss_of_the_list_stays_closed() -> None:
     disk = new_disk()
-    vote(disk, GroupId(3), 5)
+    vote(disk, RaftGroupId(3), 5)
     vote(disk, SEVEN, 90)
     empty(disk, SEVEN)
     disk.remove(LIST)
@@ -461,18 +465,20 @@ async def test_a_host_reports_an_incomplete_list_until_its_start_is_known() -> N
     assert await host.has_incomplete_group_list()
     nobody = Members(())
     with pytest.raises(Corrupt, match="may have been here"):
-        await host.open_group(GroupId(2), nobody, cluster.new_machine(), cluster.log_config)
-    await host.set_groups_known_from(GroupId(2))
-    await host.open_group(GroupId(2), nobody, cluster.new_machine(), cluster.log_config)
+        await host.open_group(RaftGroupId(2), nobody, cluster.new_machine(), cluster.log_config)
+    await host.set_groups_known_from(RaftGroupId(2))
+    await host.open_group(RaftGroupId(2), nobody, cluster.new_machine(), cluster.log_config)
     await cluster.close()
 
 
 def test_groups_that_are_created_together_enter_the_list_with_one_write() -> None:
     disk = new_disk()
     files = files_on(disk)
-    opened = {GroupId(number): files.open(GroupId(number), LogConfig()) for number in range(1, 6)}
-    opened.pop(GroupId(5)).close()
-    files.delete(GroupId(5))
+    opened = {
+        RaftGroupId(number): files.open(RaftGroupId(number), LogConfig()) for number in range(1, 6)
+    }
+    opened.pop(RaftGroupId(5)).close()
+    files.delete(RaftGroupId(5))
     for each in opened.values():
         each.hard_state_file.save(HardState(Term(1)))
     assert disk.calls["rename"] == len(opened) + 1  # term and vote of each group, and the list

@@ -21,10 +21,10 @@ from quorumlog.replication.quiescence.heartbeat import (
     mix,
 )
 from quorumlog.replication.quiescence.protocol import MAX_UNQUIESCED_AT_ONCE, QuiescenceProtocol
-from quorumlog.types import GroupId, Index, NodeId, Term
+from quorumlog.types import Index, NodeId, RaftGroupId, Term
 
 L, F = NodeId("leader"), NodeId("follower")
-G, H = GroupId(7), GroupId(8)
+G, H = RaftGroupId(7), RaftGroupId(8)
 CONTACT_TIMEOUT_S = 1.0
 HEARTBEAT_S = 0.25
 
@@ -33,25 +33,25 @@ class Groups:
     """The members of one node: which are quiesced, under which leader, and where their logs end."""
 
     def __init__(self) -> None:
-        self.ends: dict[GroupId, tuple[NodeId, int, int]] = {}
+        self.ends: dict[RaftGroupId, tuple[NodeId, int, int]] = {}
         """The leader, term and last index that this node knows."""
-        self.quiesced: dict[GroupId, NodeId] = {}
-        self.unquiesced: list[tuple[GroupId, float | None]] = []
-        self.with_others: set[GroupId] = set()
+        self.quiesced: dict[RaftGroupId, NodeId] = {}
+        self.unquiesced: list[tuple[RaftGroupId, float | None]] = []
+        self.with_others: set[RaftGroupId] = set()
         """Groups led here that have a majority without any single peer."""
 
     def quiesce_follower(
-        self, group: GroupId, leader: NodeId, term: Term, last_index: Index
+        self, group: RaftGroupId, leader: NodeId, term: Term, last_index: Index
     ) -> bool:
         agrees = self.ends.get(group) == (leader, term, last_index)
         if agrees:
             self.quiesced[group] = leader
         return agrees
 
-    def stay_quiesced_without(self, group: GroupId, peer: NodeId) -> bool:
+    def stay_quiesced_without(self, group: RaftGroupId, peer: NodeId) -> bool:
         return group in self.with_others
 
-    def unquiesce(self, group: GroupId, last_contact_at: float | None) -> None:
+    def unquiesce(self, group: RaftGroupId, last_contact_at: float | None) -> None:
         if self.quiesced.pop(group, None) is not None:
             self.unquiesced.append((group, last_contact_at))
 
@@ -62,7 +62,7 @@ class Node:
         self.groups = Groups()
         self.protocol = QuiescenceProtocol(incarnation, CONTACT_TIMEOUT_S, self.groups)
 
-    def quiesce(self, group: GroupId, term: int, last_index: int, peers: list[NodeId]) -> None:
+    def quiesce(self, group: RaftGroupId, term: int, last_index: int, peers: list[NodeId]) -> None:
         """Quiesce as the leader, with those of ``peers`` that are in contact."""
         self.groups.quiesced[group] = self.name
         in_contact = [peer for peer in peers if self.protocol.has_contact(peer)]
@@ -73,7 +73,7 @@ class Node:
         newest = self.protocol._peer(name).last_sequence
         return self.protocol.heartbeat_for(name, (newest, 0.0) if newest >= 0 else None)
 
-    def activate(self, group: GroupId) -> None:
+    def activate(self, group: RaftGroupId) -> None:
         """A message or a proposal has unquiesced the member."""
         if self.groups.quiesced.pop(group, None) is not None:
             self.protocol.group_unquiesced(group)
@@ -104,7 +104,7 @@ def test_a_heartbeat_is_decoded_as_it_was_encoded() -> None:
         2,
         99,
         (QuiescedGroup(G, Term(3), Index(10)),),
-        (UnquiescedGroup(H, 4), UnquiescedGroup(GroupId((1 << 64) - 1))),
+        (UnquiescedGroup(H, 4), UnquiescedGroup(RaftGroupId((1 << 64) - 1))),
         True,
         (7, 0.25),
     )
@@ -314,7 +314,7 @@ def test_a_late_leaderless_report_does_not_unquiesce_a_group_that_quiesced_since
 def test_only_a_few_of_many_groups_unquiesce_at_once() -> None:
     leader, follower = acquainted()
     for number in range(100, 100 + 3 * MAX_UNQUIESCED_AT_ONCE):
-        group = GroupId(number)
+        group = RaftGroupId(number)
         follower.groups.ends[group] = (L, 3, 1)
         leader.quiesce(group, 3, 1, [F])
     deliver_heartbeat(leader, follower, 0.0)
@@ -333,7 +333,7 @@ def test_only_a_few_of_many_groups_unquiesce_at_once() -> None:
 
 def test_many_groups_unquiesce_once_after_a_lost_heartbeat_and_then_all_quiesce_again() -> None:
     leader, follower = acquainted()
-    groups = [GroupId(number) for number in range(100, 100 + 10 * MAX_UNQUIESCED_AT_ONCE)]
+    groups = [RaftGroupId(number) for number in range(100, 100 + 10 * MAX_UNQUIESCED_AT_ONCE)]
     for group in groups:
         follower.groups.ends[group] = (L, 3, 1)
         leader.quiesce(group, 3, 1, [F])
@@ -359,7 +359,7 @@ def test_many_groups_unquiesce_once_after_a_lost_heartbeat_and_then_all_quiesce_
 
 def test_a_group_that_quiesced_again_before_its_turn_stays_quiesced() -> None:
     leader, follower = acquainted()
-    many = [GroupId(number) for number in range(100, 100 + 2 * MAX_UNQUIESCED_AT_ONCE)]
+    many = [RaftGroupId(number) for number in range(100, 100 + 2 * MAX_UNQUIESCED_AT_ONCE)]
     for group in many:
         follower.groups.ends[group] = (L, 3, 1)
         leader.quiesce(group, 3, 1, [F])
@@ -378,8 +378,10 @@ def test_two_nodes_unquiesce_the_same_groups_in_a_different_order() -> None:
     orders = []
     for incarnation in (5, 6):
         node = Node(F, incarnation)
-        node.groups.ends = {GroupId(number): (L, 3, 1) for number in range(10)}
-        quiesced = tuple(QuiescedGroup(GroupId(number), Term(3), Index(1)) for number in range(10))
+        node.groups.ends = {RaftGroupId(number): (L, 3, 1) for number in range(10)}
+        quiesced = tuple(
+            QuiescedGroup(RaftGroupId(number), Term(3), Index(1)) for number in range(10)
+        )
         digest = 0
         for number in range(10):
             digest ^= mix(number, 3)
@@ -483,41 +485,41 @@ class TwoNodes(RuleBasedStateMachine):
         self.now = 0.0
         self.nodes = {L: Node(L), F: Node(F)}
         self.wires: dict[NodeId, list[Heartbeat]] = {L: [], F: []}
-        self.terms: dict[GroupId, int] = {}
-        self.leaders: dict[GroupId, NodeId] = {}
+        self.terms: dict[RaftGroupId, int] = {}
+        self.leaders: dict[RaftGroupId, NodeId] = {}
 
     @initialize()
     def elect(self) -> None:
         for group in range(6):
-            self._elect(GroupId(group), (L, F)[group % 2])
+            self._elect(RaftGroupId(group), (L, F)[group % 2])
 
-    def _elect(self, group: GroupId, leader: NodeId) -> None:
+    def _elect(self, group: RaftGroupId, leader: NodeId) -> None:
         self.terms[group] = self.terms.get(group, 0) + 1
         self.leaders[group] = leader
         for node in self.nodes.values():
             node.activate(group)
             node.groups.ends[group] = (leader, self.terms[group], 1)
 
-    groups = st.integers(0, 5).map(GroupId)
+    groups = st.integers(0, 5).map(RaftGroupId)
     names = st.sampled_from((L, F))
 
     @rule(group=groups)
-    def fall_asleep(self, group: GroupId) -> None:
+    def fall_asleep(self, group: RaftGroupId) -> None:
         leader = self.nodes[self.leaders[group]]
         other = F if leader.name == L else L
         if group not in leader.groups.quiesced and group in leader.groups.ends:
             leader.quiesce(group, self.terms[group], leader.groups.ends[group][2], [other])
 
     @rule(group=groups, name=names)
-    def unquiesce(self, group: GroupId, name: NodeId) -> None:
+    def unquiesce(self, group: RaftGroupId, name: NodeId) -> None:
         self.nodes[name].activate(group)
 
     @rule(group=groups, name=names)
-    def change_leader(self, group: GroupId, name: NodeId) -> None:
+    def change_leader(self, group: RaftGroupId, name: NodeId) -> None:
         self._elect(group, name)
 
     @rule(group=groups)
-    def append_without_the_follower(self, group: GroupId) -> None:
+    def append_without_the_follower(self, group: RaftGroupId) -> None:
         leader = self.nodes[self.leaders[group]]
         if group in leader.groups.ends:
             leader.activate(group)
@@ -539,7 +541,7 @@ class TwoNodes(RuleBasedStateMachine):
             self.nodes[name].protocol.receive(F if name == L else L, heartbeat, self.now)
 
     @rule(group=groups, steps=st.lists(st.sampled_from(("follower", "both", "lost", "arrives"))))
-    def quiesce_repeatedly(self, group: GroupId, steps: list[str]) -> None:
+    def quiesce_repeatedly(self, group: RaftGroupId, steps: list[str]) -> None:
         """The other rules rarely choose the same group that often."""
         name = self.leaders[group]
         leader, follower = self.nodes[name], self.nodes[F if name == L else L]

@@ -24,7 +24,7 @@ from quorumlog.replication.catch_up.messages import (
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.replica import Replica
-from quorumlog.types import Buffer, GroupId, Index, NodeId, Offset, Term
+from quorumlog.types import Buffer, Index, NodeId, Offset, RaftGroupId, Term
 from support.replica_cluster import GROUP, Cluster, draft, machine_of, values_of
 from support.virtual_time import simulated
 from support.waiting import until
@@ -76,7 +76,7 @@ async def left_behind(
 
 
 def is_level(cluster: Cluster, node: NodeId, leader: Replica) -> bool:
-    replica = cluster.hosts[node].replicas.get(GroupId(1))
+    replica = cluster.hosts[node].replicas.get(RaftGroupId(1))
     return (
         replica is not None
         and replica.applied_index == leader.log.last_index
@@ -86,7 +86,7 @@ def is_level(cluster: Cluster, node: NodeId, leader: Replica) -> bool:
 
 
 def replica_on(cluster: Cluster, node: NodeId) -> Replica:
-    return cluster.hosts[node].replicas[GroupId(1)]
+    return cluster.hosts[node].replicas[RaftGroupId(1)]
 
 
 @simulated
@@ -263,7 +263,7 @@ def tap_chunks(cluster: Cluster, node: NodeId) -> list[int]:
     positions: list[int] = []
     deliver = cluster.wire.handlers[node]
 
-    def tap(sender: NodeId, group: GroupId, payload: memoryview) -> None:
+    def tap(sender: NodeId, group: RaftGroupId, payload: memoryview) -> None:
         if payload[0] == 64:
             message = decode(payload)
             assert isinstance(message, StateChunk)
@@ -299,7 +299,7 @@ async def test_a_late_copy_of_a_state_empties_no_log() -> None:
     chunks: list[bytes] = []
     deliver = cluster.wire.handlers[lost]
 
-    def keep(sender: NodeId, group: GroupId, payload: memoryview) -> None:
+    def keep(sender: NodeId, group: RaftGroupId, payload: memoryview) -> None:
         if payload[0] == 64:
             chunks.append(bytes(payload))
         deliver(sender, group, payload)
@@ -311,7 +311,7 @@ async def test_a_late_copy_of_a_state_empties_no_log() -> None:
     last_index = replica.log.last_index
     with capture_logs() as logs:
         for chunk in tuple(chunks):
-            cluster.wire.handlers[lost](cluster.node_of(leader), GroupId(1), memoryview(chunk))
+            cluster.wire.handlers[lost](cluster.node_of(leader), RaftGroupId(1), memoryview(chunk))
             await asyncio.sleep(0.2)
     assert replica_on(cluster, lost) is replica
     assert replica.log.last_index == last_index

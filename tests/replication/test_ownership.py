@@ -14,7 +14,7 @@ from quorumlog.log.log import Log
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.group_files import GroupFiles, OpenedFiles
 from quorumlog.replication.replica import Replica
-from quorumlog.types import GroupId, Index, NodeId, Term
+from quorumlog.types import Index, NodeId, RaftGroupId, Term
 from sim.corruption import copy_directory
 from sim.disk import SimDisk
 from sim.storage.batches import FixedClock
@@ -22,7 +22,7 @@ from support.replica_cluster import GROUP, Cluster, draft, values_of
 from support.virtual_time import simulated
 from support.waiting import until
 
-SEVEN = GroupId(7)
+SEVEN = RaftGroupId(7)
 OWN = NodeId("n1")
 
 
@@ -49,7 +49,7 @@ def files_of(disk: SimDisk, node_id: NodeId = OWN) -> GroupFiles:
     return GroupFiles(disk, "groups", FixedClock(), node_id)
 
 
-def open_files(disk: SimDisk, group: GroupId = SEVEN, node_id: NodeId = OWN) -> OpenedFiles:
+def open_files(disk: SimDisk, group: RaftGroupId = SEVEN, node_id: NodeId = OWN) -> OpenedFiles:
     return files_of(disk, node_id).open(group, LogConfig())
 
 
@@ -84,7 +84,7 @@ def test_a_replica_that_is_a_copy_of_another_group_is_not_opened() -> None:
     disk = disk_with()
     copy_directory(disk, "groups/7", disk, "groups/8")
     with pytest.raises(ForeignLog, match="a copy of group-7-of-n1"):
-        open_files(disk, GroupId(8))
+        open_files(disk, RaftGroupId(8))
     open_files(disk).close()
 
 

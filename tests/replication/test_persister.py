@@ -91,7 +91,7 @@ def make() -> tuple[Persister, Disk, Owner]:
     persister = Persister(
         log=cast(Log, disk),
         hard_state_file=cast(HardStateFile, disk),
-        worker=Inline(),
+        executor=Inline(),
         place=FlushPlace(0.0),
         latency=DiskLatency(0.05),
         reserve=SpaceReserve(SimDisk(Random(1)), "reserve", 0),
@@ -146,7 +146,7 @@ async def last_index_after_close(*, usable: bool) -> int:
     persister = Persister(
         log=log,
         hard_state_file=HardStateFile(disk, "data/hard-state"),
-        worker=Inline(),
+        executor=Inline(),
         place=FlushPlace(0.0),
         latency=DiskLatency(0.05),
         reserve=SpaceReserve(SimDisk(Random(1)), "reserve", 0),
@@ -170,7 +170,8 @@ async def test_no_batch_is_on_disk_before_its_term() -> None:
 
 
 class Hands:
-    """A worker that starts nothing by itself. ``given`` contains the functions that it received."""
+    """An executor that starts nothing by itself. ``given`` contains the functions that it
+    received."""
 
     def __init__(self) -> None:
         self.given: list[Callable[[], object]] = []
@@ -222,14 +223,14 @@ class Quick:
         self.disk.make_directory("data")
         clock = SimClock(asyncio.get_running_loop())
         self.log = Log.open(self.disk, "data", log_config or LogConfig(), clock)
-        self.worker, self.owner = Hands(), Steps()
+        self.executor, self.owner = Hands(), Steps()
         self.place = FlushPlace(limit_s)
-        self.place.given_to_worker()
-        self.place.done_on_worker(0.0, 0.0)
+        self.place.given_to_executor()
+        self.place.done_on_executor(0.0, 0.0)
         self.persister = Persister(
             log=self.log,
             hard_state_file=HardStateFile(self.disk, "data/hard-state"),
-            worker=self.worker,
+            executor=self.executor,
             place=self.place,
             latency=DiskLatency(0.05),
             reserve=SpaceReserve(self.disk, "reserve", 0),
@@ -249,9 +250,9 @@ async def test_a_small_batch_is_flushed_in_the_loop_after_the_messages_are_sent(
     quick = Quick()
     quick.append()
     quick.persister.start()
-    assert (quick.owner.flushed, quick.worker.given) == ([], [])
+    assert (quick.owner.flushed, quick.executor.given) == ([], [])
     await asyncio.sleep(0)
-    assert (quick.owner.flushed, quick.worker.given) == ([1], [])
+    assert (quick.owner.flushed, quick.executor.given) == ([1], [])
     quick.disk.crash()
     assert Log.open(quick.disk, "data", LogConfig(), FixedClock()).last_index == 1
 
@@ -261,13 +262,13 @@ async def test_a_vote_does_not_wait_for_a_flush_that_hangs() -> None:
     slow = Quick(limit_s=0.0)
     slow.append()
     slow.persister.start()
-    (flush,) = slow.worker.given
-    slow.worker.given.clear()
+    (flush,) = slow.executor.given
+    slow.executor.given.clear()
     slow.persister.enqueue(state(2), (), [vote(2)])
     slow.append()
     slow.persister.start()
     assert slow.persister.is_saving
-    await slow.worker.work()
+    await slow.executor.work()
     assert (slow.owner.left, slow.owner.flushed) == ([vote(2)], [])
     slow.persister.enqueue(None, (), [vote(3)])
     slow.persister.start()
@@ -285,8 +286,8 @@ async def test_a_truncated_and_repeated_batch_is_not_durable_by_the_earlier_flus
     slow.append()
     slow.append()
     slow.persister.start()
-    (flush,) = slow.worker.given
-    slow.worker.given.clear()
+    (flush,) = slow.executor.given
+    slow.executor.given.clear()
     flush()
     # Before the event loop learns of the end of the flush, two leaders replace the second batch.
     for term in (2, 1):
@@ -295,7 +296,7 @@ async def test_a_truncated_and_repeated_batch_is_not_durable_by_the_earlier_flus
     await asyncio.sleep(0)
     assert slow.owner.flushed == []
     slow.persister.start()
-    await slow.worker.work()
+    await slow.executor.work()
     assert slow.owner.flushed == [2]
 
 
@@ -310,7 +311,7 @@ async def test_no_interval_sync_is_due_while_a_term_is_being_saved() -> None:
     quick.persister.enqueue(state(2), ())
     quick.persister.start()
     assert quick.persister.sync_due_s is None
-    await quick.worker.work()
+    await quick.executor.work()
     assert quick.persister.sync_due_s is not None
 
 
@@ -320,11 +321,11 @@ async def test_no_flush_begins_while_a_term_is_being_saved() -> None:
     slow.persister.enqueue(state(2), ())
     slow.append()
     slow.persister.start()
-    assert len(slow.worker.given) == 1
-    await slow.worker.work()
+    assert len(slow.executor.given) == 1
+    await slow.executor.work()
     assert slow.owner.flushed == []
     slow.persister.start()
-    await slow.worker.work()
+    await slow.executor.work()
     assert slow.owner.flushed == [1]
 
 
@@ -336,8 +337,8 @@ async def test_a_flush_in_the_loop_waits_for_a_term_that_came_before_it_began() 
     quick.persister.enqueue(state(2), ())
     quick.persister.start()
     await asyncio.sleep(0)
-    assert (quick.owner.flushed, len(quick.worker.given)) == ([], 1)
-    await quick.worker.work()
+    assert (quick.owner.flushed, len(quick.executor.given)) == ([], 1)
+    await quick.executor.work()
     quick.persister.start()
     await asyncio.sleep(0)
     assert quick.owner.flushed == [1]
@@ -351,17 +352,17 @@ async def test_a_vote_that_is_requested_twice_is_not_sent_before_it_is_saved() -
     slow.persister.enqueue(None, (), [vote(2)])
     slow.persister.start()
     assert slow.owner.left == []
-    await slow.worker.work()
+    await slow.executor.work()
     slow.persister.start()
     assert slow.owner.left == [vote(2), vote(2)]
 
 
 @pytest.mark.parametrize("case", ["two batches", "a large one", "a term", "a slow disk"])
-def test_everything_else_is_flushed_on_the_worker(case: str) -> None:
-    simulated(partial(flush_on_the_worker, case))()
+def test_everything_else_is_flushed_on_the_executor(case: str) -> None:
+    simulated(partial(flush_on_the_executor, case))()
 
 
-async def flush_on_the_worker(case: str) -> None:
+async def flush_on_the_executor(case: str) -> None:
     quick = Quick(limit_s=0.0 if case == "a slow disk" else 0.001)
     quick.append(size_bytes=64 * 1024 if case == "a large one" else 0)
     if case == "two batches":
@@ -370,44 +371,46 @@ async def flush_on_the_worker(case: str) -> None:
         quick.persister.enqueue(state(1), ())
     quick.persister.start()
     await asyncio.sleep(0)
-    assert (quick.owner.flushed, len(quick.worker.given)) == ([], 1)
-    await quick.worker.work()
+    assert (quick.owner.flushed, len(quick.executor.given)) == ([], 1)
+    await quick.executor.work()
     if case == "a term":
         # The term is saved first. Then the batch waits only for the disk.
         assert quick.owner.flushed == []
         quick.persister.start()
         await asyncio.sleep(0)
-        assert quick.worker.given == []
+        assert quick.executor.given == []
     assert quick.owner.flushed == [quick.log.last_index]
 
 
 @simulated
-async def test_the_loop_writes_between_interval_syncs_and_the_worker_syncs_what_it_wrote() -> None:
+async def test_the_loop_writes_between_interval_syncs_and_the_executor_syncs_what_it_wrote() -> (
+    None
+):
     quick = Quick(log_config=LogConfig(fsync="interval", fsync_interval_s=1.0))
     for expected in ([1], [1, 2]):
         quick.append()
         quick.persister.start()
         await asyncio.sleep(0)
-        assert (quick.owner.flushed, quick.worker.given) == (expected, [])
+        assert (quick.owner.flushed, quick.executor.given) == (expected, [])
     await asyncio.sleep(1.0)
     quick.append()
     quick.persister.start()
     await asyncio.sleep(0)
-    assert (quick.owner.flushed, len(quick.worker.given)) == ([1, 2], 1)
-    await quick.worker.work()
+    assert (quick.owner.flushed, len(quick.executor.given)) == ([1, 2], 1)
+    await quick.executor.work()
     assert quick.owner.flushed == [1, 2, 3]
 
 
 @simulated
-async def test_batches_that_arrive_before_a_flush_in_the_loop_move_it_to_the_worker() -> None:
+async def test_batches_that_arrive_before_a_flush_in_the_loop_move_it_to_the_executor() -> None:
     quick = Quick()
     quick.append()
     quick.persister.start()
     quick.append()
     quick.persister.start()
     await asyncio.sleep(0)
-    assert (quick.owner.flushed, len(quick.worker.given)) == ([], 1)
-    await quick.worker.work()
+    assert (quick.owner.flushed, len(quick.executor.given)) == ([], 1)
+    await quick.executor.work()
     assert quick.owner.flushed == [2]
 
 
@@ -441,7 +444,7 @@ async def test_a_replica_that_closes_before_a_flush_in_the_loop_flushes_once() -
     closing = asyncio.create_task(quick.persister.close(usable=True))
     quick.persister.start()
     await asyncio.sleep(0)
-    await quick.worker.work()
+    await quick.executor.work()
     await closing
     assert (quick.owner.flushed, quick.owner.failed) == ([], [])
     assert Log.open(quick.disk, "data", LogConfig(), FixedClock()).last_index == 1

@@ -17,7 +17,7 @@ from quorumlog.replication.catch_up.state_receiver import is_needed
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import AppendRequest, AppendResponse, VoteResponse
 from quorumlog.replication.core.raft import RaftCore
-from quorumlog.types import GroupId, Index, NodeId, Offset, Term
+from quorumlog.types import Index, NodeId, Offset, RaftGroupId, Term
 from sim.raft.memory_log import MemoryLog, batches_of
 from sim.raft.single import ME, A, B, append_request, make_core, make_leader, sent_to, vote_request
 from support.replica_cluster import GROUP, Cluster, draft
@@ -53,7 +53,7 @@ class Subject:
 
     core: RaftCore
     log: MemoryLog
-    group: GroupId = GROUP
+    group: RaftGroupId = GROUP
 
     def __post_init__(self) -> None:
         self.core.recovering = True
@@ -166,7 +166,7 @@ class Back:
     """A replica that was removed when its group had committed batch 2 without it."""
 
     core: RaftCore
-    group: GroupId = GROUP
+    group: RaftGroupId = GROUP
     pending_state: StateSnapshot | None = None
     restored_index: Index = field(default=Index(0))
 

@@ -24,7 +24,7 @@ from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import AppendRequest
 from quorumlog.replication.core.role import Role
 from quorumlog.replication.wire import encode
-from quorumlog.types import GroupId, Index, NodeId, Term
+from quorumlog.types import Index, NodeId, RaftGroupId, Term
 from support.replica_cluster import GROUP, Cluster, Machine, draft, values_of
 from support.virtual_time import simulated
 from support.waiting import until
@@ -192,7 +192,7 @@ async def test_closing_a_host_closes_every_group_also_when_one_cannot_write() ->
     await cluster.open()
     host = cluster.hosts["n0"]
     machine, members = Machine(), Members(tuple(cluster.nodes))
-    other = await host.open_group(GroupId(2), members, machine, LogConfig())
+    other = await host.open_group(RaftGroupId(2), members, machine, LogConfig())
     leader = await cluster.leader()
     while not other.serving:
         await asyncio.sleep(0.01)

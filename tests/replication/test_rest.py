@@ -8,7 +8,7 @@ import pytest
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.quiescence.rest import REST_INTERVAL_S
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 from support.replica_cluster import Cluster, Machine, draft
 from support.virtual_time import simulated
 from support.waiting import until
@@ -58,7 +58,7 @@ async def test_no_node_rests_while_one_has_a_second_group() -> None:
     cluster = await resting()
     node = cluster.nodes[0]
     await cluster.hosts[node].open_group(
-        GroupId(2), Members((node,)), Machine(), cluster.log_config
+        RaftGroupId(2), Members((node,)), Machine(), cluster.log_config
     )
     await asyncio.sleep(3.0)
     assert await heartbeat_intervals_s(cluster) == {HEARTBEAT_S}

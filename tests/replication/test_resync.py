@@ -28,7 +28,7 @@ from quorumlog.replication.catch_up.resync import (
 )
 from quorumlog.replication.core.role import Role
 from quorumlog.replication.replica import Replica
-from quorumlog.types import GroupId, NodeId, Term
+from quorumlog.types import NodeId, RaftGroupId, Term
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import FixedClock
 from support.replica_cluster import GROUP, Cluster, draft, machine_of, values_of
@@ -449,7 +449,7 @@ async def test_a_replica_with_too_many_quarantined_directories_stays_closed() ->
     (entry,) = [line for line in logs if line["event"] == "group_stays_closed"]
     assert "check the disk" in entry["error"]
     await leader.propose(draft(b"the others go on"))
-    await cluster.hosts[lost].delete_group(GroupId(GROUP))
+    await cluster.hosts[lost].delete_group(RaftGroupId(GROUP))
     assert cluster.disks[lost].list_directory("groups") == []
     await cluster.close()
 
@@ -461,7 +461,7 @@ async def test_an_answer_from_before_the_loss_does_not_complete_the_recovery() -
     answers: list[tuple[Any, ...]] = []
     deliver = cluster.wire.handlers[lost]
 
-    def hold_back(sender: NodeId, group: GroupId, payload: memoryview) -> None:
+    def hold_back(sender: NodeId, group: RaftGroupId, payload: memoryview) -> None:
         if payload[0] == 67:
             answers.append((sender, group, bytes(payload)))
         else:
@@ -496,9 +496,9 @@ async def test_a_replica_that_cannot_be_opened_again_yet_can_be_deleted_at_once(
     disk.rename = refuse
     report_damage(cluster, lost)
     await asyncio.sleep(5)
-    assert "Input/output error" in host.inactive()[GroupId(GROUP)]
+    assert "Input/output error" in host.inactive()[RaftGroupId(GROUP)]
     disk.rename = rename
     async with asyncio.timeout(0.5):
-        await host.delete_group(GroupId(GROUP))
+        await host.delete_group(RaftGroupId(GROUP))
     assert host.replicas == {}
     await cluster.close()

@@ -26,7 +26,7 @@ from quorumlog.replication.catch_up.messages import (
 from quorumlog.replication.catch_up.resync import quarantined_directories
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.replica import Replica
-from quorumlog.types import GroupId, Index, NodeId
+from quorumlog.types import Index, NodeId, RaftGroupId
 from support.replica_cluster import GROUP, Cluster, draft, values_of
 from support.virtual_time import simulated
 from support.waiting import until
@@ -223,7 +223,7 @@ async def test_a_replica_resyncs_if_no_other_one_answers() -> None:
     cluster, leader, node = await cluster_with()
     deliver = cluster.wire.handlers[node]
 
-    def without_answers(sender: NodeId, group: GroupId, payload: memoryview) -> None:
+    def without_answers(sender: NodeId, group: RaftGroupId, payload: memoryview) -> None:
         if not is_repair_message(payload):
             deliver(sender, group, payload)
 
@@ -241,7 +241,7 @@ async def test_batches_of_another_history_are_refused() -> None:
     next_index = int(behind[-24:-4])
     forged = []
 
-    def forge(sender: NodeId, group: GroupId, payload: memoryview) -> None:
+    def forge(sender: NodeId, group: RaftGroupId, payload: memoryview) -> None:
         if is_repair_message(payload):
             message = decode_repair_message(payload)
             assert isinstance(message, BatchAnswer)

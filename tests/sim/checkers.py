@@ -20,7 +20,7 @@ from quorumlog.replication.core.role import Role
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.state_machine import LogStart
 from quorumlog.replication.wire import decode
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId, Offset
+from quorumlog.types import METADATA_GROUP, NodeId, Offset, RaftGroupId
 from sim.bounds import check_bounds
 from sim.convergence import ConvergenceChecks
 from sim.expected_states import ExpectedStates
@@ -68,7 +68,7 @@ class Checker(ConvergenceChecks):
         self.ages: AgeWatch | None = None
         self._metadata = MetadataChecker(nodes, self.histories)
         self._seen: dict[tuple[NodeId, int], _Seen] = {}
-        self._open: dict[Process, dict[GroupId, TrackedReplica]] = {}
+        self._open: dict[Process, dict[RaftGroupId, TrackedReplica]] = {}
         """The replicas that each process has opened and not deleted."""
         self._states = ExpectedStates()
         self._violation: Violation | None = None
@@ -136,7 +136,7 @@ class Checker(ConvergenceChecks):
             # Raised after the turn, like all others.
             self._violation = violation
 
-    def _check_changed(self, node: NodeId, group: GroupId, tracked: TrackedReplica) -> None:
+    def _check_changed(self, node: NodeId, group: RaftGroupId, tracked: TrackedReplica) -> None:
         try:
             self._check(node, group, tracked)
         except Corrupt as error:
@@ -147,7 +147,7 @@ class Checker(ConvergenceChecks):
                 raise
             machine.process.context().run(machine.host.report_damage, group, error)
 
-    def _check(self, node: NodeId, group: GroupId, tracked: TrackedReplica) -> None:
+    def _check(self, node: NodeId, group: RaftGroupId, tracked: TrackedReplica) -> None:
         replica = tracked.replica
         core, log = replica.core, replica.log
         seen = self._seen_of(node, group)
@@ -376,7 +376,7 @@ class Checker(ConvergenceChecks):
                     f"{sorted(holders)} of {members}"
                 )
 
-    def left(self, node: NodeId, group: GroupId) -> None:
+    def left(self, node: NodeId, group: RaftGroupId) -> None:
         """Record that ``node`` has deleted its replica of ``group``."""
         seen = self._seen_of(node, group)
         # A new process may open an empty replica again, until it has applied the same metadata.
@@ -388,7 +388,7 @@ class Checker(ConvergenceChecks):
 
     # -- messages ------------------------------------------------------------------------------
 
-    def sent(self, source: str, target: str, group: GroupId, payload: bytes) -> None:
+    def sent(self, source: str, target: str, group: RaftGroupId, payload: bytes) -> None:
         """Check a message that was sent, even if it does not arrive."""
         if (
             group >= FIRST_RESERVED_GROUP
@@ -420,14 +420,16 @@ class Checker(ConvergenceChecks):
         if term > seen.promised_term:
             seen.promised_term = term
 
-    def _check_voter(self, node: NodeId, group: GroupId, message: VoteResponse) -> None:
+    def _check_voter(self, node: NodeId, group: RaftGroupId, message: VoteResponse) -> None:
         host, seen = self._nodes[node].host, self._seen[node, group]
         replica = host.replicas.get(group) if host is not None else None
         if seen.forgotten and replica is not None:
             action = f"votes in term {message.term}"
             check_recovered(node, self.history(group), seen.forgotten, replica.log, action)
 
-    def _check_acknowledgement(self, node: str, group: GroupId, message: AppendResponse) -> None:
+    def _check_acknowledgement(
+        self, node: str, group: RaftGroupId, message: AppendResponse
+    ) -> None:
         host = self._nodes[NodeId(node)].host
         replica = host.replicas.get(group) if host is not None else None
         # A newer leader may have truncated batches that were acknowledged to an older one.

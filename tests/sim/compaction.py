@@ -18,7 +18,7 @@ from quorumlog.errors import ConditionFailed, OffsetOutOfRange, QuorumlogError
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.key_index.reading import decode_versioned, read_entries
 from quorumlog.log.key_index.truncation import truncation_of
-from quorumlog.types import CheckpointMove, GroupId, NodeId, RecordData, VersionedRecord
+from quorumlog.types import CheckpointMove, NodeId, RaftGroupId, RecordData, VersionedRecord
 from sim.history import GroupHistory, Violation
 from sim.loop import SimLoop
 from sim.machine_faults import FIRST_SEED
@@ -200,13 +200,13 @@ class CompactedTopic:
     def _holders(self, nodes: Mapping[NodeId, SimNode]) -> list[SimNode]:
         if not self.names:
             return []
-        group = GroupId(self._group())
+        group = RaftGroupId(self._group())
         return [n for n in nodes.values() if n.host and not n.removed and group in n.host.replicas]
 
     def is_compacted(self, nodes: Mapping[NodeId, SimNode]) -> bool:
         """Whether every replica has removed all that it ever will."""
         for node in self._holders(nodes):
-            group, history = GroupId(self._group()), self._history()
+            group, history = RaftGroupId(self._group()), self._history()
             replica, state = node.host.replicas[group], history.compaction
             work = node.controller._local_compaction._work.get(group)
             index = node.controller.key_indexes.get(group)
@@ -254,7 +254,7 @@ class CompactedTopic:
     def _check_replica(
         self, node: SimNode, uploaded: list[VersionedRecord], expected: Sequence[VersionedRecord]
     ) -> None:
-        group = GroupId(self._group())
+        group = RaftGroupId(self._group())
         replica = node.host.replicas[group]
         log = replica.log
         found = uploaded + _records_in(log.batches(log.start_index), log.start_offset)

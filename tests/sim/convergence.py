@@ -1,6 +1,6 @@
 """Conditions that all nodes must reach after the faults have ended."""
 
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 from sim.history import GroupHistory, Violation
 from sim.node import SimNode
 from sim.reassignment import is_settled
@@ -24,7 +24,7 @@ class ConvergenceChecks:
         return [
             group
             for group in self.histories
-            if group == METADATA_GROUP or metadata.group(GroupId(group)) is not None
+            if group == METADATA_GROUP or metadata.group(RaftGroupId(group)) is not None
         ]
 
     def converged(self) -> bool:
@@ -34,7 +34,7 @@ class ConvergenceChecks:
             return False
         for group, history in self.histories.items():
             for node in self._members:
-                replica = node.host.replicas.get(GroupId(group)) if node.host else None
+                replica = node.host.replicas.get(RaftGroupId(group)) if node.host else None
                 if not node.ready:
                     return False
                 if replica is None and group == METADATA_GROUP:
@@ -49,7 +49,7 @@ class ConvergenceChecks:
         """Check that all replicas of a group have the committed start offset."""
         for group, history in self.histories.items():
             for node in self._members:
-                replica = node.host.replicas.get(GroupId(group)) if node.host else None
+                replica = node.host.replicas.get(RaftGroupId(group)) if node.host else None
                 committed = history.starts[-1].offset
                 if replica is not None and replica.log.start_offset != committed:
                     raise Violation(
@@ -61,7 +61,7 @@ class ConvergenceChecks:
         """Whether every group has one leader, and all its replicas follow it."""
         up = [node.host for node in self._members if node.ready and node.host is not None]
         for group in self._groups():
-            replicas = [host.replicas[GroupId(group)] for host in up if group in host.replicas]
+            replicas = [host.replicas[RaftGroupId(group)] for host in up if group in host.replicas]
             leaders = {(each.core.leader_id, each.core.term) for each in replicas}
             if len(leaders) != 1 or sum(replica.serving for replica in replicas) != 1:
                 return False
@@ -75,7 +75,7 @@ class ConvergenceChecks:
             return False
         for group in self._groups():
             held = {
-                node.node_id: node.host.replicas[GroupId(group)]
+                node.node_id: node.host.replicas[RaftGroupId(group)]
                 for node in nodes
                 if node.host is not None and group in node.host.replicas
             }

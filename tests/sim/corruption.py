@@ -18,7 +18,7 @@ from quorumlog.errors import Closed, Corrupt, LogFenced
 from quorumlog.log.inspection.damage import Severity
 from quorumlog.log.inspection.scrubber import Scrubber
 from quorumlog.log.segments.segment import DATA_START
-from quorumlog.ports import Clock, Worker
+from quorumlog.ports import Clock, Executor
 from quorumlog.replication.catch_up.replica_removal import is_removed
 from quorumlog.replication.catch_up.resync import (
     MARKER_NAME,
@@ -219,7 +219,7 @@ class _NeverStop:
         return False
 
 
-async def scrub_forever(host: GroupHost, disk: SimDisk, clock: Clock, worker: Worker) -> None:
+async def scrub_forever(host: GroupHost, disk: SimDisk, clock: Clock, executor: Executor) -> None:
     """Scrub all replicas in virtual time, as ``quorumlog.node.scrubbing`` does in a thread."""
     while True:
         await asyncio.sleep(_SCRUB_PAUSE_S)
@@ -236,7 +236,7 @@ async def scrub_forever(host: GroupHost, disk: SimDisk, clock: Clock, worker: Wo
                 on_finding=lambda finding: None,
             )
             try:
-                while (checked := await worker.run(scrubber.check_next)) is not None:
+                while (checked := await executor.run(scrubber.check_next)) is not None:
                     lost = [each for each in checked.findings if each.severity is Severity.DAMAGE]
                     if lost and host.replicas.get(group) is replica:
                         worst = lost[0]

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 
 from quorumlog.errors import QuorumlogError
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 from sim.corruption import Corruption
 from sim.machine_faults import wrong_skew_ms
 from sim.network import FIRST_RESERVED_GROUP, LinkQuality
@@ -289,7 +289,7 @@ class Nemesis:
         """Let some nodes crash right after they send a message, or while they save a snapshot."""
         self._pending_crashes += self._rng.randint(1, 4)
 
-    def _message_sent(self, source: str, target: str, group: GroupId, payload: bytes) -> None:
+    def _message_sent(self, source: str, target: str, group: RaftGroupId, payload: bytes) -> None:
         chance = 0.0 if group >= FIRST_RESERVED_GROUP else _CRASH_CHANCE.get(payload[0], 0.0)
         if self._pending_crashes and self._rng.random() < chance:
             self._pending_crashes -= 1

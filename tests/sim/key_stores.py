@@ -4,7 +4,7 @@ import random
 from collections.abc import Mapping, Sequence
 
 from quorumlog.log.key_index.store import Changes, Covered, MemoryKeyStore
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 
 class _Store(MemoryKeyStore):
@@ -32,18 +32,18 @@ class _Store(MemoryKeyStore):
 class SimKeyStores:
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
-        self._stores: dict[GroupId, _Store] = {}
+        self._stores: dict[RaftGroupId, _Store] = {}
 
-    def open(self, group: GroupId) -> _Store:
+    def open(self, group: RaftGroupId) -> _Store:
         return self._stores.setdefault(group, _Store())
 
-    def sizes(self) -> Mapping[GroupId, int]:
+    def sizes(self) -> Mapping[RaftGroupId, int]:
         return {}
 
-    def stored(self) -> Sequence[GroupId]:
+    def stored(self) -> Sequence[RaftGroupId]:
         return list(self._stores)
 
-    def remove(self, group: GroupId) -> None:
+    def remove(self, group: RaftGroupId) -> None:
         self._stores.pop(group, None)
 
     def crash(self) -> None:

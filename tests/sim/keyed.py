@@ -15,7 +15,7 @@ from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.log.key_index.store import MemoryKeyStore
 from quorumlog.log.key_index.versions import RECORD_ID
-from quorumlog.types import ABSENT, Appended, GroupId, NodeId, RecordData, VersionedRecord
+from quorumlog.types import ABSENT, Appended, NodeId, RaftGroupId, RecordData, VersionedRecord
 from sim.history import GroupHistory, Violation
 from sim.loop import SimLoop
 from sim.node import SimNode
@@ -166,7 +166,7 @@ class KeyedWriters:
 
     def has_indexes(self, nodes: Mapping[NodeId, SimNode]) -> bool:
         """Whether every replica of the topic has its key index."""
-        group = GroupId(self._group()) if self.names else None
+        group = RaftGroupId(self._group()) if self.names else None
         for node in nodes.values():
             replica = node.host.replicas.get(group) if node.host and not node.removed else None
             if replica is not None and node.controller is not None:
@@ -189,7 +189,7 @@ class KeyedWriters:
         records = self._committed()
         self._check_acknowledged(records)
         self._check_versions(records)
-        group = GroupId(self._group())
+        group = RaftGroupId(self._group())
         for node in nodes.values():
             replica = node.host.replicas.get(group) if node.host and not node.removed else None
             if replica is None or node.controller is None:

@@ -19,11 +19,11 @@ from quorumlog.tables.lock_queue import LockQueue
 from quorumlog.tables.replica import TableReplica
 from quorumlog.tables.server import TableServer
 from sim.coordination.workload import with_clients
+from sim.executor import ExecutorSpeed
 from sim.mutant import Mutant
 from sim.mutants_of_keys import without_epoch
 from sim.network import LinkQuality
 from sim.swarm import Swarm
-from sim.worker import WorkerSpeed
 
 _WITHIN: Final = 60
 
@@ -43,7 +43,7 @@ def _with(clients: str, *faults: str, stream_break: float = 0.0) -> Callable[[Sw
             fault_interval_s=0.5,
             fault_duration_s=6.0,
             link=LinkQuality(stream_break=stream_break),
-            worker=WorkerSpeed(),
+            executor=ExecutorSpeed(),
         )
 
     return shape

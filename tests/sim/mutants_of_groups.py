@@ -14,11 +14,11 @@ from quorumlog.client.groups.member import Member
 from quorumlog.coordination.transactions import TransactionBuilder
 from quorumlog.protocol import group_keys as keys
 from quorumlog.tables.replica import TableReplica
+from sim.executor import ExecutorSpeed
 from sim.groups.workload import with_members
 from sim.mutant import Mutant
 from sim.network import LinkQuality
 from sim.swarm import Swarm
-from sim.worker import WorkerSpeed
 from support.faults.group_programs import COPIERS, ORDERED, READERS, WORKERS
 
 _WITHIN: Final = 60
@@ -40,7 +40,7 @@ def _with(group: str, *faults: str, stream_break: float = 0.0) -> Callable[[Swar
             fault_duration_s=6.0,
             max_skew_ms=0,
             link=LinkQuality(stream_break=stream_break),
-            worker=WorkerSpeed(),
+            executor=ExecutorSpeed(),
         )
 
     return shape

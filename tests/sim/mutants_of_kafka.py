@@ -23,6 +23,7 @@ from quorumlog.kafka.refused_batches import RefusedBatches
 from quorumlog.kafka.requests import produce
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.log.format.batch import iterate_batches
+from sim.executor import ExecutorSpeed
 from sim.kafka import seeds
 from sim.kafka.seeds import (
     ACKS_0,
@@ -43,7 +44,6 @@ from sim.kafka.workload import keep_nothing
 from sim.mutant import Mutant
 from sim.network import LinkQuality
 from sim.swarm import Swarm
-from sim.worker import WorkerSpeed
 
 _FEW: Final = 5
 _SOME: Final = 15
@@ -70,7 +70,7 @@ def _with(
             fault_interval_s=0.4,
             fault_duration_s=6.0,
             link=LinkQuality(longest_s=0.01, stream_break=breaks),
-            worker=WorkerSpeed(),
+            executor=ExecutorSpeed(),
         )
         return replace(swarm, **more)
 

@@ -24,7 +24,7 @@ from quorumlog.replication.group_files import GroupFiles
 from quorumlog.replication.group_list import GroupList
 from quorumlog.replication.quiescence.protocol import QuiescenceProtocol
 from quorumlog.replication.replica import Replica
-from quorumlog.types import GroupId, Index, NodeId, Term
+from quorumlog.types import Index, NodeId, RaftGroupId, Term
 from sim.mutant import Mutant
 from sim.swarm import Swarm
 
@@ -179,7 +179,7 @@ def _reassignment_reported_too_early(look_at: Any) -> Any:
 
 
 def _deleted_too_early(is_not_held: Any) -> Any:
-    def mutant(self: LocalReplicaReconciler, group: GroupId) -> bool:
+    def mutant(self: LocalReplicaReconciler, group: RaftGroupId) -> bool:
         partition = self._metadata.group(group)
         return partition is not None and self._node_id not in partition.target
 
@@ -216,14 +216,14 @@ def _removal_not_checked(forget_node: Any) -> Any:
 
 
 def _lost_group_not_detected(check_is_new: Any) -> Any:
-    def mutant(self: GroupFiles, group: GroupId) -> None:
+    def mutant(self: GroupFiles, group: RaftGroupId) -> None:
         return
 
     return mutant
 
 
 def _term_bound_ignored(term_bound: Any) -> Any:
-    def mutant(self: GroupList, group: GroupId) -> Term | None:
+    def mutant(self: GroupList, group: RaftGroupId) -> Term | None:
         return None if term_bound(self, group) is None else Term(1)
 
     return mutant

@@ -12,11 +12,11 @@ from quorumlog.backups.cluster.point import LogAtPoint
 from quorumlog.backups.history import History
 from quorumlog.backups.repair import Repair
 from quorumlog.broker.backups.staging import Staging
+from sim.executor import ExecutorSpeed
 from sim.mutant import Mutant
 from sim.network import LinkQuality
 from sim.restore.simulation import LOCKERS, TELLERS, with_load
 from sim.swarm import Swarm
-from sim.worker import WorkerSpeed
 from support.faults.group_programs import COPIERS, READERS, WORKERS
 
 _WITHIN: Final = 30
@@ -37,7 +37,7 @@ def _with(*groups: str, kinds: tuple[str, ...] = ()) -> Callable[[Swarm], Swarm]
             fault_duration_s=5.0,
             max_skew_ms=0,
             link=LinkQuality(),
-            worker=WorkerSpeed(),
+            executor=ExecutorSpeed(),
         )
 
     return shape

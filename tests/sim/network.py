@@ -10,16 +10,16 @@ from dataclasses import dataclass
 
 from quorumlog.replication.clocks import CLOCK_GROUP
 from quorumlog.replication.space_monitor import SPACE_GROUP
-from quorumlog.types import Buffer, GroupId, NodeId
+from quorumlog.types import Buffer, NodeId, RaftGroupId
 from sim.loop import SimLoop
 from sim.process import Process
 from sim.trace import Trace
 
-FIRST_RESERVED_GROUP = GroupId((1 << 64) - 16)
+FIRST_RESERVED_GROUP = RaftGroupId((1 << 64) - 16)
 """Messages other than those of Raft have reserved group numbers from this one on."""
 
-MessageHandler = Callable[[NodeId, GroupId, memoryview], None]
-Tap = Callable[[str, str, GroupId, bytes], None]
+MessageHandler = Callable[[NodeId, RaftGroupId, memoryview], None]
+Tap = Callable[[str, str, RaftGroupId, bytes], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,14 +100,14 @@ class SimNetwork:
         """Call ``tap(source, target, group, payload)`` for every message, including lost ones."""
         self._taps.append(tap)
 
-    def send(self, source: NodeId, target: NodeId, group: GroupId, payload: Buffer) -> None:
+    def send(self, source: NodeId, target: NodeId, group: RaftGroupId, payload: Buffer) -> None:
         self.sent += 1
         raw = bytes(payload)
         for tap in self._taps:
             tap(source, target, group, raw)
         self._transmit(source, target, group, raw)
 
-    def _transmit(self, source: NodeId, target: NodeId, group: GroupId, raw: bytes) -> None:
+    def _transmit(self, source: NodeId, target: NodeId, group: RaftGroupId, raw: bytes) -> None:
         is_clock = group in (CLOCK_GROUP, SPACE_GROUP)
         quality, rng = self.quality, self._clock_rng if is_clock else self.rng
         if self.is_cut(source, target) or (quality.loss and rng.random() < quality.loss):
@@ -120,14 +120,14 @@ class SimNetwork:
             self._deliver_at(when_s, source, target, group, raw)
 
     def _deliver_at(
-        self, when_s: float, source: NodeId, target: NodeId, group: GroupId, raw: bytes
+        self, when_s: float, source: NodeId, target: NodeId, group: RaftGroupId, raw: bytes
     ) -> None:
         transport = self._transports.get(target)
         if transport is not None and transport.process.alive:
             context = transport.process.context()
             self.loop.call_at(when_s, self._deliver, source, target, group, raw, context=context)
 
-    def _deliver(self, source: NodeId, target: NodeId, group: GroupId, raw: bytes) -> None:
+    def _deliver(self, source: NodeId, target: NodeId, group: RaftGroupId, raw: bytes) -> None:
         self.delivered += 1
         self.trace.add(f"{target} < {source} group {group} type {raw[0]} bytes {len(raw)}")
         transport = self._transports[target]
@@ -148,7 +148,7 @@ def _refuse_nobody(node: NodeId) -> bool:
     return False
 
 
-def _ignore(sender: NodeId, group: GroupId, payload: memoryview) -> None:
+def _ignore(sender: NodeId, group: RaftGroupId, payload: memoryview) -> None:
     """Drop a message that arrives before there is a handler."""
 
 
@@ -165,7 +165,7 @@ class SimTransport:
         """Called when another node refuses this one."""
         self._network = network
 
-    def send(self, peer: NodeId, group: GroupId, payload: Buffer) -> None:
+    def send(self, peer: NodeId, group: RaftGroupId, payload: Buffer) -> None:
         self._network.send(self.node_id, peer, group, payload)
 
     def on_message(self, handler: MessageHandler) -> None:

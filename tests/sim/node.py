@@ -40,10 +40,11 @@ from quorumlog.replication.core.ready import Event
 from quorumlog.replication.group_list import GroupList
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.types import GroupId, Index, NodeId
+from quorumlog.types import Index, NodeId, RaftGroupId
 from sim.clock import SimClock
 from sim.corruption import scrub_forever
 from sim.disk import SimDisk, SimulatedCrash
+from sim.executor import ExecutorSpeed, SimExecutor
 from sim.key_stores import SimKeyStores
 from sim.loop import SimLoop, SimulationError
 from sim.membership import CLUSTER_ID, Roster
@@ -51,7 +52,6 @@ from sim.network import SimNetwork
 from sim.process import Process, State
 from sim.rpc import REFUSED, RpcFabric, RpcServer
 from sim.trace import Trace
-from sim.worker import SimWorker, WorkerSpeed
 
 DATA_DIRECTORY = "data/groups"
 
@@ -69,7 +69,7 @@ class NodeSettings:
     limits: Limits
     retention: RetentionConfig
     balance: BalanceConfig
-    worker: WorkerSpeed
+    executor: ExecutorSpeed
     scrubs: bool
     """Run the scrubber."""
     max_drift: float
@@ -140,8 +140,8 @@ class SimPeerCalls:
         return ()
 
     async def led_groups(
-        self, peer: NodeId, groups: Sequence[GroupId]
-    ) -> Mapping[GroupId, LedGroup]:
+        self, peer: NodeId, groups: Sequence[RaftGroupId]
+    ) -> Mapping[RaftGroupId, LedGroup]:
         reply = await self._connector.connect(self._address_of(peer)).unary(
             "/quorumlog.peer.v1.Peer/LedGroups",
             peer_pb2.LedGroupsRequest(groups=groups),
@@ -150,7 +150,7 @@ class SimPeerCalls:
         )
         return led_groups_of(reply)
 
-    async def replica_states(self, peer: NodeId, groups: Sequence[GroupId]) -> NodeReport:
+    async def replica_states(self, peer: NodeId, groups: Sequence[RaftGroupId]) -> NodeReport:
         reply = await self._connector.connect(self._address_of(peer)).unary(
             "/quorumlog.peer.v1.Peer/ReplicaStates",
             peer_pb2.ReplicaStatesRequest(groups=groups),
@@ -159,7 +159,7 @@ class SimPeerCalls:
         )
         return node_report_of(peer, reply)
 
-    async def usage(self, peer: NodeId, topic: GroupId | None) -> Usage:
+    async def usage(self, peer: NodeId, topic: RaftGroupId | None) -> Usage:
         request = peer_pb2.UsageRequest(topic=topic)
         reply = await self._connector.connect(self._address_of(peer)).unary(
             "/quorumlog.peer.v1.Peer/Usage", request, peer_pb2.UsageReply, 2.0
@@ -205,12 +205,12 @@ class SimPeerCalls:
 class _WatchedHost(GroupHost):
     """A host that reports when it has deleted a replica."""
 
-    def __init__(self, *, on_left: Callable[[GroupId], None], **arguments: Any) -> None:
+    def __init__(self, *, on_left: Callable[[RaftGroupId], None], **arguments: Any) -> None:
         super().__init__(**arguments)
         self._on_left = on_left
 
     async def remove_replica(
-        self, group: GroupId, settled_without: Callable[[Replica], Index | None]
+        self, group: RaftGroupId, settled_without: Callable[[Replica], Index | None]
     ) -> bool:
         is_gone = await super().remove_replica(group, settled_without)
         if is_gone:
@@ -252,7 +252,7 @@ class SimNode:
         """The machine is lost, so the node never starts again."""
         self.removed = False
         """The committed metadata has removed the node. It may not know this yet."""
-        self.on_left: Callable[[NodeId, GroupId], None] = lambda node, group: None
+        self.on_left: Callable[[NodeId, RaftGroupId], None] = lambda node, group: None
         """Called when a replica was deleted after a reassignment."""
         self.on_crash: Callable[[SimNode], None] = lambda node: None
         """Called before the process is killed, while its files can still be read."""
@@ -266,7 +266,7 @@ class SimNode:
         self.broker: Broker | None = None
         self._serving: Process | None = None
         self._leaving: Process | None = None
-        self._worker: SimWorker | None = None
+        self._executor: SimExecutor | None = None
         self._controller: Controller | None = None
         self._earlier_metadata = MetadataState()
 
@@ -370,8 +370,8 @@ class SimNode:
 
     async def _start(self, process: Process) -> None:
         world = self.world
-        self._worker = SimWorker(
-            process, self.rng, world.settings.worker, self._work_begins, self._flush_lag_s
+        self._executor = SimExecutor(
+            process, self.rng, world.settings.executor, self._work_begins, self._flush_lag_s
         )
         transport = world.network.attach(self.node_id, process)
         host = _WatchedHost(
@@ -380,7 +380,7 @@ class SimNode:
             directory=DATA_DIRECTORY,
             disk=self.disk,
             clock=self.clock,
-            worker=self._worker,
+            executor=self._executor,
             transport=transport,
             rng=self.rng,
             config=world.settings.replication,
@@ -398,8 +398,8 @@ class SimNode:
             retention=world.settings.retention,
             balance=world.settings.balance,
             key_stores=self._key_stores,
-            index_worker=self._worker,
-            compaction_worker=self._worker,
+            index_executor=self._executor,
+            compaction_executor=self._executor,
             tiering=world.tiering,
         )
         self._earlier_metadata = self.newest_metadata
@@ -413,7 +413,7 @@ class SimNode:
         )
         await controller.start(world.cluster_id, world.voters, NEWEST)
         if world.settings.scrubs:
-            scrubbing = scrub_forever(host, self.disk, self.clock, self._worker)
+            scrubbing = scrub_forever(host, self.disk, self.clock, self._executor)
             world.loop.spawn(process, scrubbing, "scrub")
         self._serve(process, broker, controller, calls)
 
@@ -464,8 +464,8 @@ class SimNode:
         self.world.trace.add(f"{self.node_id} {'loses power' if power else 'is killed'}")
         self.process.kill()
         self.world.roster.died(self.node_id)
-        if self._worker is not None:
-            self._worker.cut_short(self._run_partly)
+        if self._executor is not None:
+            self._executor.cut_short(self._run_partly)
         if power:
             self.disk.crash()
             self._key_stores.crash()

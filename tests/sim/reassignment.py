@@ -13,7 +13,7 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.core.members import Members
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 from sim.history import GroupHistory, Violation
 from sim.loop import SimLoop
 from sim.process import Process
@@ -78,7 +78,7 @@ class MetadataChecker:
         return group in self._first and group != METADATA_GROUP and not self._has(group)
 
     def _has(self, group: int) -> bool:
-        return self._metadata.group(GroupId(group)) is not None
+        return self._metadata.group(RaftGroupId(group)) is not None
 
     def left(self, node: NodeId, group: int) -> bool:
         """Record that ``node`` has deleted its replica of ``group``. Returns whether it was
@@ -104,7 +104,7 @@ class MetadataChecker:
     def _is_surplus(self, node: NodeId, group: int) -> bool:
         """Whether ``node`` is neither assigned to ``group`` nor one of its voters. A leader with
         old metadata can add it again, so it may delete its replica more than once."""
-        partition, history = self._metadata.group(GroupId(group)), self._histories.get(group)
+        partition, history = self._metadata.group(RaftGroupId(group)), self._histories.get(group)
         if partition is None or history is None or node in partition.holders:
             return False
         return node not in self._committed_members(history).voting
@@ -112,18 +112,18 @@ class MetadataChecker:
     def _is_partial_copy(self, node: NodeId, group: int) -> bool:
         """Whether ``node`` is to get a replica of ``group``, and does not vote yet. It deletes its
         copy if the move has to wait for room."""
-        partition, history = self._metadata.group(GroupId(group)), self._histories.get(group)
+        partition, history = self._metadata.group(RaftGroupId(group)), self._histories.get(group)
         if partition is None or history is None or node in partition.replicas:
             return False
         return node not in self._committed_members(history).voting
 
     def _committed_members(self, history: GroupHistory) -> Members:
-        return members_at(history, self._first[GroupId(history.group)], len(history.committed))
+        return members_at(history, self._first[RaftGroupId(history.group)], len(history.committed))
 
     def check_step(self, history: GroupHistory) -> None:
         """Check the configuration that was just committed. Other voters need a joint one first, or
         the old ones could form a majority of their own."""
-        first = self._first.get(GroupId(history.group))
+        first = self._first.get(RaftGroupId(history.group))
         if first is not None:
             before = members_at(history, first, len(history.committed) - 1)
             after = self._committed_members(history)
@@ -165,7 +165,7 @@ class MetadataChecker:
 
     def _check_report(self, moved: pb.ReplicasMoved.Moved) -> None:
         """Check that the reported members are committed in the log of the group."""
-        partition = self._metadata.group(GroupId(moved.group))
+        partition = self._metadata.group(RaftGroupId(moved.group))
         history = self._histories.get(moved.group)
         if partition is None or history is None or partition.reassignment_index != moved.move:
             return
@@ -224,7 +224,7 @@ class Operator:
         self._pace_s = pace_s
         self._rng = rng
         self._trace = trace
-        self._groups: list[GroupId] = []
+        self._groups: list[RaftGroupId] = []
         self._stopping = False
         self._none_drained = asyncio.Event()
         self._finishing = asyncio.Event()
@@ -314,7 +314,7 @@ def is_settled(group: int, metadata: MetadataState, leader_members: Members) -> 
     if group == METADATA_GROUP:
         voters = metadata.voters or leader_members.voters
         return set(leader_members.voters) == set(voters) and not leader_members.outgoing
-    partition = metadata.group(GroupId(group))
+    partition = metadata.group(RaftGroupId(group))
     if partition is None:
         return True
     return not partition.pending_replicas and leader_members == Members(partition.replicas)

@@ -22,6 +22,7 @@ from quorumlog.log.config import LogConfig
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.types import METADATA_GROUP, NodeId
+from sim.executor import ExecutorSpeed
 from sim.faults import QUIET_LINK
 from sim.history import Violation
 from sim.isolation import captured_logs, garbage_collector_disabled
@@ -33,7 +34,6 @@ from sim.node import NodeSettings, SimNode, World
 from sim.process import PROCESS, Process
 from sim.rpc import RpcFabric
 from sim.trace import Trace
-from sim.worker import WorkerSpeed
 
 PARTITIONS_PER_TOPIC = 100
 IDLE_S = 10.0
@@ -46,7 +46,7 @@ _SETTINGS = NodeSettings(
     limits=Limits(),
     retention=RetentionConfig(),
     balance=BalanceConfig(),
-    worker=WorkerSpeed(),
+    executor=ExecutorSpeed(),
     scrubs=False,
     max_drift=0.0,
     max_skew_ms=0,

@@ -23,7 +23,7 @@ from quorumlog.node.identity import Identity
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.members import Members
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 from sim.campaign import SeedFailed
 from sim.checkers import Checker
 from sim.churn import Churn
@@ -480,7 +480,7 @@ class Simulation:
 
     async def _wait_until_expired(self) -> None:
         """Wait until retention has deleted all records. It can do so after the clocks are right."""
-        group = GroupId(self._group_of(0))
+        group = RaftGroupId(self._group_of(0))
         self.loop.end_s = self.loop.time() + LIVENESS_S
         while True:
             hosts = [node.host for node in self.nodes.values() if node.host is not None]
@@ -532,7 +532,7 @@ class Simulation:
         while not self.checker.converged():
             await asyncio.sleep(0.05)
 
-    def _holds(self, node: SimNode, groups: set[GroupId]) -> bool:
+    def _holds(self, node: SimNode, groups: set[RaftGroupId]) -> bool:
         return node.ready and node.host is not None and groups <= node.host.replicas.keys()
 
     def _knows_all(self, node: SimNode) -> bool:
@@ -616,7 +616,7 @@ def _settings(swarm: Swarm) -> NodeSettings:
             min_upload_bytes=swarm.min_upload_bytes,
         ),
         balance=BalanceConfig(interval_s=0.2, rest_s=0.2, settle_s=0.4),
-        worker=swarm.worker,
+        executor=swarm.executor,
         disk_bytes=swarm.disk_bytes or None,
         max_drift=swarm.max_drift,
         max_skew_ms=swarm.max_skew_ms,

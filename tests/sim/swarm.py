@@ -9,8 +9,8 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from quorumlog.log.config import FSYNC_ALWAYS, FSYNC_INTERVAL
+from sim.executor import ExecutorSpeed
 from sim.network import LinkQuality
-from sim.worker import WorkerSpeed
 
 FAULTS = (
     "power",
@@ -88,7 +88,7 @@ class Swarm:
     coalesce_bytes: int
     state_interval_bytes: int
     link: LinkQuality
-    worker: WorkerSpeed
+    executor: ExecutorSpeed
     max_drift: float
     max_skew_ms: int
     faults: tuple[str, ...]
@@ -108,7 +108,7 @@ class Swarm:
     max_lag_s: float
     """The time for which files are kept for a follower that lacks them."""
     loop_flush_s: float
-    """0: only the worker flushes, which takes virtual time."""
+    """0: only the executor flushes, which takes virtual time."""
     quiesce_after_s: float
     """Groups without requests quiesce after this time. In some seeds they never do."""
     moves: bool
@@ -199,7 +199,7 @@ class Swarm:
             coalesce_bytes=rng_for(seed, "coalesce").choice((0, 512, 64 * 1024)),
             state_interval_bytes=rng_for(seed, "state").choice((1, 25_000, 125_000, 1 << 26)),
             link=_draw_link(rng),
-            worker=_draw_worker(rng),
+            executor=_draw_executor(rng),
             max_drift=rng.choice((0.0, 0.0, 0.01, 0.1)),
             max_skew_ms=rng.choice((0, 100, 60_000)),
             faults=faults,
@@ -300,8 +300,8 @@ def _draw_link(rng: random.Random) -> LinkQuality:
     )
 
 
-def _draw_worker(rng: random.Random) -> WorkerSpeed:
-    return WorkerSpeed(
+def _draw_executor(rng: random.Random) -> ExecutorSpeed:
+    return ExecutorSpeed(
         longest_s=rng.choice((0.001, 0.003, 0.02)),
         slow_chance=rng.choice((0.0, 0.0, 0.1)),
         slow_s=rng.choice((0.1, 0.4)),

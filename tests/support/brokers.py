@@ -237,7 +237,7 @@ class _Lost(Exception):
 
 
 class _Node:
-    """A broker. It is also the clock, worker, transport, membership and calls of that broker."""
+    """A broker. It is also the clock, executor, transport, membership and calls of that broker."""
 
     def __init__(self, cluster, name, on_failure, disk=None):
         self._cluster, self.name = cluster, name
@@ -253,7 +253,7 @@ class _Node:
             directory=_DIRECTORY,
             disk=disk,
             clock=self,
-            worker=self,
+            executor=self,
             transport=self,
             rng=rng,
             config=replace(cluster.replication, is_alone=len(cluster.names) == 1),
@@ -269,8 +269,8 @@ class _Node:
             balance=cluster.balance,
             on_failure=on_failure,
             key_stores=SimKeyStores(rng),
-            index_worker=self,
-            compaction_worker=self,
+            index_executor=self,
+            compaction_executor=self,
             retention=cluster.retention,
             tiering=cluster.tiering(name),
         )

@@ -15,8 +15,8 @@ from quorumlog.coordination import embedded
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.names import LOCKS_TABLE
 from sim.clock import SimClock
+from sim.executor import ExecutorSpeed, SimExecutor
 from sim.process import Process
-from sim.worker import SimWorker, WorkerSpeed
 from support import virtual_time
 from support.moving_cluster import MovingCluster
 from support.waiting import until
@@ -62,9 +62,9 @@ async def _with_tables(path: Any, test: Test) -> None:
     assert asyncio.all_tasks() == {asyncio.current_task()}
 
 
-class _Worker(SimWorker):
+class _Executor(SimExecutor):
     def __init__(self, threads: int) -> None:
-        super().__init__(Process("disk"), random.Random(0), WorkerSpeed())
+        super().__init__(Process("disk"), random.Random(0), ExecutorSpeed())
 
     def close(self) -> None:
         pass
@@ -72,7 +72,7 @@ class _Worker(SimWorker):
 
 def use_virtual_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let embedded tables run in the event loop of ``virtual_time``."""
-    monkeypatch.setattr(embedded, "ThreadWorker", _Worker)
+    monkeypatch.setattr(embedded, "ThreadExecutor", _Executor)
     monkeypatch.setattr(embedded, "SystemClock", lambda: SimClock(asyncio.get_running_loop()))
 
 

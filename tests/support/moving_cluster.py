@@ -28,8 +28,9 @@ from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.replica import Replica
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId, RecordData
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, RecordData
 from sim.checkers import Checker
+from sim.executor import ExecutorSpeed
 from sim.loop import SimLoop
 from sim.machines import Machines, address_of
 from sim.membership import Roster, member
@@ -38,7 +39,6 @@ from sim.node import NodeSettings, SimNode, World
 from sim.process import Process
 from sim.rpc import RpcFabric
 from sim.trace import Trace
-from sim.worker import WorkerSpeed
 
 TOPIC: Final = "t"
 RECORDS: Final = 20
@@ -51,7 +51,7 @@ SETTINGS: Final = NodeSettings(
     limits=Limits(),
     retention=RetentionConfig(interval_s=1.0, max_lag_s=2.0),
     balance=BalanceConfig(interval_s=0.5, rest_s=0.5, settle_s=2.0),
-    worker=WorkerSpeed(),
+    executor=ExecutorSpeed(),
     scrubs=False,
     max_drift=0.0,
     max_skew_ms=0,
@@ -201,14 +201,14 @@ class MovingCluster:
         return self.metadata.partition(TOPIC, 0)
 
     @property
-    def group(self) -> GroupId:
+    def group(self) -> RaftGroupId:
         return self.partition.group
 
-    def replica(self, node: SimNode, group: GroupId) -> Replica:
+    def replica(self, node: SimNode, group: RaftGroupId) -> Replica:
         assert node.host is not None
         return node.host.replicas[group]
 
-    def leader(self, group: GroupId = METADATA_GROUP) -> SimNode | None:
+    def leader(self, group: RaftGroupId = METADATA_GROUP) -> SimNode | None:
         """Return the leader of ``group`` in the newest term."""
         serving = [
             (node.host.replicas[group].core.term, node)

@@ -16,13 +16,13 @@ from quorumlog.replication.core.members import Members
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart, StateMachine
-from quorumlog.types import Buffer, GroupId, NodeId, RecordData
+from quorumlog.types import Buffer, NodeId, RaftGroupId, RecordData
 from sim.clock import SimClock
 from sim.disk import SimDisk
+from sim.executor import ExecutorSpeed, SimExecutor
 from sim.process import PROCESS, Process
-from sim.worker import SimWorker, WorkerSpeed
 
-GROUP = GroupId(1)
+GROUP = RaftGroupId(1)
 
 
 class Machine:
@@ -67,7 +67,7 @@ class Wire:
     """Delivers messages after ``delay_s``, except to and from the nodes in ``cut``."""
 
     def __init__(self) -> None:
-        self.handlers: dict[NodeId, Callable[[NodeId, GroupId, memoryview], None]] = {}
+        self.handlers: dict[NodeId, Callable[[NodeId, RaftGroupId, memoryview], None]] = {}
         self.cut: set[NodeId] = set()
         self.delay_s = 0.0005
         self.processes: dict[NodeId, Process] = {}
@@ -81,17 +81,17 @@ class Port:
         self.wire = wire
         self.node = node
 
-    def send(self, peer: NodeId, group: GroupId, payload: Buffer) -> None:
+    def send(self, peer: NodeId, group: RaftGroupId, payload: Buffer) -> None:
         asyncio.get_running_loop().call_later(
             self.wire.delay_s, self._deliver, peer, group, bytes(payload)
         )
 
-    def _deliver(self, peer: NodeId, group: GroupId, payload: bytes) -> None:
+    def _deliver(self, peer: NodeId, group: RaftGroupId, payload: bytes) -> None:
         if not {self.node, peer} & self.wire.cut and peer in self.wire.handlers:
             context = self.wire.processes[peer].context()
             context.run(self.wire.handlers[peer], self.node, group, memoryview(payload))
 
-    def on_message(self, handler: Callable[[NodeId, GroupId, memoryview], None]) -> None:
+    def on_message(self, handler: Callable[[NodeId, RaftGroupId, memoryview], None]) -> None:
         self.wire.handlers[self.node] = handler
 
 
@@ -101,14 +101,14 @@ class Cluster:
     ) -> None:
         self.new_machine = machine
         self.loop_flush_s = 0.0
-        """Disk operations take time only in the worker, and none in the event loop."""
+        """Disk operations take time only in the executor, and none in the event loop."""
         self.log_config = LogConfig(segment_bytes=8 << 20, fsync=fsync)
         self.nodes = [NodeId(f"n{number}") for number in range(size)]
         self.wire = Wire()
         self.disks = {node: SimDisk(random.Random(node)) for node in self.nodes}
         self.hosts: dict[NodeId, GroupHost] = {}
         self.replicas: dict[NodeId, Replica] = {}
-        self.workers: dict[NodeId, SimWorker] = {}
+        self.executors: dict[NodeId, SimExecutor] = {}
         self._dead: list[tuple[Process, GroupHost]] = []
         """They are kept alive, because their destructors would run outside any process."""
         self.skews_ms: dict[NodeId, int] = {}
@@ -130,14 +130,14 @@ class Cluster:
         config = config or ReplicationConfig()
         if self.disks[node].capacity_bytes is None:
             config = replace(config, reserve_bytes=0)
-        worker = SimWorker(process, random.Random(node), WorkerSpeed())
-        self.workers[node] = worker
+        executor = SimExecutor(process, random.Random(node), ExecutorSpeed())
+        self.executors[node] = executor
         host = GroupHost(
             node_id=node,
             directory="groups",
             disk=self.disks[node],
             clock=SimClock(asyncio.get_running_loop(), skew_ms=self.skews_ms.get(node, 0)),
-            worker=worker,
+            executor=executor,
             transport=self.wire.port(node),
             # Each process of a node has other random numbers.
             rng=random.Random(f"{node} {len(self._dead)}" if self._dead else node),
@@ -165,7 +165,7 @@ class Cluster:
 
     def slow_down(self, node: NodeId, work_s: float) -> None:
         """Let each operation on the disk of ``node`` take ``work_s`` from now on."""
-        self.workers[node].speed = WorkerSpeed(work_s, work_s)
+        self.executors[node].speed = ExecutorSpeed(work_s, work_s)
 
     async def leader(self) -> Replica:
         async with asyncio.timeout(10):

@@ -8,7 +8,7 @@ from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.format.records import encode_body
-from quorumlog.types import GroupId, NodeId, RecordData
+from quorumlog.types import NodeId, RaftGroupId, RecordData
 from sim.history import Violation
 from support.moving_cluster import SETTINGS, MovingCluster
 
@@ -33,7 +33,7 @@ class SmallDisks(MovingCluster):
             if node.up and node.host is not None and node.host.space.is_low:
                 raise Violation(f"the disk of {node.node_id} is full")
 
-    async def fill(self, *nodes: str) -> list[GroupId]:
+    async def fill(self, *nodes: str) -> list[RaftGroupId]:
         """Create a partition on each of ``nodes``, and return their groups."""
         create = pb.CreateTopic(name="big", partitions=len(nodes), replicas=1, candidates=nodes)
         await self.order(pb.Command(create_topic=create))
@@ -56,16 +56,16 @@ class SmallDisks(MovingCluster):
         used_bytes = node.disk.capacity_bytes - (node.disk.free_bytes() or 0)
         node.disk.capacity_bytes = used_bytes + free_bytes
 
-    async def assign(self, group: GroupId, *wanted: str) -> None:
+    async def assign(self, group: RaftGroupId, *wanted: str) -> None:
         """Order the move without the checks of an operator's command, as the cluster does."""
         await self.order(pb.Command(assign_replicas=pb.AssignReplicas(group=group, wanted=wanted)))
 
-    def holders(self, group: GroupId) -> tuple[NodeId, ...]:
+    def holders(self, group: RaftGroupId) -> tuple[NodeId, ...]:
         partition = self.metadata.group(group)
         assert partition is not None
         return partition.holders
 
-    def copied_bytes(self, name: str, group: GroupId) -> int:
+    def copied_bytes(self, name: str, group: RaftGroupId) -> int:
         """The size of the batches of ``group`` on the node, which must be up."""
         host = self.nodes[NodeId(name)].host
         assert host is not None
@@ -84,6 +84,6 @@ class SmallDisks(MovingCluster):
             for name, obstacle in controller.move_room.waiting.items()
         }
 
-    def has_all_records(self, group: GroupId) -> bool:
+    def has_all_records(self, group: RaftGroupId) -> bool:
         leader = self.leader(group)
         return leader is not None and self.replica(leader, group).log.end_offset == _BATCHES

@@ -37,16 +37,16 @@ from quorumlog.net.buckets.locations import open_bucket
 from quorumlog.ports import Bucket
 from quorumlog.replication import trimmer
 from quorumlog.runtime import logger, time_slices
-from quorumlog.runtime.system import SystemClock, SystemDisk, ThreadWorker
+from quorumlog.runtime.system import SystemClock, SystemDisk, ThreadExecutor
 from sim.clock import SimClock
 from sim.disk import SimDisk
+from sim.executor import ExecutorSpeed, SimExecutor
 from sim.loop import SimLoop
 from sim.network import LinkQuality, SimNetwork
 from sim.restore.blocking import BlockingCall
 from sim.rpc import RpcFabric
 from sim.swarm import rng_for
 from sim.trace import Trace
-from sim.worker import SimWorker, WorkerSpeed
 from year import simulated_kafka
 from year.simulated_host import SOCKETS, SimHost, new_gossip_network, present_process
 from year.world import Ended
@@ -134,7 +134,7 @@ class SimulatedWorld:
         return str(folder)
 
     def bucket(self, location: str) -> Bucket:
-        return self._open_bucket("location", location, None, self._new_worker(1))
+        return self._open_bucket("location", location, None, self._new_executor(1))
 
     def set_reachable(self, location: str, is_reachable: bool) -> None:
         away = f"{location}.away"
@@ -195,7 +195,7 @@ class SimulatedWorld:
                     *SOCKETS,
                     (SystemClock, lambda: self._clock),
                     (SystemDisk, lambda: present_process().host.disk),
-                    (ThreadWorker, self._new_worker),
+                    (ThreadExecutor, self._new_executor),
                     (TieringConfig, _with_small_parts),
                     (open_bucket, self._open_bucket),
                     (connect.run_async, self._run_for_command),
@@ -205,12 +205,12 @@ class SimulatedWorld:
             )
             yield
 
-    def _new_worker(self, threads: int, **options: Any) -> Any:
-        worker = SimWorker(present_process(), self._rng, WorkerSpeed())
-        return SimpleNamespace(run=worker.run, close=lambda: None, abandon=lambda: None)
+    def _new_executor(self, threads: int, **options: Any) -> Any:
+        executor = SimExecutor(present_process(), self._rng, ExecutorSpeed())
+        return SimpleNamespace(run=executor.run, close=lambda: None, abandon=lambda: None)
 
     def _run_in_executor(self, executor: object, function: Any, *arguments: object) -> Any:
-        return self._new_worker(1).run(lambda: function(*arguments))
+        return self._new_executor(1).run(lambda: function(*arguments))
 
     def _open_bucket(self, name: str, location: str, disk: object, *more: Any, **named: Any) -> Any:
         return open_bucket(name, location, self._share, *more, **named)

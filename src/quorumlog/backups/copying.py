@@ -47,7 +47,7 @@ from quorumlog.replication.catch_up.replica_removal import removed_at
 from quorumlog.replication.catch_up.resync import is_recovering
 from quorumlog.replication.group_list import groups_in
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -74,7 +74,7 @@ class NodeBackup:
     node_id: NodeId
     cluster_id: str
     partitions: int
-    skipped: tuple[GroupId, ...]
+    skipped: tuple[RaftGroupId, ...]
     copied_bytes: int
     reused_bytes: int
     left_out: tuple[LeftOut, ...] = field(default=(), kw_only=True)
@@ -213,8 +213,8 @@ class _Copies:
         self._identity = identity_in(disk, source)
         self._directories = source, target
         self._had_bucket = has_used_bucket(disk, source)
-        self.logs: dict[GroupId, CopiedLog] = {}
-        self.skipped: set[GroupId] = set()
+        self.logs: dict[RaftGroupId, CopiedLog] = {}
+        self.skipped: set[RaftGroupId] = set()
         self._disk = disk
         self._source = f"{source}/{GROUPS}"
         self._target = f"{target}/{GROUPS}"
@@ -227,7 +227,7 @@ class _Copies:
                 self._previous_logs = before["logs"]
         for name, described in self._previous_logs.items():
             check_unchanged(disk, f"{self._previous}/{name}", described)
-        self._copies: dict[GroupId, LogCopy] = {}
+        self._copies: dict[RaftGroupId, LogCopy] = {}
         disk.make_directory(self._target)
 
     def catch_up(self) -> None:
@@ -238,12 +238,12 @@ class _Copies:
         for group in sorted({*groups_in(self._disk, self._source)} - {*groups}):
             self._update(group)
 
-    def recovering(self) -> list[GroupId]:
+    def recovering(self) -> list[RaftGroupId]:
         """The ``skipped`` groups, without those that have moved away, or are only moving back. They
         have the marker of a recovery too, but their partitions do not count on this worker."""
         return [group for group in self.skipped if not self._has_moved_away(group)]
 
-    def _has_moved_away(self, group: GroupId) -> bool:
+    def _has_moved_away(self, group: RaftGroupId) -> bool:
         try:
             return removed_at(self._disk, f"{self._source}/{group}") is not None
         except FileNotFoundError:
@@ -251,7 +251,7 @@ class _Copies:
 
     def left_out(self, keys: "KeyRing | None", clock: Clock) -> list[LeftOut]:
         """The records that the copies lack, because they are in object storage."""
-        found: dict[GroupId, list[LeftOut]] = {}
+        found: dict[RaftGroupId, list[LeftOut]] = {}
         for group, copied in sorted(self.logs.items()):
             if group == METADATA_GROUP or not (copied.start_offset or self._had_bucket):
                 continue
@@ -268,10 +268,10 @@ class _Copies:
         return [
             replace(each, partition=name)
             for name, group in names.items()
-            for each in found.get(GroupId(group), ())
+            for each in found.get(RaftGroupId(group), ())
         ]
 
-    def manifest(self, earlier: Mapping[GroupId, CopiedLog], clock: Clock) -> dict[str, Any]:
+    def manifest(self, earlier: Mapping[RaftGroupId, CopiedLog], clock: Clock) -> dict[str, Any]:
         """Sync the copies, and describe them. ``earlier`` are those before the last pass."""
         source, target = self._directories
         if METADATA_GROUP not in self.logs:
@@ -296,7 +296,7 @@ class _Copies:
             },
         }
 
-    def _update(self, group: GroupId) -> None:
+    def _update(self, group: RaftGroupId) -> None:
         disk, source, target = self._disk, f"{self._source}/{group}", f"{self._target}/{group}"
         if not is_recovering(disk, source):
             try:
@@ -315,7 +315,7 @@ class _Copies:
         if group not in self.logs and is_recovering(disk, source):
             self.skipped.add(group)
 
-    def _copy(self, group: GroupId, source: str, target: str) -> CopiedLog:
+    def _copy(self, group: RaftGroupId, source: str, target: str) -> CopiedLog:
         """Copy the log and the snapshots of one replica.
 
         The metadata can be read only with a snapshot for the beginning of its log. A running node

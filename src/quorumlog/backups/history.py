@@ -39,7 +39,7 @@ from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
 from quorumlog.protocol.topic_id import TopicId, first_group_of, topic_id_of
 from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.tables.rows import DELIVERED, PARTS, RESTORED, decode_rows, number_in
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 _POSITIONS: Final = keys.POSITION.encode(), keys.REDRIVE.encode()
 
@@ -67,9 +67,9 @@ class Moment:
         """The group of a partition. UNKNOWN: it does not exist yet. None: it was deleted."""
         if first_group >= self.metadata.next_group:
             return UNKNOWN
-        if self.metadata.group(GroupId(first_group)) is None:
+        if self.metadata.group(RaftGroupId(first_group)) is None:
             return None
-        partitions = self.metadata.topic_of(GroupId(first_group)).partitions
+        partitions = self.metadata.topic_of(RaftGroupId(first_group)).partitions
         return partitions[partition].group if partition < len(partitions) else UNKNOWN
 
     def target_of(self, part: pb.Part) -> int | None:
@@ -102,7 +102,7 @@ class History:
         compacted: the last batch from which compaction has removed something.
     """
 
-    def __init__(self, log: Log, group: GroupId, copy: Copy, moment: Moment) -> None:
+    def __init__(self, log: Log, group: RaftGroupId, copy: Copy, moment: Moment) -> None:
         """Read ``log``, which was made from ``copy``."""
         self.group = group
         self.topic: Topic = moment.metadata.topic_of(group)

@@ -48,7 +48,7 @@ from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.tables.commands import TOKENS_PER_TABLE
 from quorumlog.tables.numbers import numbers_of, renumber
-from quorumlog.types import GroupId, Index, NodeId, Offset
+from quorumlog.types import Index, NodeId, Offset, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -181,7 +181,7 @@ class _Import:
                     f"{source} has tables, not a log: import it with --tables, or `tables=`"
                 )
         self._last_group += 1
-        return self._import(name, source, GroupId(self._last_group), is_table=False)
+        return self._import(name, source, RaftGroupId(self._last_group), is_table=False)
 
     def _import_tables(self, directory: str) -> None:
         disk = self._disk
@@ -196,7 +196,7 @@ class _Import:
         self._last_group = shift + last_number
         for name, number in numbers.items():
             check_topic_name(name)
-            source, group = f"{directory}/{number}-{name}", GroupId(shift + number)
+            source, group = f"{directory}/{number}-{name}", RaftGroupId(shift + number)
             with typed_errors(source):
                 if set(disk.list_directory(source)) <= {LOCK_NAME}:
                     continue  # its process ended while it created the table
@@ -222,7 +222,9 @@ class _Import:
         warn_of(records)
         self._left_out += records
 
-    def _import(self, name: str, source: str, group: GroupId, *, is_table: bool) -> ImportedTopic:
+    def _import(
+        self, name: str, source: str, group: RaftGroupId, *, is_table: bool
+    ) -> ImportedTopic:
         if name in self._topics:
             raise InvalidArgument(
                 f"{source} cannot be imported as {name!r}, because a table has this name: each "

@@ -31,7 +31,7 @@ from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.replication.core.members import Members
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import descriptor_limit
-from quorumlog.types import METADATA_GROUP, Buffer, GroupId, Index, NodeId, Term
+from quorumlog.types import METADATA_GROUP, Buffer, Index, NodeId, RaftGroupId, Term
 
 GROUPS: Final = "groups"
 
@@ -64,10 +64,10 @@ class NewCluster:
         self._config = config
         self._data_dir = data_dir
 
-    def path_of(self, group: GroupId) -> str:
+    def path_of(self, group: RaftGroupId) -> str:
         return f"{self._data_dir}/{GROUPS}/{group}"
 
-    def replicas_of(self, topic: Topic, group: GroupId) -> tuple[NodeId, ...]:
+    def replicas_of(self, topic: Topic, group: RaftGroupId) -> tuple[NodeId, ...]:
         """The nodes of a partition. ``topic`` has a target of replicas."""
         nodes = self._nodes
         count = min(topic.target_replicas, len(nodes))
@@ -78,7 +78,7 @@ class NewCluster:
         different batches refuse each other, instead of serving different records."""
         self._agreed.update(data)
 
-    def save_term(self, group: GroupId, term: Term) -> None:
+    def save_term(self, group: RaftGroupId, term: Term) -> None:
         """Save the term of the last batch, so that the node votes only in later ones."""
         file = HardStateFile(self._disk, f"{self.path_of(group)}/{HARD_STATE_NAME}")
         try:

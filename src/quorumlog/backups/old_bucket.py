@@ -16,7 +16,7 @@ from quorumlog.errors import StorageError, Unavailable
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.format.batch import Batch
 from quorumlog.net.buckets.locations import open_bucket, resolved_location
-from quorumlog.runtime.system import SystemDisk, ThreadWorker
+from quorumlog.runtime.system import SystemDisk, ThreadExecutor
 from quorumlog.runtime.tasks import for_each
 
 if TYPE_CHECKING:
@@ -105,8 +105,8 @@ class OldBucket:
 
     def _run(self, work: Callable[[BucketReader], Awaitable[T]]) -> T:
         async def with_reader() -> T:
-            with closing(ThreadWorker(_FOLDER_THREADS)) as worker:
-                bucket = open_bucket("object_storage", self.location, SystemDisk(), worker)
+            with closing(ThreadExecutor(_FOLDER_THREADS)) as executor:
+                bucket = open_bucket("object_storage", self.location, SystemDisk(), executor)
                 config = TieringConfig(bucket, self._keys, location=self.location)
                 # As for a restored cluster, no folder is the reader's own.
                 reader = BucketReader(ObjectStorage(config), cluster_id=lambda: "")

@@ -47,7 +47,7 @@ from quorumlog.protocol.workers import is_part_of
 from quorumlog.replication.catch_up.resync import is_recovering
 from quorumlog.replication.group_list import groups_in
 from quorumlog.runtime.system import SystemClock, SystemDisk, real_path
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 _SCRATCH: Final = f"{GROUPS}.recovery"
 _RECOVERED: Final = f"{GROUPS}.recovered"
@@ -82,7 +82,7 @@ class _Worker(NamedTuple):
     path: str
     node_id: NodeId
 
-    def path_of(self, group: GroupId) -> str:
+    def path_of(self, group: RaftGroupId) -> str:
         return f"{self.path}/{GROUPS}/{group}"
 
 
@@ -231,7 +231,7 @@ class Recovery:
             "or restore a backup"
         )
 
-    def _open(self, worker: _Worker, group: GroupId) -> Log:
+    def _open(self, worker: _Worker, group: RaftGroupId) -> Log:
         """This completes what a crash has interrupted, as the start of the node would."""
         directory = worker.path_of(group)
         way_out = "recover another node, or restore a backup"
@@ -244,7 +244,7 @@ class Recovery:
         except Corrupt as error:
             raise UnusableDirectory(f"{directory} is damaged ({error}): {way_out}") from error
 
-    def _seal(self, worker: _Worker, group: GroupId) -> _End:
+    def _seal(self, worker: _Worker, group: RaftGroupId) -> _End:
         """Begin a new segment, because only sealed ones can be linked instead of copied."""
         with closing(self._open(worker, group)) as log:
             if group != METADATA_GROUP:
@@ -265,7 +265,7 @@ class Recovery:
         metadata: MetadataState,
         others: tuple[Seat, ...],
     ) -> tuple[Plan, Identity]:
-        disk, ends = self._disk, {worker: dict[GroupId, _End]() for worker in workers}
+        disk, ends = self._disk, {worker: dict[RaftGroupId, _End]() for worker in workers}
         ends[newest][METADATA_GROUP] = self._seal(newest, METADATA_GROUP)
         offsets: dict[str, int] = {}
         notes: list[str] = []

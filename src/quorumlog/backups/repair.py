@@ -35,7 +35,7 @@ from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.rows import PARTS, decode_rows, number_in, numbered
 from quorumlog.tables.state import TableState
-from quorumlog.types import GroupId, Index, Offset
+from quorumlog.types import Index, Offset, RaftGroupId
 
 _CLOCK_DIFFERENCE_MS: Final = 60_000
 """A batch counts as written before the first backup if its time is this much earlier."""
@@ -58,8 +58,8 @@ class Repair:
         disk: Disk,
         backups: Backups,
         metadata: MetadataState,
-        path_of: Callable[[GroupId], str],
-        open_log: Callable[[GroupId], Log],
+        path_of: Callable[[RaftGroupId], str],
+        open_log: Callable[[RaftGroupId], Log],
         *,
         keep_all: bool,
     ) -> None:
@@ -117,7 +117,7 @@ class Repair:
             cut(outlines)
         for group, outline in outlines.items():
             if outline.end < ends[group]:
-                self._shorten(GroupId(group), outline.end, ends[group])
+                self._shorten(RaftGroupId(group), outline.end, ends[group])
         self._report_parts()
 
     def _keep_forgotten_parts(self, target: Outline) -> None:
@@ -129,7 +129,7 @@ class Repair:
             if revision <= table.compacted.next_offset:
                 target.fixed_offset = max(target.fixed_offset, place.offset + 1)
 
-    def _read(self, group: GroupId) -> History | None:
+    def _read(self, group: RaftGroupId) -> History | None:
         with closing(self._open_log(group)) as log:
             self._ends[group] = log.end_offset
             try:
@@ -141,7 +141,7 @@ class Repair:
         self._histories[group] = history
         return history
 
-    def _shorten(self, group: GroupId, end: Place, before: Place) -> None:
+    def _shorten(self, group: RaftGroupId, end: Place, before: Place) -> None:
         start = self._histories[group].last_start
         if start is not None and start[1] >= end.index:
             self._removed_starts[group] = start[0]
@@ -192,7 +192,7 @@ class Repair:
 
     # -- what is appended ----------------------------------------------------------------------
 
-    def drafts(self, group: GroupId, log: Log) -> Iterator[Draft]:
+    def drafts(self, group: RaftGroupId, log: Log) -> Iterator[Draft]:
         """The batches for the end of ``log``. Append each before taking the next."""
         history = self._histories.get(group)
         if history is None:
@@ -259,7 +259,7 @@ class Repair:
             yield changes.take_draft()
 
     def _load(
-        self, table: GroupId, log: Log
+        self, table: RaftGroupId, log: Log
     ) -> tuple[TableState, dict[int, list[pb.Part]], int, bytes]:
         """The state of a table, the parts that it has forgotten and their targets lack, and the
         time and the stamp with which its clock continues."""
@@ -282,7 +282,7 @@ class Repair:
         state.end = log.end_offset
         return state, forgotten, time_ms, stamp
 
-    def _is_owed(self, table: GroupId, revision: int, part: pb.Part, is_recent: bool) -> bool:
+    def _is_owed(self, table: RaftGroupId, revision: int, part: pb.Part, is_recent: bool) -> bool:
         sender = sender_of_part(table, part)
         # A part that the restore of an earlier release has lost would now overwrite newer values.
         if not is_recent and sender != self._moment.sender_of(table):
@@ -290,7 +290,7 @@ class Repair:
         return self._lacks(self._moment.target_of(part), sender, revision)
 
     def _undelivered(
-        self, table: GroupId, state: TableState, forgotten: dict[int, list[pb.Part]]
+        self, table: RaftGroupId, state: TableState, forgotten: dict[int, list[pb.Part]]
     ) -> dict[bytes, bytes | None]:
         """The rows with which the table delivers all parts that have a target, and no others."""
         wanted = {

@@ -51,7 +51,7 @@ from quorumlog.replication.core.members import Members
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.tables.restoring import SKIPPED_GROUPS, LostTime, skip_lost_revisions
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId, Term
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, Term
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -327,7 +327,7 @@ class _Restore:
             restored=RestoreInfo(self._backups.cluster_id, *self._lost),
         )
 
-    def _copy_partition(self, group: GroupId, cluster: NewCluster) -> None:
+    def _copy_partition(self, group: RaftGroupId, cluster: NewCluster) -> None:
         disk, source, directory = self._disk, self._newest[group], cluster.path_of(group)
         disk.make_directory(directory)
         copy_states(disk, source, directory)
@@ -337,11 +337,13 @@ class _Restore:
         if self._keys is not None:
             self._keys.adopt(disk, directory)
 
-    def _open(self, cluster: NewCluster, group: GroupId) -> Log:
+    def _open(self, cluster: NewCluster, group: RaftGroupId) -> Log:
         directory = cluster.path_of(group)
         return Log.open(self._disk, directory, self._config, self._clock, is_complete=True)
 
-    def _take_over(self, group: GroupId, topic: Topic, cluster: NewCluster, repair: Repair) -> None:
+    def _take_over(
+        self, group: RaftGroupId, topic: Topic, cluster: NewCluster, repair: Repair
+    ) -> None:
         """Make the new nodes the only members of a group. A table that has no log gets one."""
         replicas = cluster.replicas_of(topic, group)
         self._disk.make_directory(cluster.path_of(group))

@@ -12,7 +12,7 @@ from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import UnusableDirectory
 from quorumlog.ports import Disk
-from quorumlog.types import METADATA_GROUP, GroupId
+from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 _UNKNOWN_DURATION_MS: Final = 3_600_000
 """How long a backup is assumed to have taken if its manifest has only its end."""
@@ -82,7 +82,7 @@ class Backups:
         }
         """A node creates groups in the order of their numbers. Earlier releases copy the metadata
         first, so a partition that their backups lack may have been deleted."""
-        self.newest: dict[GroupId, Copy] = {}
+        self.newest: dict[RaftGroupId, Copy] = {}
         for path, manifest in manifests.items():
             for name, log in manifest["logs"].items():
                 copy = Copy(
@@ -95,10 +95,10 @@ class Backups:
                     log.get("start_offset", 0),
                     had_bucket(manifest),
                 )
-                group = GroupId(int(name))
+                group = RaftGroupId(int(name))
                 self.newest[group] = max(self.newest.get(group, copy), copy)
 
-    def created_ms(self, groups: Iterable[GroupId]) -> int:
+    def created_ms(self, groups: Iterable[RaftGroupId]) -> int:
         """The end of the oldest backup that supplies the metadata or one of ``groups``."""
         used = self.newest.keys() & {METADATA_GROUP, *groups}
         return min(self.newest[group].created_ms for group in used)

@@ -67,7 +67,7 @@ from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.turn_cache import TurnCache
-from quorumlog.types import METADATA_GROUP, CheckpointMove, ExpectedVersions, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, CheckpointMove, ExpectedVersions, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.broker.backups.object_reading import ObjectReading
@@ -97,7 +97,7 @@ class Broker:
         self._controller = controller
         self._membership = membership
         self._fetches: TurnCache[tuple[Replica, int, int, int, int], Fetch] = TurnCache()
-        self._scans = Scans(host.worker)
+        self._scans = Scans(host.executor)
         self.storage = Storage(self._metadata)
         self._last_asked: object = None
         self._last_led: LedPartition | None = None
@@ -762,7 +762,7 @@ class Broker:
         """The file descriptors for partitions of each node that has a limit."""
         return self._controller.gossip.descriptor_limits()
 
-    async def led_groups(self, groups: Sequence[GroupId]) -> LedGroups:
+    async def led_groups(self, groups: Sequence[RaftGroupId]) -> LedGroups:
         """The ``groups`` as their leaders see them. 0 is the metadata group.
 
         All nodes that are up are asked. If a group has no leader, the call waits some seconds for
@@ -770,7 +770,7 @@ class Broker:
         return await self._controller.survey.led_groups(groups, self.alive_nodes())
 
     async def replica_states(
-        self, groups: Sequence[GroupId] = (), *, may_be_recent: bool = False
+        self, groups: Sequence[RaftGroupId] = (), *, may_be_recent: bool = False
     ) -> ReplicaStates:
         """The state of the replicas of ``groups``; without ``groups``, of all groups.
 
@@ -782,7 +782,7 @@ class Broker:
         return await survey.replica_states(groups, nodes)
 
     async def usage(
-        self, topic: GroupId | None = None, nodes: Sequence[NodeId] = ()
+        self, topic: RaftGroupId | None = None, nodes: Sequence[NodeId] = ()
     ) -> dict[NodeId, Usage]:
         """The sizes and the rates of ``nodes``, or else of all, as :meth:`UsageSurvey.of`."""
         nodes = nodes or sorted({self.node_id, *self._running_nodes()})
@@ -804,7 +804,7 @@ class Broker:
             if seen.get(node.id) in RUNNING or self._host.has_contact(node.id)
         ]
 
-    def partition_status(self, group: GroupId) -> PartitionStatus:
+    def partition_status(self, group: RaftGroupId) -> PartitionStatus:
         """Exact if this node is the leader. A follower returns what it last received, and a node
         without a replica only the preferred leader."""
         replica = self._host.replicas.get(group)
@@ -818,7 +818,7 @@ class Broker:
             exact=replica.serving,
         )
 
-    def _preferred_leader(self, group: GroupId) -> NodeId | None:
+    def _preferred_leader(self, group: RaftGroupId) -> NodeId | None:
         partition = self._metadata.group(group)
         return partition.replicas[0] if partition is not None else None
 

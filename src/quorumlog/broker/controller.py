@@ -57,7 +57,7 @@ from quorumlog.broker.tiering.reader import BucketReader
 from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig
 from quorumlog.errors import InvariantViolation, ProtocolError, QuorumlogError, Unavailable
 from quorumlog.log.log import LogConfig
-from quorumlog.ports import Clock, Membership, MemberState, Worker
+from quorumlog.ports import Clock, Executor, Membership, MemberState
 from quorumlog.protocol.releases import Level
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.core.members import Members
@@ -66,7 +66,7 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.replication.log_trimming import LogTrimming
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.broker.reconcilers.buckets.object_check import ObjectCheck
@@ -111,8 +111,8 @@ class Controller:
         can_accept: Callable[[], bool] = lambda: True,
         require_level: Callable[[Level], Awaitable[None]] = lambda level: asyncio.sleep(0),
         key_stores: KeyStores,
-        index_worker: Worker,
-        compaction_worker: Worker,
+        index_executor: Executor,
+        compaction_executor: Executor,
         tiering: TieringConfig | None = None,
     ) -> None:
         """Nothing runs before :meth:`start`.
@@ -124,8 +124,8 @@ class Controller:
             balance: when leaderships return to the preferred replicas; None: the defaults.
             capacity: limits the partitions that this node opens; None: no limit.
             key_stores: the stores of the key indexes.
-            index_worker: builds the key indexes, and does nothing else.
-            compaction_worker: compacts partitions, and does nothing else.
+            index_executor: builds the key indexes, and does nothing else.
+            compaction_executor: compacts partitions, and does nothing else.
             tiering: the bucket for old records; None: there is none.
             can_accept: whether this process has a file descriptor for another connection.
             require_level: makes the releases before a feature level refuse this node's directory.
@@ -154,9 +154,9 @@ class Controller:
         self._create_loops(retention, balance)
         self._create_views(can_accept)
         self._create_proposer(require_level)
-        self._create_local_replicas(capacity, key_stores, index_worker)
+        self._create_local_replicas(capacity, key_stores, index_executor)
         self._create_bucket_duties()
-        self._create_cleanup(retention, compaction_worker)
+        self._create_cleanup(retention, compaction_executor)
         self._create_partition_duties()
         self._create_metadata_duties()
         self._calm_s = balance.calm_s
@@ -229,7 +229,7 @@ class Controller:
         )
 
     def _create_local_replicas(
-        self, capacity: PartitionCapacity | None, key_stores: KeyStores, index_worker: Worker
+        self, capacity: PartitionCapacity | None, key_stores: KeyStores, index_executor: Executor
     ) -> None:
         self._local_replicas = local_replicas = LocalReplicaReconciler(
             node_id=self.node_id,
@@ -257,13 +257,13 @@ class Controller:
             metadata=self.metadata,
             stores=key_stores,
             has_descriptors=local_replicas.has_descriptors,
-            worker=index_worker,
+            executor=index_executor,
             reader=self.bucket_reader,
             is_caught_up=lambda: self.caught_up,
         )
         self.key_indexes = self._key_indexes.indexes
 
-    def _complete_usage(self, usage: Usage, topic: GroupId | None) -> Usage:
+    def _complete_usage(self, usage: Usage, topic: RaftGroupId | None) -> Usage:
         return replace(self._rates.add_to(usage, topic), bucket=self.bucket.report())
 
     def _create_bucket_duties(self) -> None:
@@ -280,7 +280,7 @@ class Controller:
         )
         self._holders = Holders(host, metadata, self.gossip, storage, self.bucket.access)
 
-    def _producer_memory(self, group: GroupId) -> ProducerMemory | None:
+    def _producer_memory(self, group: RaftGroupId) -> ProducerMemory | None:
         """None: release 0.3 could not read the command that repeats the batches of producers."""
         if not self.metadata.has_level(LEVEL_0_4):
             return None
@@ -291,7 +291,7 @@ class Controller:
             remembered_batches(config, segment_bytes, is_disk_full=self._host.space.is_low),
         )
 
-    def _create_cleanup(self, retention: RetentionConfig, compaction_worker: Worker) -> None:
+    def _create_cleanup(self, retention: RetentionConfig, compaction_executor: Executor) -> None:
         self._retention = RetentionReconciler(
             node_id=self.node_id,
             host=self._host,
@@ -329,7 +329,7 @@ class Controller:
             host=self._host,
             partitions=self._retention.partitions,
             indexes=self.key_indexes,
-            worker=compaction_worker,
+            executor=compaction_executor,
             config=retention,
         )
         self._host.clean_points.on_emptied = self._replica_loop.trigger
@@ -569,7 +569,7 @@ class Controller:
         self._host.wake()
         return await self._proposer.propose(command)
 
-    async def open_partitions(self, groups: Sequence[GroupId]) -> None:
+    async def open_partitions(self, groups: Sequence[RaftGroupId]) -> None:
         """For a node without other nodes: open ``groups``, also if they are :attr:`deferred`, and
         wait a moment until they serve. Those that cannot be opened do not delay the call."""
         replicas = self._host.replicas
@@ -715,7 +715,7 @@ class Controller:
         is_open = METADATA_GROUP in self._host.replicas
         return is_open and (self._local_replicas.has_tried_all or not self.metadata.topics())
 
-    def closed_partitions(self) -> Mapping[GroupId, str]:
+    def closed_partitions(self) -> Mapping[RaftGroupId, str]:
         """See :attr:`LocalReplicaReconciler.closed`."""
         return self._local_replicas.closed
 
@@ -793,7 +793,7 @@ class Controller:
         if replica.group == METADATA_GROUP:
             asyncio.get_running_loop().call_soon(self._metadata_advanced)
 
-    def _config_of(self, group: GroupId) -> TopicConfig:
+    def _config_of(self, group: RaftGroupId) -> TopicConfig:
         metadata = self.metadata
         return _DEFAULTS if metadata.group(group) is None else metadata.topic_of(group).config
 

@@ -10,7 +10,7 @@ from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.reports.replica_states import NodeReport
 from quorumlog.broker.reports.usage import Usage
 from quorumlog.protocol.releases import Level
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,12 +59,12 @@ class PeerCalls(Protocol):
         ...
 
     async def led_groups(
-        self, peer: NodeId, groups: Sequence[GroupId]
-    ) -> Mapping[GroupId, LedGroup]:
+        self, peer: NodeId, groups: Sequence[RaftGroupId]
+    ) -> Mapping[RaftGroupId, LedGroup]:
         """The ``groups`` that ``peer`` leads. Raises what :meth:`replacements` raises."""
         ...
 
-    async def replica_states(self, peer: NodeId, groups: Sequence[GroupId]) -> NodeReport:
+    async def replica_states(self, peer: NodeId, groups: Sequence[RaftGroupId]) -> NodeReport:
         """The state of the replicas of the ``groups`` that ``peer`` leads. Without ``groups``, of
         all groups that it leads.
 
@@ -73,7 +73,7 @@ class PeerCalls(Protocol):
         """
         ...
 
-    async def usage(self, peer: NodeId, topic: GroupId | None) -> Usage:
+    async def usage(self, peer: NodeId, topic: RaftGroupId | None) -> Usage:
         """The sizes and the rates of ``peer``. Raises what :meth:`replica_states` raises."""
         ...
 

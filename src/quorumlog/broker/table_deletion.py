@@ -17,7 +17,7 @@ from quorumlog.errors import NotFound, QuorumlogError, UnsafeChange
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.names import GROUP_TABLE, OUTBOX_TABLE, QUEUE_TABLE
 from quorumlog.tables.replica import TableReplica
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 Propose = Callable[[metadata_pb2.Command], Awaitable[object]]
 
@@ -87,7 +87,7 @@ def _obstacle(name: str, replica: TableReplica) -> str | None:
     return None
 
 
-async def delete_sealed(name: str, group: GroupId, propose: Propose) -> None:
+async def delete_sealed(name: str, group: RaftGroupId, propose: Propose) -> None:
     """Propose the deletion of a table until it is gone."""
     command = metadata_pb2.DeleteTopic(name=name, first_group=group)
     while True:

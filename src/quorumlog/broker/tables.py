@@ -22,7 +22,7 @@ from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, first_group_of, topi
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.tasks import shielded
 from quorumlog.tables._pb import stored_pb2 as stored
-from quorumlog.types import Buffer, CheckpointMove, GroupId, NodeId
+from quorumlog.types import Buffer, CheckpointMove, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.broker import table_deletion
@@ -81,13 +81,13 @@ class NodeTables:
         self._lead = lead
         self._append_moving = append_moving
         self._propose = propose
-        self._deleting: set[GroupId] = set()
+        self._deleting: set[RaftGroupId] = set()
         self._send: Send | None = None
         self._fetch: FetchFromLeader | None = None
         self._find: FindAtLeader | None = None
         self._loop = ReconcileLoop(idleness=host.idleness)
         self._tasks: asyncio.TaskGroup | None = None
-        self._open: dict[GroupId, _Open] = {}
+        self._open: dict[RaftGroupId, _Open] = {}
         self._queues: dict[TableServer, QueueServer] = {}
         known_metadata.on_change(lambda change: self._loop.trigger())
 
@@ -120,7 +120,7 @@ class NodeTables:
                 return False
         return True
 
-    def _names(self) -> dict[GroupId, str]:
+    def _names(self) -> dict[RaftGroupId, str]:
         """The tables of which this node holds a replica."""
         return {
             partition.group: topic.name
@@ -144,7 +144,7 @@ class NodeTables:
                     next_s = _OPEN_RETRY_S
         return next_s
 
-    def _delete_sealed(self, name: str, group: GroupId) -> None:
+    def _delete_sealed(self, name: str, group: RaftGroupId) -> None:
         from quorumlog.broker import table_deletion
 
         if self._tasks is not None:
@@ -213,14 +213,14 @@ class NodeTables:
         readings = self._host.clock_readings.items()
         return next((reading for node, reading in readings if _writer_of(node) == writer), None)
 
-    def _close(self, group: GroupId) -> None:
+    def _close(self, group: RaftGroupId) -> None:
         known = self._open.pop(group)
         self._deleting.discard(group)
         self._queues.pop(known.server, None)
         for task in known.tasks:
             task.cancel()
 
-    def server_of(self, group: GroupId) -> "TableServer | None":
+    def server_of(self, group: RaftGroupId) -> "TableServer | None":
         """The server of the replica of ``group``, if that is an open table."""
         known = self._open.get(group)
         return None if known is None else known.server
@@ -241,10 +241,10 @@ class NodeTables:
 
     def is_deleted(self, number: int) -> bool:
         metadata = self._metadata()
-        return number < metadata.next_group and metadata.group(GroupId(number)) is None
+        return number < metadata.next_group and metadata.group(RaftGroupId(number)) is None
 
     def present_name(self, source: Source) -> str | None:
-        metadata, group = self._metadata(), GroupId(source.number)
+        metadata, group = self._metadata(), RaftGroupId(source.number)
         if metadata.is_kept(group):
             raise NotFound(
                 f"topic {source.topic!r} is deleted, but kept: its dead letters wait for "

@@ -33,7 +33,7 @@ from quorumlog.runtime.system import (
     PathArgument,
     SystemClock,
     SystemDisk,
-    ThreadWorker,
+    ThreadExecutor,
     real_path,
     refuse_address,
 )
@@ -136,7 +136,7 @@ class _Store:
         self._changing = asyncio.Lock()
         self._last_number = 0
         self._logs: dict[int, EmbeddedTableLog] = {}
-        self._worker: ThreadWorker | None = None
+        self._executor: ThreadExecutor | None = None
         self._lock: Lock | None = None
         self._is_open = self._is_closed = False
 
@@ -154,19 +154,19 @@ class _Store:
         self._affinity.check_loop(asyncio.get_running_loop())
         try:
             async with self._changing:
-                if self._worker is None:
-                    self._worker = ThreadWorker(_THREADS)
-                    await finish(self._open_all(self._worker))
+                if self._executor is None:
+                    self._executor = ThreadExecutor(_THREADS)
+                    await finish(self._open_all(self._executor))
         except BaseException:
             await finish(self.close())
             raise
         self._is_open = True
 
-    async def _open_all(self, worker: ThreadWorker) -> None:
+    async def _open_all(self, executor: ThreadExecutor) -> None:
         if self._directory is not None:
-            self.numbers = await worker.run(partial(self._lock_and_list, self._directory))
+            self.numbers = await executor.run(partial(self._lock_and_list, self._directory))
             for name, number in self.numbers.items():
-                await self._open_table(worker, name, number)
+                await self._open_table(executor, name, number)
 
     def _lock_and_list(self, directory: str) -> dict[str, int]:
         self._lock = lock_directory(SystemDisk(), directory, os.getpid())
@@ -178,18 +178,18 @@ class _Store:
         if name not in self.servers:
             async with self._changing:
                 self.check_open()
-                if name not in self.servers and self._worker is not None:
+                if name not in self.servers and self._executor is not None:
                     self._last_number += 1
                     number = self.numbers.setdefault(name, self._last_number)
-                    await finish(self._open_table(self._worker, name, number))
+                    await finish(self._open_table(self._executor, name, number))
         return self.servers[name]
 
-    async def _open_table(self, worker: ThreadWorker, name: str, number: int) -> None:
-        log = EmbeddedTableLog(await worker.run(partial(self._open_log, name, number)), worker)
+    async def _open_table(self, executor: ThreadExecutor, name: str, number: int) -> None:
+        log = EmbeddedTableLog(await executor.run(partial(self._open_log, name, number)), executor)
         self._logs[number] = log
         if log.end >= TOKENS_PER_TABLE:
             # After a restore, its tokens have reached those of later numbers.
-            await worker.run(partial(self._use_number, number + log.end // TOKENS_PER_TABLE))
+            await executor.run(partial(self._use_number, number + log.end // TOKENS_PER_TABLE))
         self.servers[name] = server = TableServer(name, number, log, self, self.clock)
         self.tasks.start(server.run(), f"table {name}")
 
@@ -225,11 +225,11 @@ class _Store:
                         closing.push_async_callback(self._logs.popitem()[1].close)
             finally:
                 self.servers = {}
-                lock, worker, self._lock, self._worker = self._lock, self._worker, None, None
+                lock, executor, self._lock, self._executor = self._lock, self._executor, None, None
                 if lock is not None:
                     lock.release()
-                if worker is not None:
-                    worker.close()
+                if executor is not None:
+                    executor.close()
 
     def resolve(self, part: pb.Part) -> None:
         """The transaction has opened the table, and no table is deleted while it is open."""

@@ -16,7 +16,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.cleaning.compaction_plan import clean_point_of
 from quorumlog.log.format.batch import Batch, Draft
-from quorumlog.ports import Worker
+from quorumlog.ports import Executor
 from quorumlog.replication.watermark import Watermark
 from quorumlog.tables.rows import committed_batches
 
@@ -28,10 +28,10 @@ class EmbeddedTableLog:
     tombstones_before = 0
     """A table is loaded once, in much less than the day for which tombstones are kept."""
 
-    def __init__(self, log: EmbeddedLog, worker: Worker) -> None:
+    def __init__(self, log: EmbeddedLog, executor: Executor) -> None:
         self.term = 1
         self._log = log
-        self._worker = worker
+        self._executor = executor
         self._committed = Watermark(log.end_offset)
         self.appended_end = log.end_offset
         self._waiting: deque[tuple[Ticket, asyncio.Future[None]]] = deque()
@@ -65,7 +65,7 @@ class EmbeddedTableLog:
         waiting = self._waiting
         try:
             while waiting:
-                await self._worker.run(self._log._commits.flush)
+                await self._executor.run(self._log._commits.flush)
                 while waiting and waiting[0][0].is_done:
                     ticket, outcome = waiting.popleft()
                     self._committed.advance(ticket.end_offset)
@@ -89,7 +89,7 @@ class EmbeddedTableLog:
 
     async def sync(self) -> None:
         """Make what is committed durable, whatever the setting ``fsync`` is."""
-        await self._worker.run(self._log.flush)
+        await self._executor.run(self._log.flush)
 
     async def confirm(self) -> None:
         if not self.term:
@@ -107,4 +107,4 @@ class EmbeddedTableLog:
             await asyncio.wait([self._flushing])
         self.term = 0
         self._committed.close(self._failure)
-        await self._worker.run(self._log.close)
+        await self._executor.run(self._log.close)

@@ -45,10 +45,10 @@ from quorumlog.log.format.records import encode_fields
 from quorumlog.log.inspection.damage import Finding
 from quorumlog.log.key_index.conditions import checked_versions
 from quorumlog.log.opening.recovery import RecoveryReport
-from quorumlog.ports import Worker
+from quorumlog.ports import Executor
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.former_names import KeepsFormerNames
-from quorumlog.runtime.system import PathArgument, ThreadWorker, absolute_path
+from quorumlog.runtime.system import PathArgument, ThreadExecutor, absolute_path
 from quorumlog.runtime.tasks import shielded
 from quorumlog.scalars import argument, time_in_ms
 from quorumlog.types import (
@@ -90,13 +90,13 @@ _MAX_PAGE = 1024
 
 
 @dataclass(frozen=True, slots=True)
-class Workers:
+class Executors:
     """The threads of one log: one for each kind of work."""
 
-    flush: Worker
-    read: Worker
-    maintenance: Worker
-    compress: Worker
+    flush: Executor
+    read: Executor
+    maintenance: Executor
+    compress: Executor
 
 
 @dataclass(slots=True, eq=False)
@@ -126,9 +126,9 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
     def __init__(
         self,
         log: EmbeddedLog,
-        workers: Workers,
+        executors: Executors,
         max_waiting_bytes: int,
-        threads: Iterable[ThreadWorker] = (),
+        threads: Iterable[ThreadExecutor] = (),
         *,
         coder: "Coder | None" = None,
     ) -> None:
@@ -138,7 +138,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         self._affinity.check_loop(self._loop)
         self._log = log
         self._coder = coder
-        self._workers = workers
+        self._executors = executors
         self._threads = threads
         self._waiting_bytes = ByteSemaphore(max_waiting_bytes)
         self._turn = asyncio.Lock()
@@ -276,7 +276,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
     async def truncate_key(self, key: bytes | str, before_version: int) -> None:
         """See :meth:`quorumlog.EmbeddedLog.truncate_key`."""
         self._check_open()
-        await self._workers.flush.run(partial(self._log.truncate_key, key, before_version))
+        await self._executors.flush.run(partial(self._log.truncate_key, key, before_version))
 
     def read(
         self,
@@ -352,22 +352,22 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         """See :meth:`quorumlog.EmbeddedLog.offset_for_time`."""
         self._check_open()
         time_ms = time_in_ms(timestamp_ms)
-        return await self._workers.read.run(lambda: self._log.offset_for_time(time_ms))
+        return await self._executors.read.run(lambda: self._log.offset_for_time(time_ms))
 
     async def flush(self) -> None:
         """See :meth:`quorumlog.EmbeddedLog.flush`."""
         self._check_open()
-        await self._workers.flush.run(self._log.flush)
+        await self._executors.flush.run(self._log.flush)
 
     async def delete_before(self, offset: int) -> int:
         """See :meth:`quorumlog.EmbeddedLog.delete_before`."""
         self._check_open()
-        return await self._workers.maintenance.run(lambda: self._log.delete_before(offset))
+        return await self._executors.maintenance.run(lambda: self._log.delete_before(offset))
 
     async def housekeep(self) -> MaintenanceReport:
         """See :meth:`quorumlog.EmbeddedLog.housekeep`."""
         self._check_open()
-        return await self._workers.maintenance.run(self._log.housekeep)
+        return await self._executors.maintenance.run(self._log.housekeep)
 
     async def backup(self, target: PathArgument) -> "CopiedLog":
         """See :meth:`quorumlog.EmbeddedLog.backup`. Deletion and compaction continue in the
@@ -432,7 +432,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
                 if len(body) < _COMPRESSED_HERE_BYTES:
                     draft = drafter.draft(body, count)
                 else:
-                    draft = await self._workers.compress.run(lambda: drafter.draft(body, count))
+                    draft = await self._executors.compress.run(lambda: drafter.draft(body, count))
                 append = await self._enter(draft, expected_end, conditions)
         return await append.outcome
 
@@ -459,7 +459,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         """Flush until no append waits."""
         try:
             while self._waiting:
-                await self._workers.flush.run(self._flush)
+                await self._executors.flush.run(self._flush)
                 self._settle()
         except BaseException as error:
             # The log is fenced, or the event loop ends. No append may wait forever.
@@ -538,7 +538,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
             finally:
                 if self._closing is None:
                     # On the read thread, which may still be using it if this task was cancelled.
-                    _ = self._workers.read.run(lists.close)
+                    _ = self._executors.read.run(lists.close)
 
     async def _wait_beyond(self, offset: int) -> bool:
         """Wait until the record at ``offset`` can be read. Return False if the log was closed
@@ -595,7 +595,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
 
     def _run_read(self, function: Callable[[], T]) -> Awaitable[T]:
         self._check_open()
-        return self._workers.read.run(function)
+        return self._executors.read.run(function)
 
     async def _close(self) -> None:
         self._waiting_bytes.fail_waiters(
@@ -605,7 +605,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         if self._flushing is not None:
             await asyncio.wait([self._flushing])
         try:
-            await self._workers.flush.run(self._log.close)
+            await self._executors.flush.run(self._log.close)
         finally:
             for thread in self._threads:
                 await asyncio.to_thread(thread.close)

@@ -6,14 +6,14 @@ from collections.abc import Callable, Generator, Iterable
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Generic, Unpack
 
-from quorumlog.embedded.aio import AsyncLog, Workers
+from quorumlog.embedded.aio import AsyncLog, Executors
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.opening import Settings
 from quorumlog.embedded.opening import open as open_log
 from quorumlog.embedded.options import coder_of
 from quorumlog.log.config import check_whole
 from quorumlog.runtime.affinity import check_threads
-from quorumlog.runtime.system import PathArgument, ThreadWorker, absolute_path, refuse_address
+from quorumlog.runtime.system import PathArgument, ThreadExecutor, absolute_path, refuse_address
 from quorumlog.scalars import argument
 from quorumlog.types import V
 
@@ -84,20 +84,20 @@ class Opening(Generic[V]):
 
     async def _open(self) -> AsyncLog[V]:
         check_threads("this log")
-        threads = [ThreadWorker(1) for _ in range(4)]
-        workers = Workers(*threads)
+        threads = [ThreadExecutor(1) for _ in range(4)]
+        executors = Executors(*threads)
         opened: list[EmbeddedLog] = []
         try:
-            await workers.flush.run(lambda: opened.append(self._opener()))
+            await executors.flush.run(lambda: opened.append(self._opener()))
         except asyncio.CancelledError:
             # The log may still be opened on its thread: close it there.
-            _ = workers.flush.run(lambda: _close_all(opened))
+            _ = executors.flush.run(lambda: _close_all(opened))
             raise
         except BaseException:
             for thread in threads:
                 thread.close()
             raise
-        return AsyncLog(opened[0], workers, self._max_waiting_bytes, threads, coder=self._coder)
+        return AsyncLog(opened[0], executors, self._max_waiting_bytes, threads, coder=self._coder)
 
 
 def _close_all(logs: Iterable[EmbeddedLog]) -> None:

@@ -19,7 +19,7 @@ from quorumlog.broker.status.gossip_view import RUNNING, GossipView
 from quorumlog.errors import Unavailable
 from quorumlog.ports import MemberState
 from quorumlog.protocol.workers import machines_of
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 ELECTION_WAIT_S: Final = 3.0
 """From when a partition is first found without a leader. Later requests do not wait again."""
@@ -57,8 +57,8 @@ class Leaders:
         self._surveyed_s = -math.inf
         self._surveying: asyncio.Task[None] | None = None
         self._answered: set[NodeId] = set()
-        self._leaderless_since_s: dict[GroupId, float] = {}
-        self._created_s: dict[GroupId, float] = {}
+        self._leaderless_since_s: dict[RaftGroupId, float] = {}
+        self._created_s: dict[RaftGroupId, float] = {}
         """Of the topics that may be new, by the group of their first partition."""
         broker.known_metadata.on_change(self._metadata_changed)
 
@@ -141,7 +141,7 @@ class Leaders:
         return [leaders[each.group] for each in partitions]
 
     async def _until_elected(
-        self, partitions: Sequence[PartitionInfo], leaders: dict[GroupId, Leader]
+        self, partitions: Sequence[PartitionInfo], leaders: dict[RaftGroupId, Leader]
     ) -> None:
         """Enter each new leader in ``leaders``, so that a timeout keeps those that were found."""
         while True:
@@ -166,7 +166,7 @@ class Leaders:
         leaders = [self._leader_in(states, each.group) for each in partitions]
         return [NO_LEADER if each.node in stopped else each for each in leaders]
 
-    def _leader_in(self, states: ReplicaStates, group: GroupId) -> Leader:
+    def _leader_in(self, states: ReplicaStates, group: RaftGroupId) -> Leader:
         view, term = states.view(group), states.term(group)
         node = view.leader if view else None
         own = self._broker.partition_status(group)

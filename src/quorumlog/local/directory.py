@@ -28,7 +28,7 @@ from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
 from quorumlog.net import local_calls as calls
 from quorumlog.node.config import NodeConfig, load_config
-from quorumlog.node.core import Machine, Workers, new_threads, tune_garbage_collector
+from quorumlog.node.core import Executors, Machine, new_threads, tune_garbage_collector
 from quorumlog.node.storage import LOCK_NAME
 from quorumlog.ports import Disk
 from quorumlog.protocol import shared_directory as shared
@@ -218,11 +218,11 @@ class _CheckedDisk(InheritingDisk):
 
 
 def _machine(disk: Disk, key_stores: KeyStores) -> Machine:
-    workers, capacity = Workers(*new_threads()), PartitionCapacity(descriptor_limit())
-    for worker in workers:
+    executors, capacity = Executors(*new_threads()), PartitionCapacity(descriptor_limit())
+    for executor in executors:
         # If the limits allow no thread, the start fails here, and not in the midst of a write.
-        worker.run(lambda: None)
-    return Machine(disk, SystemClock(), workers, key_stores, random.Random(), capacity)
+        executor.run(lambda: None)
+    return Machine(disk, SystemClock(), executors, key_stores, random.Random(), capacity)
 
 
 def _listen(path: str, name: str, mode: int, group: int) -> socket.socket:

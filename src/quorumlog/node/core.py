@@ -20,7 +20,7 @@ from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.log.config import LogConfig
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.storage import DataDirectory, mark_bucket_used
-from quorumlog.ports import Bucket, Clock, Disk, Membership, PeerTransport, Worker
+from quorumlog.ports import Bucket, Clock, Disk, Executor, Membership, PeerTransport
 from quorumlog.protocol.releases import Level
 from quorumlog.protocol.topic_config import UNSET, TopicConfig
 from quorumlog.replication.config import ReplicationConfig
@@ -29,7 +29,7 @@ from quorumlog.replication.core.ready import Event
 from quorumlog.replication.host import HARD_STATE_THREADS, GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import error_text, get_logger
-from quorumlog.runtime.system import SystemDisk, ThreadWorker, has_free_descriptor
+from quorumlog.runtime.system import SystemDisk, ThreadExecutor, has_free_descriptor
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -44,18 +44,18 @@ _IDLE_AFTER_S: Final = 5.0
 _ALLOCATIONS_PER_COLLECTION: Final = 10_000
 
 
-class Workers(NamedTuple):
-    disk: Worker
-    hard_state: Worker
-    key_index: Worker
-    compaction: Worker
+class Executors(NamedTuple):
+    disk: Executor
+    hard_state: Executor
+    key_index: Executor
+    compaction: Executor
 
 
-def new_threads(*, nodes: int = 1, closes_at_exit: bool = True) -> list[ThreadWorker]:
-    """One for each of :class:`Workers`. Key indexes and compaction get a thread for each of the
+def new_threads(*, nodes: int = 1, closes_at_exit: bool = True) -> list[ThreadExecutor]:
+    """One for each of :class:`Executors`. Key indexes and compaction get a thread for each of the
     ``nodes`` that may use them at once."""
     counts = (_DISK_THREADS, HARD_STATE_THREADS, nodes, nodes)
-    return [ThreadWorker(threads, closes_at_exit=closes_at_exit) for threads in counts]
+    return [ThreadExecutor(threads, closes_at_exit=closes_at_exit) for threads in counts]
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +64,7 @@ class Machine:
 
     disk: Disk
     clock: Clock
-    workers: Workers
+    executors: Executors
     key_stores: KeyStores
     rng: random.Random
     capacity: PartitionCapacity | None = None
@@ -91,19 +91,19 @@ class NodeCore:
         bucket_token: str = "",
     ) -> None:
         self._config, self._machine, self._keys = config, machine, keys
-        node_id, workers = data.identity.node_id, machine.workers
+        node_id, executors = data.identity.node_id, machine.executors
         bucket = _open_bucket(stack, config, machine.disk, is_read_only=replication.is_read_only)
         self.host = GroupHost(
             node_id=node_id,
             directory=data.groups,
             disk=machine.disk,
             clock=machine.clock,
-            worker=workers.disk,
+            executor=executors.disk,
             transport=transport,
             rng=machine.rng,
             config=replication,
             events=on_event,
-            hard_state_worker=workers.hard_state,
+            hard_state_executor=executors.hard_state,
         )
         stack.push_async_callback(self.host.close)
         self.controller = Controller(
@@ -124,8 +124,8 @@ class NodeCore:
             can_accept=has_free_descriptor,
             require_level=require_level,
             key_stores=machine.key_stores,
-            index_worker=workers.key_index,
-            compaction_worker=workers.compaction,
+            index_executor=executors.key_index,
+            compaction_executor=executors.compaction,
             tiering=TieringConfig(
                 bucket,
                 keys,
@@ -173,14 +173,14 @@ def _open_bucket(
     from quorumlog.net.buckets.read_only import ReadOnlyBucket
 
     # A network mount that hangs must neither take the threads that flush, nor prevent a stop.
-    worker = ThreadWorker(_FOLDER_THREADS)
-    stack.callback(worker.abandon)
+    executor = ThreadExecutor(_FOLDER_THREADS)
+    stack.callback(executor.abandon)
     if is_read_only:
         # The disk of such a node is a copy of its directory in memory, and has no other folder.
-        bucket = open_bucket("object_storage", config.object_storage, SystemDisk(), worker)
+        bucket = open_bucket("object_storage", config.object_storage, SystemDisk(), executor)
         return ReadOnlyBucket(bucket)
     mark_bucket_used(disk, os.fspath(config.data_dir))
-    return open_bucket("object_storage", config.object_storage, disk, worker)
+    return open_bucket("object_storage", config.object_storage, disk, executor)
 
 
 def replication_config(config: NodeConfig) -> ReplicationConfig:

@@ -46,9 +46,9 @@ from quorumlog.net.tls.certificates import NodeCertificates, outgoing
 from quorumlog.node import all_parts  # noqa: F401
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import (
+    Executors,
     Machine,
     NodeCore,
-    Workers,
     failure_of,
     load_keys,
     new_threads,
@@ -70,7 +70,7 @@ from quorumlog.node.ports.kafka_port import bind_kafka, kafka_advertise
 from quorumlog.node.ports.server import Health, bind_server, load_certificates
 from quorumlog.node.storage import DataDirectory, hold_directory, unusable
 from quorumlog.node.workers.directories import has_workers
-from quorumlog.ports import Disk, Member, Worker
+from quorumlog.ports import Disk, Executor, Member
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.releases import level_text
 from quorumlog.replication.core.members import Members
@@ -81,7 +81,7 @@ from quorumlog.runtime.logger import get_logger, set_level
 from quorumlog.runtime.system import (
     SystemClock,
     SystemDisk,
-    ThreadWorker,
+    ThreadExecutor,
     descriptor_limit,
 )
 from quorumlog.scalars import argument
@@ -172,12 +172,12 @@ class Node(KeepsFormerNames):
         threads = new_threads()
         for each in threads:
             stack.callback(each.close)
-        worker = threads[0]
-        keys = await worker.run(lambda: load_keys(config))
-        gossip_keys = await worker.run(lambda: load_gossip_keys(config))
-        certificates = self._certificates = await worker.run(lambda: load_certificates(config))
+        executor = threads[0]
+        keys = await executor.run(lambda: load_keys(config))
+        gossip_keys = await executor.run(lambda: load_gossip_keys(config))
+        certificates = self._certificates = await executor.run(lambda: load_certificates(config))
         access = self._access = Access(config, certificates, gossip_keys)
-        audit = AuditLog((config.audit_log, worker) if config.audit_log else None)
+        audit = AuditLog((config.audit_log, executor) if config.audit_log else None)
         await audit.open()
         stack.push_async_callback(audit.close)
         disk = self._new_disk()
@@ -199,7 +199,7 @@ class Node(KeepsFormerNames):
         if (kafka_socket := bind_kafka(config)) is not None:
             stack.enter_context(kafka_socket)
             self.kafka_address = kafka_advertise(config, kafka_socket, self.address)
-            await worker.run(lambda: import_module("quorumlog.kafka.listener"))
+            await executor.run(lambda: import_module("quorumlog.kafka.listener"))
         self._calls = GrpcPeerCalls(self._resolve, outgoing(certificates), access.tokens.metadata)
         stack.push_async_callback(self._calls.close)
         self._peers = GrpcPeers(
@@ -234,7 +234,7 @@ class Node(KeepsFormerNames):
         machine = Machine(
             disk,
             SystemClock(),
-            Workers(*threads),
+            Executors(*threads),
             self._new_key_stores(),
             self._rng,
             self._capacity,
@@ -268,7 +268,7 @@ class Node(KeepsFormerNames):
             identity=identity,
             seat=Seat(self.node_id, self.name, self.address),
             expect=config.expect,
-            save=lambda changed: worker.run(lambda: self._data.save(changed)),
+            save=lambda changed: executor.run(lambda: self._data.save(changed)),
             membership=self._members,
             calls=self._calls,
             seeds=self._gossip.seeds,
@@ -314,10 +314,10 @@ class Node(KeepsFormerNames):
             self._serve_kafka(stack, kafka_socket)
         self._console_url = ""
         if http_socket is not None:
-            self._serve_http(stack, http_socket, worker)
+            self._serve_http(stack, http_socket, executor)
 
     async def _hold_directory(
-        self, stack: contextlib.AsyncExitStack, disk: Disk, threads: list[ThreadWorker]
+        self, stack: contextlib.AsyncExitStack, disk: Disk, threads: list[ThreadExecutor]
     ) -> DataDirectory:
         if await threads[0].run(lambda: has_workers(disk, self.config)):
             raise ConfigError(
@@ -366,7 +366,7 @@ class Node(KeepsFormerNames):
         return OwnClients(self.address, self._server.services.methods, self._connector_for)
 
     def _serve_http(
-        self, stack: contextlib.AsyncExitStack, listening: socket.socket, worker: Worker
+        self, stack: contextlib.AsyncExitStack, listening: socket.socket, executor: Executor
     ) -> None:
         """Called last. So the port closes first, and never reports a stopped node as ready."""
         # Here, because a node without the port starts faster without this module.
@@ -386,7 +386,7 @@ class Node(KeepsFormerNames):
         async def new_gateway() -> "Gateway":
             # At the first request, because most nodes never get one. In a thread, because the
             # import takes as long as several heartbeats.
-            await worker.run(lambda: import_module("quorumlog.http.gateway"))
+            await executor.run(lambda: import_module("quorumlog.http.gateway"))
             from quorumlog.http.gateway import Gateway
 
             config, clients = self.config, self._own_clients()

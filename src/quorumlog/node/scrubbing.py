@@ -21,8 +21,8 @@ from quorumlog.log.pacer import Pacer, Stopped
 from quorumlog.ports import Clock, Disk
 from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.system import ThreadWorker
-from quorumlog.types import GroupId
+from quorumlog.runtime.system import ThreadExecutor
+from quorumlog.types import RaftGroupId
 
 _CHECK_INTERVAL_S: Final = 1.0
 """How often the list of open logs is checked while there is nothing to read."""
@@ -50,12 +50,12 @@ class Scrubbing:
 
     def __init__(
         self,
-        logs: Callable[[], Mapping[GroupId, ScrubbedLog]],
+        logs: Callable[[], Mapping[RaftGroupId, ScrubbedLog]],
         disk: Disk,
         clock: Clock,
         bytes_s: int,
         pause_s: float = DEFAULT_PAUSE_S,
-        on_damage: Callable[[GroupId, Corrupt], object] = lambda group, error: None,
+        on_damage: Callable[[RaftGroupId, Corrupt], object] = lambda group, error: None,
         idleness: Idleness | None = None,
     ) -> None:
         """
@@ -74,9 +74,9 @@ class Scrubbing:
         self._pacer = Pacer(bytes_s, clock, self._stop)
         self._pause_s = pause_s
         self._on_damage = on_damage
-        self._progress: dict[GroupId, _ScrubPass] = {}
+        self._progress: dict[RaftGroupId, _ScrubPass] = {}
         self._idleness = idleness or Idleness()
-        self._worker = ThreadWorker(1)
+        self._executor = ThreadExecutor(1)
         self._task = asyncio.create_task(self._run()) if bytes_s else None
 
     async def close(self) -> None:
@@ -86,9 +86,9 @@ class Scrubbing:
             self._task.cancel()
             await asyncio.wait([self._task])
         try:
-            await asyncio.to_thread(self._worker.close)
+            await asyncio.to_thread(self._executor.close)
         except RuntimeError:  # the program is ending, and starts no threads
-            self._worker.close()
+            self._executor.close()
 
     async def _run(self) -> None:
         while True:
@@ -96,11 +96,11 @@ class Scrubbing:
                 for group in turn:
                     await self._check_next(group)
             # A process with hundreds of nodes must not keep a thread for each.
-            self._worker.abandon()
-            self._worker = ThreadWorker(1)
+            self._executor.abandon()
+            self._executor = ThreadExecutor(1)
             await self._idleness.routine_sleep(_CHECK_INTERVAL_S)
 
-    def _due(self) -> list[GroupId]:
+    def _due(self) -> list[RaftGroupId]:
         """Return the groups whose pass has begun or is due."""
         logs = self._logs()
         for group, progress in list(self._progress.items()):
@@ -112,7 +112,7 @@ class Scrubbing:
         now_s = self._clock.monotonic_s()
         return sorted(group for group in logs if self._progress[group].due_s <= now_s)
 
-    def _scrubber_of(self, group: GroupId, log: ScrubbedLog) -> Scrubber:
+    def _scrubber_of(self, group: RaftGroupId, log: ScrubbedLog) -> Scrubber:
         return Scrubber(
             log,
             self._disk,
@@ -122,11 +122,11 @@ class Scrubbing:
             on_finding=partial(log_finding, group=group),
         )
 
-    async def _check_next(self, group: GroupId) -> None:
+    async def _check_next(self, group: RaftGroupId) -> None:
         """Check one segment. After the last one, the next pass begins after the pause."""
         progress = self._progress[group]
         try:
-            checked = await self._worker.run(progress.scrubber.check_next)
+            checked = await self._executor.run(progress.scrubber.check_next)
             if checked is not None:
                 self._report_damage(group, progress, checked)
                 return
@@ -137,7 +137,7 @@ class Scrubbing:
             _log.error("scrub_failed", group=group, error=str(error), exc_info=error)
         progress.due_s = self._clock.monotonic_s() + self._pause_s
 
-    def _report_damage(self, group: GroupId, progress: _ScrubPass, checked: Checked) -> None:
+    def _report_damage(self, group: RaftGroupId, progress: _ScrubPass, checked: Checked) -> None:
         lost = [each for each in checked.findings if each.severity is Severity.DAMAGE]
         # The replica may have been reopened with another log meanwhile.
         if lost and self._logs().get(group) is progress.log:

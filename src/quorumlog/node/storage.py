@@ -25,7 +25,7 @@ from quorumlog.protocol.workers import is_further_worker
 from quorumlog.replication.group_list import GroupList, list_path_of
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.system import ThreadWorker
+from quorumlog.runtime.system import ThreadExecutor
 
 _log = get_logger(__name__)
 
@@ -172,23 +172,24 @@ def _shut_out_release_0_1(disk: Disk, path: str, locks: ExitStack) -> None:
 async def hold_directory(
     stack: AsyncExitStack,
     disk: Disk,
-    workers: Sequence[ThreadWorker],
+    executors: Sequence[ThreadExecutor],
     path: str,
     prefix: str = "",
     new_id: Callable[[], str] = random_id,
 ) -> DataDirectory:
-    """Open the data directory with the first of ``workers``, and keep it until ``stack`` is closed.
+    """Open the data directory with the first of ``executors``, and keep it until ``stack`` is
+    closed.
 
-    The stack closes all workers before it releases the lock. So everything that a thread has begun
-    to write is written before another process can have the lock. Arguments and errors are those of
-    :meth:`DataDirectory.open`.
+    The stack closes all executors before it releases the lock. So everything that a thread has
+    begun to write is written before another process can have the lock. Arguments and errors are
+    those of :meth:`DataDirectory.open`.
     """
     data = await finish(
         # The real path, because a symbolic link that is changed later must not split the data.
-        workers[0].run(lambda: DataDirectory.open(disk, os.path.realpath(path), prefix, new_id)),
+        executors[0].run(lambda: DataDirectory.open(disk, os.path.realpath(path), prefix, new_id)),
         lambda data: stack.callback(data.release),
     )
-    for each in workers:
+    for each in executors:
         stack.callback(each.close)
     return data
 

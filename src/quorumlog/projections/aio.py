@@ -13,7 +13,7 @@ from quorumlog.projections.runner_base import Applied, RunnerBase
 from quorumlog.projections.session import Session
 from quorumlog.projections.worker import Reopen
 from quorumlog.runtime.cancellation import finish
-from quorumlog.runtime.system import ThreadWorker
+from quorumlog.runtime.system import ThreadExecutor
 from quorumlog.runtime.tasks import shielded
 
 T = TypeVar("T")
@@ -91,7 +91,7 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
             self._report(error)
 
     async def _run(self, *, follow: bool) -> None:
-        worker, thread = self._worker, ThreadWorker(1)
+        worker, thread = self._worker, ThreadExecutor(1)
         reason: Exception = Closed("this projection runner was stopped: create a new one")
         try:
             while (session := await self._call(thread, worker.open)) is not None:
@@ -112,7 +112,7 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
             finally:
                 thread.close()
 
-    async def _call(self, thread: ThreadWorker, function: Callable[[], T]) -> T:
+    async def _call(self, thread: ThreadExecutor, function: Callable[[], T]) -> T:
         """Call ``function`` in ``thread``. If this is cancelled, wait for the present
         transaction."""
         running = asyncio.ensure_future(thread.run(function))
@@ -141,7 +141,7 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
                 return
         session.check_origin(event)
 
-    async def _apply_events(self, thread: ThreadWorker, session: Session, follow: bool) -> None:
+    async def _apply_events(self, thread: ThreadExecutor, session: Session, follow: bool) -> None:
         """Return when the runner is stopped or the store is closed. Without ``follow``, also when
         all events are applied."""
         worker = self._worker
@@ -162,7 +162,7 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
                 if is_caught_up and await self._takes_over(thread, session) and not follow:
                     return
 
-    async def _takes_over(self, thread: ThreadWorker, session: Session) -> bool:
+    async def _takes_over(self, thread: ThreadExecutor, session: Session) -> bool:
         """Replace an earlier version. False: that has applied more events of the store."""
         ahead = await self._call(thread, partial(self._worker.take_over, session))
         if ahead is not None and not self.progress.position < ahead <= await self._end():

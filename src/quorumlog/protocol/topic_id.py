@@ -13,7 +13,7 @@ from typing import Final, NewType
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import ClusterRestored, InvalidArgument, TopicRecreated
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 TopicId = NewType("TopicId", int)
 
@@ -34,9 +34,9 @@ def topic_id_of(cluster_id: str, first_group: int) -> TopicId:
     return TopicId(_upper_half(cluster_id) | first_group)
 
 
-def first_group_of(topic_id: TopicId) -> GroupId:
+def first_group_of(topic_id: TopicId) -> RaftGroupId:
     """The group of the topic's partition 0."""
-    return GroupId(topic_id & (1 << _GROUP_BITS) - 1)
+    return RaftGroupId(topic_id & (1 << _GROUP_BITS) - 1)
 
 
 def is_newer(one: TopicId, other: TopicId) -> bool:

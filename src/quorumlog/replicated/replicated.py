@@ -43,15 +43,15 @@ from quorumlog.runtime.system import (
     PathArgument,
     SystemClock,
     SystemDisk,
-    ThreadWorker,
+    ThreadExecutor,
     absolute_path,
     has_free_descriptor,
 )
-from quorumlog.types import GroupId, Index, NodeId
+from quorumlog.types import Index, NodeId, RaftGroupId
 
 _log = get_logger(__name__)
 
-GROUP: Final = GroupId(1)
+GROUP: Final = RaftGroupId(1)
 
 _DISK_THREADS = 2
 _CHECK_INTERVAL_S = 0.2
@@ -118,7 +118,7 @@ class Replicated:
         self._listen = listen or peers[node]
         self._rng = random.Random()
         self._group_machine = GroupMachine(machine, f"{self._data_dir}/groups/{GROUP}")
-        self._replicas: Mapping[GroupId, Replica] = {}
+        self._replicas: Mapping[RaftGroupId, Replica] = {}
         self._membership: MembershipStatus | None = None
         self._failure: QuorumlogError | None = None
         self._lifecycle = Lifecycle(
@@ -147,14 +147,14 @@ class Replicated:
 
     async def _acquire(self, stack: contextlib.AsyncExitStack) -> None:
         config = self.config
-        worker, disk, clock = ThreadWorker(_DISK_THREADS), SystemDisk(), SystemClock()
-        hard_state_worker = ThreadWorker(HARD_STATE_THREADS)
-        stack.callback(worker.close)
+        executor, disk, clock = ThreadExecutor(_DISK_THREADS), SystemDisk(), SystemClock()
+        hard_state_executor = ThreadExecutor(HARD_STATE_THREADS)
+        stack.callback(executor.close)
         if self._certificates is not None:
             check_grpc()
-            await worker.run(self._certificates.try_with_grpc)
+            await executor.run(self._certificates.try_with_grpc)
         data = await hold_directory(
-            stack, disk, (worker, hard_state_worker), self._data_dir, id_prefix(self.node)
+            stack, disk, (executor, hard_state_executor), self._data_dir, id_prefix(self.node)
         )
         self._node_id = data.identity.node_id
         if name_of(self._node_id) != self.node:
@@ -183,18 +183,18 @@ class Replicated:
             directory=data.groups,
             disk=disk,
             clock=clock,
-            worker=worker,
+            executor=executor,
             transport=self._peers,
             rng=self._rng,
             config=config._replication(
                 sorted(self._peer_addresses).index(self.node), len(self._peer_addresses)
             ),
             events=self._replica_event,
-            hard_state_worker=hard_state_worker,
+            hard_state_executor=hard_state_executor,
         )
         stack.push_async_callback(self._host.close)
         self._replicas = self._host.replicas
-        self._wire(data, calls, worker)
+        self._wire(data, calls, executor)
         self._trimming = LogTrimming(
             replica=self._replica,
             clock=clock,
@@ -235,7 +235,7 @@ class Replicated:
             asyncio.create_task(self._watch_others()),
         ]
 
-    def _wire(self, data: DataDirectory, calls: GrpcPeerCalls, worker: ThreadWorker) -> None:
+    def _wire(self, data: DataDirectory, calls: GrpcPeerCalls, executor: ThreadExecutor) -> None:
         """Create the parts that call other nodes."""
         self._roster = Roster(self.node, self._peer_addresses, self._peers.hello, calls)
         self._membership = MembershipStatus(
@@ -253,7 +253,7 @@ class Replicated:
             identity=data.identity,
             seat=Seat(self._node_id, self.node, self._peer_addresses[self.node]),
             expect=len(self._peer_addresses),
-            save=lambda changed: worker.run(lambda: data.save(changed)),
+            save=lambda changed: executor.run(lambda: data.save(changed)),
             membership=self._roster,
             calls=calls,
         )

@@ -21,7 +21,7 @@ from quorumlog.net.channels import Endpoint
 from quorumlog.node.joining.bootstrap import Bootstrap
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
 from quorumlog.replicated.config import name_of
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 
 class GroupPeerPort:
@@ -51,15 +51,15 @@ class GroupPeerPort:
     replacements: Sequence[Replacement] = ()
     """Always empty: a group has no partitions to move."""
 
-    def led_groups(self, groups: Sequence[GroupId]) -> Mapping[GroupId, LedGroup]:
+    def led_groups(self, groups: Sequence[RaftGroupId]) -> Mapping[RaftGroupId, LedGroup]:
         """Return nothing: only a cluster places replicas."""
         return {}
 
-    async def replica_states(self, groups: Sequence[GroupId]) -> NodeReport:
+    async def replica_states(self, groups: Sequence[RaftGroupId]) -> NodeReport:
         """Return nothing: only a cluster reports the state of replicas."""
         return NodeReport()
 
-    async def usage(self, topic: GroupId | None) -> Usage:
+    async def usage(self, topic: RaftGroupId | None) -> Usage:
         return Usage()
 
     async def problems(self) -> Sequence[quorumlog_pb2.Problem]:

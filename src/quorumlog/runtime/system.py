@@ -1,4 +1,4 @@
-"""Implements the interfaces for clock, disk and worker with the operating system.
+"""Implements the interfaces for clock, disk and executor with the operating system.
 
 The disk needs Linux or macOS. All else works on Windows too, because clients use it.
 """
@@ -460,13 +460,13 @@ def _lock_exclusively(descriptor: int) -> None:
     raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN))
 
 
-class ThreadWorker:
+class ThreadExecutor:
     """Runs blocking functions in its own threads: as many as are needed, up to ``threads``.
 
     With ``ThreadPoolExecutor``, the second future and its locks cost as much as a small flush.
 
     Args:
-        closes_at_exit: a program that ends without closing this worker waits for its functions.
+        closes_at_exit: a program that ends without closing this executor waits for its functions.
     """
 
     def __init__(self, threads: int, *, closes_at_exit: bool = True) -> None:
@@ -488,7 +488,7 @@ class ThreadWorker:
         future: Future[T] = self._running_loop().create_future()
         with self._lock:
             if self._is_closed:
-                raise RuntimeError("this worker is closed")
+                raise RuntimeError("this executor is closed")
             if len(self._threads) <= min(self._unfinished, self._max_threads - 1):
                 try:
                     self._start_thread()

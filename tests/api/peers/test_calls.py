@@ -20,7 +20,7 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.protocol._pb import peer_pb2, peer_pb2_grpc
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 from support.grpc_servers import stop_server
 
 LEADER = NodeId("leader")
@@ -110,12 +110,12 @@ async def another_program(answer: bytes) -> AsyncIterator[str]:
 
 async def test_led_groups_are_returned_as_their_leader_knows_them() -> None:
     led = {
-        GroupId(0): LedGroup(7, (NodeId("a"), NodeId("b"))),
-        GroupId(1 << 40): LedGroup(9, (NodeId("a"),), (NodeId("b"),), frozenset({NodeId("c")})),
+        RaftGroupId(0): LedGroup(7, (NodeId("a"), NodeId("b"))),
+        RaftGroupId(1 << 40): LedGroup(9, (NodeId("a"),), (NodeId("b"),), frozenset({NodeId("c")})),
     }
 
     class Port:
-        def led_groups(self, groups: Sequence[GroupId]) -> Mapping[GroupId, LedGroup]:
+        def led_groups(self, groups: Sequence[RaftGroupId]) -> Mapping[RaftGroupId, LedGroup]:
             return {group: led[group] for group in groups if group in led}
 
     server = grpc.aio.server()
@@ -124,10 +124,10 @@ async def test_led_groups_are_returned_as_their_leader_knows_them() -> None:
     peer_pb2_grpc.add_PeerServicer_to_server(service, server)
     await server.start()
     calls = GrpcPeerCalls(lambda node: f"127.0.0.1:{port}" if node == LEADER else None)
-    assert await calls.led_groups(LEADER, [*led, GroupId(5)]) == led
+    assert await calls.led_groups(LEADER, [*led, RaftGroupId(5)]) == led
     assert await calls.led_groups(LEADER, []) == {}
     with pytest.raises(Unavailable):
-        await calls.led_groups(NodeId("unknown"), [GroupId(0)])
+        await calls.led_groups(NodeId("unknown"), [RaftGroupId(0)])
     await calls.close()
     await stop_server(server)
 
@@ -135,7 +135,7 @@ async def test_led_groups_are_returned_as_their_leader_knows_them() -> None:
 async def test_an_older_node_refuses_an_unknown_call_with_protocol_error() -> None:
     async with calls_to(Leader()) as calls:
         with pytest.raises(QuorumlogError):
-            await calls.led_groups(LEADER, [GroupId(1)])
+            await calls.led_groups(LEADER, [RaftGroupId(1)])
 
 
 async def test_identify_returns_the_node_at_an_address() -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from quorumlog.api.peers.frames import frame_head, split_frame
 from quorumlog.api.peers.link import MAX_FRAME_BYTES, PeerLink
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 from support.virtual_time import simulated
 
 PEER = NodeId("peer")
@@ -55,7 +55,7 @@ async def test_a_stream_ends_if_writing_fails() -> None:
     run = stream.run(link, [])
     await settle()
     stream.error = RuntimeError("cannot write")
-    link.send(GroupId(1), b"lost")
+    link.send(RaftGroupId(1), b"lost")
     with pytest.raises(RuntimeError, match="cannot write"):
         await asyncio.wait_for(run, 5)
     assert not link.connected
@@ -67,7 +67,7 @@ async def test_a_link_without_a_stream_keeps_no_messages() -> None:
     await settle()
     link.disconnect()
     while not run.done():
-        link.send(GroupId(1), b"lost")
+        link.send(RaftGroupId(1), b"lost")
         await asyncio.sleep(0)
     assert not link._queue
 
@@ -81,7 +81,7 @@ async def test_only_the_newest_of_three_streams_is_used() -> None:
     runs += [stream.run(link, received) for stream in streams[1:]]
     await settle()
     assert [run.done() for run in runs].count(False) == 1
-    link.send(GroupId(1), b"x")
+    link.send(RaftGroupId(1), b"x")
     await settle()
     assert sum(len(stream.written) for stream in streams) == 1
     link.disconnect()
@@ -94,7 +94,7 @@ async def test_messages_of_a_frame_arrive_in_order_until_the_stream_ends() -> No
     run = stream.run(link, received)
     payloads = [b"one", b"two", bytes(1000)]
     stream.incoming.put_nowait(
-        b"".join(part for each in payloads for part in (frame_head(GroupId(1), each), each))
+        b"".join(part for each in payloads for part in (frame_head(RaftGroupId(1), each), each))
     )
     stream.incoming.put_nowait(None)
     await asyncio.wait_for(run, 5)
@@ -113,7 +113,7 @@ async def test_messages_share_frames_while_messages_are_delayed() -> None:
         timeout_slack_s = waiting_s
         stream.written.clear()
         for _ in range(40):
-            link.send(GroupId(1), b"x")
+            link.send(RaftGroupId(1), b"x")
             await asyncio.sleep(0.001)
         await asyncio.sleep(1.0)
         frames.append(len(stream.written))
@@ -131,7 +131,7 @@ async def test_full_frames_are_sent_without_a_pause_while_messages_are_delayed()
     run = stream.run(link, [])
     await settle()
     for _ in range(64):
-        link.send(GroupId(1), bytes(MAX_FRAME_BYTES // 4))
+        link.send(RaftGroupId(1), bytes(MAX_FRAME_BYTES // 4))
     await settle()
     assert sum(map(len, stream.written)) > 15 * MAX_FRAME_BYTES
     run.cancel()
@@ -141,7 +141,7 @@ async def test_full_frames_are_sent_without_a_pause_while_messages_are_delayed()
 def test_a_small_message_does_not_keep_its_large_frame_in_memory() -> None:
     sizes = (10, 100_000, 20)
     frame = b"".join(
-        part for size in sizes for part in (frame_head(GroupId(1), bytes(size)), bytes(size))
+        part for size in sizes for part in (frame_head(RaftGroupId(1), bytes(size)), bytes(size))
     )
     kept = [payload.obj for _, payload in split_frame(frame)]
     assert [obj is frame for obj in kept] == [False, True, False]
@@ -169,9 +169,9 @@ async def test_a_message_after_each_received_frame_leaves_at_once_and_wakes_no_t
     await settle()
     waiter = link._wakeup._waiter
     for count in (1, 2, 3):
-        link.send(GroupId(1), b"request")
+        link.send(RaftGroupId(1), b"request")
         assert stream.frames() == [[b"request"]] * count
-        stream.incoming.put_nowait(frame_head(GroupId(1), b"response") + b"response")
+        stream.incoming.put_nowait(frame_head(RaftGroupId(1), b"response") + b"response")
         await settle()
     assert not waiter.done()
     run.cancel()
@@ -184,7 +184,7 @@ async def test_further_messages_share_a_frame_and_need_no_response() -> None:
     for _ in range(2):
         await settle()
         for payload in (b"a", b"b", b"c"):
-            link.send(GroupId(1), payload)
+            link.send(RaftGroupId(1), payload)
     await settle()
     assert stream.frames() == [[b"a"], [b"b", b"c"]] * 2
     run.cancel()
@@ -194,13 +194,15 @@ async def test_further_messages_share_a_frame_and_need_no_response() -> None:
 @pytest.mark.parametrize("is_full", [False, True])
 async def test_a_response_does_not_pass_a_queued_message(is_full: bool) -> None:
     link, stream = PeerLink(PEER), TcpStream()
-    run = asyncio.create_task(link.run("process", stream, lambda *_: link.send(GroupId(1), b"c")))
+    run = asyncio.create_task(
+        link.run("process", stream, lambda *_: link.send(RaftGroupId(1), b"c"))
+    )
     await settle()
     # So the frame is read before the task that writes has its turn.
-    stream.incoming.put_nowait(frame_head(GroupId(1), b"request") + b"request")
+    stream.incoming.put_nowait(frame_head(RaftGroupId(1), b"request") + b"request")
     stream.is_full = is_full
-    link.send(GroupId(1), b"a")
-    link.send(GroupId(1), b"b")
+    link.send(RaftGroupId(1), b"a")
+    link.send(RaftGroupId(1), b"b")
     stream.is_full = False
     await settle()
     assert [payload for frame in stream.frames() for payload in frame] == [b"a", b"b", b"c"]

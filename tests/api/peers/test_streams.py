@@ -12,7 +12,7 @@ from quorumlog.api.peers import streams as peers
 from quorumlog.api.peers.frames import frame_head, split_frame
 from quorumlog.api.peers.streams import GrpcPeers
 from quorumlog.errors import DuplicateNode, ProtocolError, WrongCluster
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 from support.grpc_servers import stop_server
 from support.virtual_time import simulated
 from support.waiting import until
@@ -23,7 +23,7 @@ class Peer:
 
     def __init__(self, node_id: str, process_id: str, addresses: dict[str, str]) -> None:
         self.node_id = NodeId(node_id)
-        self.received: asyncio.Queue[tuple[NodeId, GroupId, bytes]] = asyncio.Queue()
+        self.received: asyncio.Queue[tuple[NodeId, RaftGroupId, bytes]] = asyncio.Queue()
         self.server = grpc.aio.server()
         self.address = f"127.0.0.1:{self.server.add_insecure_port('127.0.0.1:0')}"
         self.transport = GrpcPeers(
@@ -73,12 +73,12 @@ async def test_messages_of_any_size_arrive_in_order_in_both_directions() -> None
         await connected(a, b)
         payloads = [bytes([n % 256]) * size for n, size in enumerate([0, 1, 100, 3_000_000, 5] * 4)]
         for number, payload in enumerate(payloads):
-            a.transport.send(b.node_id, GroupId(number), payload)
-            b.transport.send(a.node_id, GroupId(number), payload)
+            a.transport.send(b.node_id, RaftGroupId(number), payload)
+            b.transport.send(a.node_id, RaftGroupId(number), payload)
         for sender, receiver in ((a, b), (b, a)):
             for number, payload in enumerate(payloads):
                 got = await asyncio.wait_for(receiver.received.get(), 10)
-                assert got == (sender.node_id, GroupId(number), payload)
+                assert got == (sender.node_id, RaftGroupId(number), payload)
 
 
 async def test_a_broken_stream_is_reconnected() -> None:
@@ -88,8 +88,8 @@ async def test_a_broken_stream_is_reconnected() -> None:
         b.transport._links[a.node_id].disconnect()
         await until(lambda: not a.transport.connected(b.node_id), 10)
         await connected(a, b)
-        a.transport.send(b.node_id, GroupId(7), b"again")
-        assert await asyncio.wait_for(b.received.get(), 10) == ("a", GroupId(7), b"again")
+        a.transport.send(b.node_id, RaftGroupId(7), b"again")
+        assert await asyncio.wait_for(b.received.get(), 10) == ("a", RaftGroupId(7), b"again")
 
 
 @simulated
@@ -120,8 +120,8 @@ async def test_two_nodes_connect_if_only_the_second_one_can(
     monkeypatch.setattr(peers, "_OTHER_NODE_DIALS_S", 0.1)
     async with two_peers(says={"b": "127.0.0.1:1"}) as (a, b):
         await connected(a, b)
-        a.transport.send(b.node_id, GroupId(7), b"there")
-        assert await asyncio.wait_for(b.received.get(), 10) == ("a", GroupId(7), b"there")
+        a.transport.send(b.node_id, RaftGroupId(7), b"there")
+        assert await asyncio.wait_for(b.received.get(), 10) == ("a", RaftGroupId(7), b"there")
 
 
 async def test_two_nodes_that_connect_at_the_same_time_use_one_stream(
@@ -131,7 +131,7 @@ async def test_two_nodes_that_connect_at_the_same_time_use_one_stream(
     async with two_peers() as (a, b), asyncio.timeout(10):
         for sender, receiver in ((a, b), (b, a)):
             while receiver.received.empty():
-                sender.transport.send(receiver.node_id, GroupId(7), b"there")
+                sender.transport.send(receiver.node_id, RaftGroupId(7), b"there")
                 await asyncio.sleep(0.01)
 
 
@@ -157,7 +157,7 @@ async def test_a_stream_pauses_by_the_delay_of_its_own_peer() -> None:
         a.transport.timeout_slack_s = timeout_slack_s
         await connected(a, b)
         for node in (b.node_id, NodeId("c")):
-            a.transport.send(node, GroupId(7), b"once")
+            a.transport.send(node, RaftGroupId(7), b"once")
         async with asyncio.timeout(10):
             await b.received.get()
             while not asked:  # it may arrive before the sender continues
@@ -177,7 +177,7 @@ async def test_another_cluster_is_refused() -> None:
 async def test_a_second_process_with_a_connected_id_is_refused() -> None:
     async with two_peers() as (a, b):
         await connected(a, b)
-        b.transport.send(a.node_id, GroupId(1), b"alive")
+        b.transport.send(a.node_id, RaftGroupId(1), b"alive")
         await asyncio.wait_for(a.received.get(), 10)
         hello = b.transport.hello()
         a.transport.check(hello)
@@ -200,14 +200,14 @@ async def test_a_full_queue_drops_messages() -> None:
         link = a.transport._links[b.node_id]
         chunk = bytes(8 * 1024 * 1024)
         for _ in range(20):
-            a.transport.send(b.node_id, GroupId(1), chunk)
+            a.transport.send(b.node_id, RaftGroupId(1), chunk)
         assert link.dropped > 0
 
 
 @pytest.mark.parametrize("cut", range(1, 30))
 def test_a_truncated_frame_is_a_protocol_error(cut: int) -> None:
     frame = b"".join(
-        [frame_head(GroupId(1), b"first"), b"first", frame_head(GroupId(2), b"x"), b"x"]
+        [frame_head(RaftGroupId(1), b"first"), b"first", frame_head(RaftGroupId(2), b"x"), b"x"]
     )
     assert [bytes(payload) for _, payload in split_frame(frame)] == [b"first", b"x"]
     complete = {0, 17, 30}

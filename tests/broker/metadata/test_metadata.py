@@ -31,7 +31,7 @@ from quorumlog.protocol.topic_config import (
     MIN_SEGMENT_BYTES,
     TopicConfig,
 )
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 NODES = ("n1", "n2", "n3")
 
@@ -265,7 +265,7 @@ def test_the_groups_of_a_node_are_those_that_it_replicates(machine: Machine) -> 
             for each in topic.partitions
             if node in each.replicas
         )
-        assert GroupId(7) in [pair.group for _, pair in held]
+        assert RaftGroupId(7) in [pair.group for _, pair in held]
 
 
 UNKNOWN = [
@@ -457,7 +457,7 @@ def test_equal_commands_give_equal_states_also_after_a_restore(
         assert one.apply(encoded, index) == two.apply(encoded, index)
     assert one.snapshot() == two.snapshot()
     held = {part.group: part for topic in one.topics() for part in topic.partitions}
-    for group in map(GroupId, range(1, one.next_group)):
+    for group in map(RaftGroupId, range(1, one.next_group)):
         assert one.group(group) == two.group(group) == held.get(group)
     groups = [part.group for topic in one.topics() for part in topic.partitions]
     assert len(set(groups)) == len(groups)
@@ -468,7 +468,7 @@ def test_equal_commands_give_equal_states_also_after_a_restore(
 def test_a_restore_notifies_observers_of_exactly_the_differences(
     first: list[pb.Command], second: list[pb.Command]
 ) -> None:
-    held: set[GroupId] = set()
+    held: set[RaftGroupId] = set()
     names: set[str] = set()
 
     def follow(change: Change) -> None:

@@ -20,7 +20,7 @@ from quorumlog.broker.metadata.model import MembershipStatus, PartitionInfo
 from quorumlog.broker.metadata.placement import load_of
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import InvalidArgument, NodeRemoved, NotFound, QuorumlogError, UnsafeChange
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 NODES = ("a", "b", "c", "d", "e")
 
@@ -181,7 +181,7 @@ def test_a_report_without_a_reassignment_only_updates_the_config_index(machine: 
     machine.do(report(1, 0, "abd", settled_index=6))
     machine.do(report(77, 0, "abc"))
     assert machine.partition == PartitionInfo(
-        0, GroupId(1), machine.partition.replicas, config_index=5
+        0, RaftGroupId(1), machine.partition.replicas, config_index=5
     )
 
 

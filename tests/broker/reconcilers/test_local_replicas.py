@@ -19,20 +19,20 @@ from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.types import Buffer, GroupId, NodeId
+from quorumlog.types import Buffer, NodeId, RaftGroupId
 from sim.clock import SimClock
 from sim.disk import SimDisk, SimFile
+from sim.executor import ExecutorSpeed, SimExecutor
 from sim.process import Process
-from sim.worker import SimWorker, WorkerSpeed
 from support.virtual_time import simulated
 
 NODE = NodeId("a")
 
 
 class NoPeers:
-    def send(self, peer: NodeId, group: GroupId, payload: Buffer) -> None: ...
+    def send(self, peer: NodeId, group: RaftGroupId, payload: Buffer) -> None: ...
 
-    def on_message(self, handler: Callable[[NodeId, GroupId, memoryview], None]) -> None: ...
+    def on_message(self, handler: Callable[[NodeId, RaftGroupId, memoryview], None]) -> None: ...
 
 
 class BadDisk(SimDisk):
@@ -75,7 +75,7 @@ class Kept:
             directory="groups",
             disk=self.disk,
             clock=SimClock(asyncio.get_running_loop()),
-            worker=SimWorker(Process("a"), rng, WorkerSpeed()),
+            executor=SimExecutor(Process("a"), rng, ExecutorSpeed()),
             transport=NoPeers(),
             rng=rng,
         )
@@ -116,7 +116,7 @@ async def test_a_partition_that_cannot_be_opened_does_not_affect_others() -> Non
     assert await kept.reconciler.reconcile() == FIRST_RETRY_S
     assert sorted(kept.host.replicas) == [2, 3]
     assert list(kept.reconciler.closed) == [1]
-    assert "Input/output" in kept.reconciler.closed[GroupId(1)]
+    assert "Input/output" in kept.reconciler.closed[RaftGroupId(1)]
     kept.disk.bad = ""
     await asyncio.sleep(FIRST_RETRY_S)
     assert await kept.reconciler.reconcile() is None
@@ -194,7 +194,7 @@ async def test_a_bug_while_a_partition_is_opened_does_not_affect_others() -> Non
     kept.create("t", 3)
     open_group = kept.host.open_group
 
-    async def buggy(group: GroupId, *arguments: Any) -> Replica:
+    async def buggy(group: RaftGroupId, *arguments: Any) -> Replica:
         if group == 2:
             raise ValueError("not a number")
         return await open_group(group, *arguments)
@@ -250,15 +250,15 @@ async def alter_while_open(config: pb.TopicConfig) -> None:
     kept = Kept()
     kept.create("t", 1)
     await kept.reconciler.reconcile()
-    before = kept.host.replicas[GroupId(1)]
+    before = kept.host.replicas[RaftGroupId(1)]
     await asyncio.sleep(2)
     assert before.serving
     kept.apply(pb.Command(alter_topic=pb.AlterTopic(name="t", config={"retention_ms": 5})))
     await kept.reconciler.reconcile()
-    assert kept.host.replicas[GroupId(1)] is before
+    assert kept.host.replicas[RaftGroupId(1)] is before
     kept.apply(pb.Command(alter_topic=pb.AlterTopic(name="t", config=config)))
     await kept.reconciler.reconcile()
-    after = kept.host.replicas[GroupId(1)]
+    after = kept.host.replicas[RaftGroupId(1)]
     assert after is not before
     assert after.log.last_index == before.log.last_index
     await kept.host.close()
@@ -335,7 +335,7 @@ async def test_a_reassigned_replica_is_removed_after_the_report_except_for_its_v
     await kept.reconciler.reconcile()
     ordered(kept, "a")
     await kept.reconciler.reconcile()
-    replica = kept.host.replicas[GroupId(1)]
+    replica = kept.host.replicas[RaftGroupId(1)]
     assert (replica.core.members.all_nodes, replica.core.recovering) == ((), True)
     assert replica.core.term == 1
     await kept.host.close()
@@ -372,7 +372,7 @@ async def test_a_replica_that_was_added_to_its_group_again_is_not_removed() -> N
     kept.create("t", 1)
     await kept.reconciler.reconcile()
     await asyncio.sleep(2)
-    replica = kept.host.replicas[GroupId(1)]
+    replica = kept.host.replicas[RaftGroupId(1)]
     # A leader that did not know the report added the replica again, after the config index.
     await replica.change_members(Members((NODE,), (NodeId("b"),)))
     added_at = replica.core.members_index
@@ -426,7 +426,7 @@ async def test_new_groups_are_opened_after_the_lost_group_list_is_completed() ->
     kept = await without_list()
     know, writing, may_write = kept.host.set_groups_known_from, asyncio.Event(), asyncio.Event()
 
-    async def slowly(group: GroupId) -> None:
+    async def slowly(group: RaftGroupId) -> None:
         writing.set()
         await may_write.wait()
         await know(group)
@@ -490,7 +490,7 @@ async def test_partitions_beyond_the_capacity_stay_closed_with_the_reason(
     kept.create("u", 1, key_index=key_index)
     await kept.reconciler.reconcile()
     assert len(kept.host.replicas) == count
-    assert "160 open files" in kept.reconciler.closed[GroupId(count + 1)]
+    assert "160 open files" in kept.reconciler.closed[RaftGroupId(count + 1)]
     await kept.host.close()
 
     # What is on the disk already is opened beyond that, as far as possible.
@@ -511,7 +511,7 @@ async def test_partitions_whose_new_key_index_does_not_fit_are_closed_until_it_d
     kept.create("t", 8)
     await kept.reconciler.reconcile()
 
-    def with_descriptors() -> set[GroupId]:
+    def with_descriptors() -> set[RaftGroupId]:
         return set(filter(kept.reconciler.has_descriptors, kept.host.replicas))
 
     kept.apply(pb.Command(alter_topic={"name": "t", "config": {"key_index": True}}))

@@ -16,7 +16,7 @@ from quorumlog.errors import DiskFull
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.format.records import encode_body
 from quorumlog.replication.replica import Replica
-from quorumlog.types import GroupId, NodeId, RecordData
+from quorumlog.types import NodeId, RaftGroupId, RecordData
 from sim.process import Process
 from support.moving_cluster import SETTINGS, TOPIC, MovingCluster
 
@@ -160,7 +160,7 @@ def test_a_confirmation_triggers_only_reconcilers_that_wait_for_it() -> None:
             requeue=lambda: None,
             on_confirmed=lambda: triggers.append(None),
         )
-        assert not freshness.is_confirmed("members", GroupId(1), 1)
+        assert not freshness.is_confirmed("members", RaftGroupId(1), 1)
         for _ in range(3):
             assert (await asyncio.gather(freshness.confirm(), freshness.reconcile()))[0]
             assert len(triggers) == 1

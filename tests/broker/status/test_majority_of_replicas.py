@@ -16,7 +16,7 @@ from quorumlog.protocol._pb.quorumlog_pb2 import (
     TransferLeadershipRequest,
     TransferLeadershipResponse,
 )
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId, RecordData
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId, RecordData
 from sim.machines import address_of
 from sim.node import DATA_DIRECTORY
 from sim.process import Process
@@ -25,7 +25,7 @@ from support.moving_cluster import TOPIC, MovingCluster
 FENCED = NodeId("n2")
 
 
-async def fence(cluster: MovingCluster, group: GroupId) -> None:
+async def fence(cluster: MovingCluster, group: RaftGroupId) -> None:
     """Let the disk fail under one replica of a node. The node itself continues."""
     node = cluster.nodes[FENCED]
     node.may_fail = True
@@ -166,7 +166,7 @@ def test_partitions_that_their_new_node_cannot_open_delay_no_other() -> None:
             message = pb.AssignReplicas(group=group, wanted=["n1", "n2", "n4"])
             await cluster.order(pb.Command(assign_replicas=message))
 
-        def is_moved(group: GroupId) -> bool:
+        def is_moved(group: RaftGroupId) -> bool:
             partition = cluster.metadata.group(group)
             return partition is not None and partition.replicas == ("n1", "n2", "n4")
 

@@ -21,7 +21,7 @@ from quorumlog.broker.status.survey import GroupSurvey
 from quorumlog.errors import LogFenced
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.replica import Replica
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 from support.replica_cluster import GROUP, Cluster, draft
 from support.virtual_time import simulated
 
@@ -158,18 +158,20 @@ def test_a_group_has_a_quorum_without_a_node_if_a_majority_remains() -> None:
 
 
 def test_the_report_of_the_leader_with_the_newer_term_counts() -> None:
-    group = GroupId(1)
+    group = RaftGroupId(1)
     old, new = view("a"), view("abc")
     reports = {
         A: NodeReport([Led([group], [3], old)]),
-        B: NodeReport([Led([group, GroupId(2)], [4, 1], new)]),
+        B: NodeReport([Led([group, RaftGroupId(2)], [4, 1], new)]),
     }
     assert ReplicaStates(reports).view(group) is new
     assert ReplicaStates(dict(reversed(reports.items()))).view(group) is new
 
 
 def test_a_report_is_decoded_as_it_was_encoded() -> None:
-    report = NodeReport([Led([GroupId(1), GroupId(9)], [3, 4], view("ab"))], {GroupId(7): "EIO"})
+    report = NodeReport(
+        [Led([RaftGroupId(1), RaftGroupId(9)], [3, 4], view("ab"))], {RaftGroupId(7): "EIO"}
+    )
     message = replica_states_reply(report)
     assert message.closed[0].reason == "EIO"
     assert replica_states_reply(node_report_of(A, message)) == message

@@ -18,7 +18,7 @@ from quorumlog.broker.status.safety import (
     voters_without,
 )
 from quorumlog.errors import UnsafeChange
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 FIVE = "abcde"
 NOT_ASKED: LedGroups = {}
@@ -63,7 +63,9 @@ class World:
         return [(topic, partition, nodes(wanted)) for partition in topic.partitions]
 
     def check(self, wanted: str, alive: str, seen: LedGroup | None) -> None:
-        check_reassignments(self.metadata, self.moves_to(wanted), nodes(alive), {GroupId(1): seen})
+        check_reassignments(
+            self.metadata, self.moves_to(wanted), nodes(alive), {RaftGroupId(1): seen}
+        )
 
 
 def refusal(world: World, wanted: str, alive: str, seen: LedGroup | None) -> str:

@@ -23,11 +23,11 @@ from quorumlog.errors import (
     WrongExpectedVersion,
 )
 from quorumlog.eventstore import NewEvent
-from quorumlog.local.node.worker_share import OrderedShare
+from quorumlog.local.node.executor_share import OrderedShare
 from quorumlog.log.cleaning.compaction import Compactor
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.node.storage import LOCK_NAME
-from quorumlog.runtime.system import SystemDisk, ThreadWorker
+from quorumlog.runtime.system import SystemDisk, ThreadExecutor
 from support.shared_directories import released_afterwards
 from support.waiting import wait_for
 
@@ -454,8 +454,8 @@ def test_long_work_of_one_directory_does_not_hold_up_another(tmp_path, monkeypat
         assert not is_locked(tmp_path / "other")
 
 
-async def test_a_node_runs_its_functions_in_order_in_a_worker_with_many_threads():
-    pool, done, may_end = ThreadWorker(4), [], threading.Event()
+async def test_a_node_runs_its_functions_in_order_in_an_executor_with_many_threads():
+    pool, done, may_end = ThreadExecutor(4), [], threading.Event()
     share, other = OrderedShare(pool), OrderedShare(pool)
 
     def first():

@@ -11,13 +11,13 @@ from quorumlog import AsyncClient
 from quorumlog.client.local_transport import LocalConnector
 from quorumlog.eventstore import NewEvent
 from quorumlog.local.in_process.hosting import serve_link
-from quorumlog.local.in_process.memory import SETTINGS, InlineWorker, MemoryKeyStores
+from quorumlog.local.in_process.memory import SETTINGS, InlineExecutor, MemoryKeyStores
 from quorumlog.local.node import last_run
 from quorumlog.local.node.first_use import OPEN_ALL_AFTER_S
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
 from quorumlog.node.config import NodeConfig
-from quorumlog.node.core import Machine, Workers
+from quorumlog.node.core import Executors, Machine
 from sim.clock import SimClock
 from sim.disk import SimDisk
 from sim.loop import SimLoop
@@ -36,8 +36,8 @@ class Directory:
     @asynccontextmanager
     async def program(self):
         """Start a node with one client, and stop it as a directory does after its last client."""
-        workers = Workers(*[InlineWorker()] * 4)
-        machine = Machine(self.disk, self.clock, workers, self.key_stores, self.rng)
+        executors = Executors(*[InlineExecutor()] * 4)
+        machine = Machine(self.disk, self.clock, executors, self.key_stores, self.rng)
         node = self.node = LocalNode(NodeConfig(**SETTINGS, compaction_bytes_s=2**30), machine)
         await node.start()
         methods = node.services.methods

@@ -11,11 +11,11 @@ from quorumlog.client.local_transport import LocalConnector
 from quorumlog.errors import DiskFull
 from quorumlog.eventstore import NewEvent
 from quorumlog.local.in_process.hosting import serve_link
-from quorumlog.local.in_process.memory import InlineWorker, MemoryKeyStores
+from quorumlog.local.in_process.memory import InlineExecutor, MemoryKeyStores
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
 from quorumlog.node.config import NodeConfig
-from quorumlog.node.core import Machine, Workers
+from quorumlog.node.core import Executors, Machine
 from sim.clock import SimClock
 from sim.disk import SimDisk
 from support.virtual_time import simulated
@@ -28,9 +28,9 @@ RETRIES_S = 2
 
 @asynccontextmanager
 async def node_and_client(disk=None, timeout_s=30, **settings):
-    rng, clock, worker = random.Random(1), SimClock(asyncio.get_running_loop()), InlineWorker()
-    workers = Workers(worker, worker, worker, worker)
-    machine = Machine(disk or SimDisk(rng), clock, workers, MemoryKeyStores(), rng)
+    rng, clock, executor = random.Random(1), SimClock(asyncio.get_running_loop()), InlineExecutor()
+    executors = Executors(executor, executor, executor, executor)
+    machine = Machine(disk or SimDisk(rng), clock, executors, MemoryKeyStores(), rng)
     # Scrubbing needs a thread, and compaction would sleep to keep its rate.
     config = NodeConfig(data_dir="/data", scrub_bytes_s=0, compaction_bytes_s=1 << 30, **settings)
     node = LocalNode(config, machine)

@@ -12,7 +12,7 @@ from unittest.mock import patch
 from quorumlog.errors import InvalidArgument, QuorumlogError
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.tables.replica import TableReplica
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 from sim.clock import SimClock
 from sim.coordination.clients import (
     ENTRIES,
@@ -256,7 +256,7 @@ class Coordination:
 
     def _replicas(self, ledger: Ledger) -> dict[str, TableReplica | None]:
         """By node. None: the node has a replica, but has not opened the table."""
-        group = GroupId(ledger.history.group)
+        group = RaftGroupId(ledger.history.group)
         found: dict[str, TableReplica | None] = {}
         for node in self._machines.members:
             if node.ready and (replica := node.host.replicas.get(group)) is not None:

@@ -26,6 +26,7 @@ from quorumlog.ports import Member, Membership, MemberState
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.types import NodeId
 from sim.disk import SimDisk, SimulatedCrash
+from sim.executor import SimExecutor
 from sim.forming.calls import SimCalls
 from sim.forming.checker import FormationChecker
 from sim.forming.scenario import Scenario
@@ -35,7 +36,6 @@ from sim.network import SimNetwork
 from sim.process import Process, State
 from sim.rpc import RpcFabric, RpcServer
 from sim.trace import Trace
-from sim.worker import SimWorker
 from support.handler_calls import Aborted
 
 RPC_PORT: Final = 7400
@@ -126,7 +126,7 @@ class Machine:
         """The cluster in which the present process serves."""
         self.server: RpcServer | None = None
         self.membership: Membership | None = None
-        self._worker: SimWorker | None = None
+        self._executor: SimExecutor | None = None
 
     @property
     def node_id(self) -> NodeId:
@@ -170,8 +170,8 @@ class Machine:
         self.process.kill()
         self.serves = ""
         self.membership = None
-        if self._worker is not None:
-            self._worker.cut_short(self._run_partly)
+        if self._executor is not None:
+            self._executor.cut_short(self._run_partly)
         if power:
             self.disk.crash()
         else:
@@ -213,21 +213,21 @@ class Machine:
 
     async def _run(self, process: Process) -> None:
         world = self.world
-        worker = self._worker = SimWorker(
-            process, self.rng, world.scenario.worker, lambda function: self._maybe_crash()
+        executor = self._executor = SimExecutor(
+            process, self.rng, world.scenario.executor, lambda function: self._maybe_crash()
         )
         try:
-            await self._run_node(process, worker)
+            await self._run_node(process, executor)
         except (OSError, QuorumlogError) as error:
             if not (self.disk_fails or isinstance(error, IdentityError)):
                 raise
             world.trace.add(f"{self.name} ends: {error}")
             world.loop.call_outside(0.0, self._end, process)
 
-    async def _run_node(self, process: Process, worker: SimWorker) -> None:
+    async def _run_node(self, process: Process, executor: SimExecutor) -> None:
         """Start the node. Raises the errors that end its process."""
         world = self.world
-        data = await worker.run(
+        data = await executor.run(
             lambda: DataDirectory.open(self.disk, _DATA_DIRECTORY, new_id=world.new_id)
         )
         identity = self.identity = data.identity
@@ -256,7 +256,7 @@ class Machine:
             identity=identity,
             seat=Seat(identity.node_id, name, self.address),
             expect=self.expect,
-            save=lambda changed: worker.run(lambda: write(changed)),
+            save=lambda changed: executor.run(lambda: write(changed)),
             membership=membership,
             calls=calls,
             seeds=membership.seeds,
@@ -308,7 +308,7 @@ class Machine:
         """If ``may_crash`` is set, it may crash shortly before, during or after the present
         operation."""
         if self.may_crash and self.rng.random() < _CRASH_CHANCE:
-            within_s = self.world.scenario.worker.longest_s
+            within_s = self.world.scenario.executor.longest_s
             delay_s = self.rng.uniform(0, 2 * within_s)
             self.world.loop.call_outside(
                 delay_s, self._crash_process, self.process, self.rng.random() < 0.5

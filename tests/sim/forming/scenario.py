@@ -7,9 +7,9 @@ import random
 from dataclasses import dataclass
 from typing import Final
 
+from sim.executor import ExecutorSpeed
 from sim.network import LinkQuality
 from sim.swarm import rng_for
-from sim.worker import WorkerSpeed
 
 FAULTS: Final = (
     "kill",
@@ -71,7 +71,7 @@ class Scenario:
     """Nodes have the names of their machines. Otherwise their names are derived from their ids."""
     foreign_node: bool
     link: LinkQuality
-    worker: WorkerSpeed
+    executor: ExecutorSpeed
     duplicate_chance: float
     """The probability that a request arrives a second time, up to ``duplicate_delay_s`` later."""
     duplicate_delay_s: float
@@ -111,7 +111,7 @@ class Scenario:
             named=rng.random() < 0.5,
             foreign_node=rng.random() < _FOREIGN_NODE_SHARE,
             link=_drawn_link(rng),
-            worker=WorkerSpeed(
+            executor=ExecutorSpeed(
                 longest_s=rng.choice((0.002, 0.02, 0.2)),
                 slow_chance=rng.choice((0.0, 0.0, 0.2)),
                 slow_s=rng.choice((1.0, 4.0)),

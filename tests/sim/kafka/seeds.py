@@ -4,8 +4,8 @@ from dataclasses import replace
 from typing import Final
 
 from sim.coordination.workload import with_clients
+from sim.executor import ExecutorSpeed
 from sim.swarm import LONG_MEMORY_S, Swarm, rng_for
-from sim.worker import WorkerSpeed
 
 KAFKA_SEEDS: Final = range(9_000_000, 10_000_000)
 """All of these seeds have this workload."""
@@ -97,5 +97,5 @@ def with_overload(drawn: Swarm) -> Swarm:
         drawn,
         max_pending_bytes=400,
         loop_flush_s=0.0,
-        worker=WorkerSpeed(longest_s=0.03, slow_chance=0.05, slow_s=0.2),
+        executor=ExecutorSpeed(longest_s=0.03, slow_chance=0.05, slow_s=0.2),
     )

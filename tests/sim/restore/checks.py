@@ -11,7 +11,7 @@ from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.log import Log
 from quorumlog.ports import Clock
 from quorumlog.tables.rows import Row, decode_rows
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 from sim.coordination.clients import Evidence
 from sim.coordination.ledger import Ledger
 from sim.disk import SimDisk
@@ -28,7 +28,7 @@ from support.history.groups import Place
 class Promised:
     """What the old cluster had committed when the last round of backups began."""
 
-    batches: dict[GroupId, int]
+    batches: dict[RaftGroupId, int]
     """The number of batches of each partition."""
     positions: dict[str, list[int]]
     finished: dict[str, set[Place]]
@@ -50,7 +50,7 @@ class Promised:
         """Groups go back to the earliest backup by wall clocks. So they may lose the commits that
         seem to be later than ``earliest_ms``, and repeat those records."""
         for name, ledger in groups.ledgers.items():
-            group = GroupId(ledger.history.group)
+            group = RaftGroupId(ledger.history.group)
             batches = ledger.history.committed[: self.batches[group]]
             self.batches[group] = sum(each.header.timestamp_ms <= earliest_ms for each in batches)
             if self.batches[group] < len(batches):

@@ -28,7 +28,7 @@ from quorumlog.log.backup.destination import Destination
 from quorumlog.log.format.batch import Batch, Draft, Kind, iterate_batches
 from quorumlog.ports import StoredObject
 from quorumlog.replication.core.members import Members
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 from sim.disk import SimDisk
 from sim.history import GroupHistory, Violation
 from sim.process import Process
@@ -228,7 +228,7 @@ class ClusterBackups:
 
             async def call(self, method: str, request: Any, kind: Any) -> Any:
                 if method == "ActivateTopic":
-                    staged = self.metadata._deleted.topics[GroupId(request.first_group)].topic
+                    staged = self.metadata._deleted.topics[RaftGroupId(request.first_group)].topic
                     for each, batches in zip(staged.partitions, expected, strict=True):
                         history = new.checker.history(each.group)
                         _begin(history, batches, each.replicas)

@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager
 from dataclasses import replace
 from typing import Final
 
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 from sim.loop import SimLoop
 from sim.machine_faults import FIRST_SEED
 from sim.network import LinkQuality, SimNetwork, SimTransport
@@ -56,7 +56,7 @@ class StreamNetwork(SimNetwork):
         self.loop.spawn(process, self._follow_members(server), "peers")
         return transport
 
-    def _transmit(self, source: NodeId, target: NodeId, group: GroupId, raw: bytes) -> None:
+    def _transmit(self, source: NodeId, target: NodeId, group: RaftGroupId, raw: bytes) -> None:
         self._hosts.servers[source].peers.send(target, group, raw)
 
     async def _follow_members(self, server: Server) -> None:

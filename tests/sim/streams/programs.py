@@ -15,7 +15,7 @@ from quorumlog.api.serving.grpc_handlers import abort
 from quorumlog.client.grpc_transport import GrpcConnection
 from quorumlog.errors import NotLeader, QuorumlogError, Unavailable
 from quorumlog.runtime.tasks import Tasks
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 from sim.process import Process
 from sim.streams.calls import SimContext
 from sim.streams.hosts import Hosts
@@ -24,7 +24,7 @@ from sim.streams.scenario import Scenario
 from sim.streams.sockets import SimSocket
 from support.grpc_servers import duplex_handler
 
-_GROUP: Final = GroupId(1)
+_GROUP: Final = RaftGroupId(1)
 
 
 @dataclass(slots=True)
@@ -122,7 +122,7 @@ class Node:
         if link.dropped > dropped:  # the queue is full
             ledger.sent[stream].pop()
 
-    def _on_message(self, sender: NodeId, group: GroupId, payload: memoryview) -> None:
+    def _on_message(self, sender: NodeId, group: RaftGroupId, payload: memoryview) -> None:
         self._world.ledger.receive(bytes(payload))
         if self._world.rng.random() < 0.2:
             self._send(sender)

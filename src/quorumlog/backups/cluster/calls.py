@@ -24,7 +24,7 @@ from quorumlog.errors import (
 )
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.runtime.backoff import Backoff
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 _FIRST_ATTEMPT_S: Final = 5.0
 """Each further attempt gets this much more, for slow networks."""
@@ -49,7 +49,7 @@ class ClusterCalls:
         self.is_encrypted = False
         self._nodes = client._nodes
         self._timeout_s = timeout_s
-        self._leaders: dict[GroupId, str] = {}
+        self._leaders: dict[RaftGroupId, str] = {}
 
     @property
     def cluster_id(self) -> str:
@@ -77,7 +77,7 @@ class ClusterCalls:
         self.is_encrypted |= found.encrypted
         self._nodes.learn({node.id: node.address for node in self.metadata.nodes()})
 
-    async def read(self, group: GroupId, index: int, state: bool) -> pb.ReadLogResponse:
+    async def read(self, group: RaftGroupId, index: int, state: bool) -> pb.ReadLogResponse:
         """At the leader. Raises NotFound if the topic was deleted."""
 
         def addresses() -> list[str]:
@@ -98,7 +98,7 @@ class ClusterCalls:
         return found
 
     async def read_deleted(
-        self, node: NodeId, group: GroupId, index: int, state: bool
+        self, node: NodeId, group: RaftGroupId, index: int, state: bool
     ) -> pb.ReadLogResponse:
         """One attempt at ``node``."""
         request = pb.ReadLogRequest(
@@ -118,7 +118,7 @@ class ClusterCalls:
     async def write(self, node: NodeId, request: pb.WriteLogRequest) -> None:
         """Raises NotFound if the staged topic was purged."""
 
-        addresses = partial(self._of_staged, GroupId(request.group), [node])
+        addresses = partial(self._of_staged, RaftGroupId(request.group), [node])
         known = self.metadata.node(node)
         what = f"the replica on {known.name if known else node}"
         await self._at_one_of(addresses, "WriteLog", request, pb.Done, what)
@@ -141,7 +141,7 @@ class ClusterCalls:
 
     async def list_objects(self, request: pb.ListObjectsRequest) -> pb.ListObjectsResponse:
         """Raises as :meth:`read_object`."""
-        group = GroupId(request.group)
+        group = RaftGroupId(request.group)
         return await self._from_bucket("ListObjects", group, request, pb.ListObjectsResponse)
 
     async def read_object(self, request: pb.ReadObjectRequest) -> pb.ReadObjectResponse:
@@ -151,13 +151,13 @@ class ClusterCalls:
             StorageError: none of those that respond can.
             NotFound: the topic was purged.
         """
-        group = GroupId(request.group)
+        group = RaftGroupId(request.group)
         return await self._from_bucket("ReadObject", group, request, pb.ReadObjectResponse)
 
     async def _from_bucket(
         self,
         method: str,
-        group: GroupId,
+        group: RaftGroupId,
         request: pb.ListObjectsRequest | pb.ReadObjectRequest,
         kind: type[_BucketResponse],
     ) -> _BucketResponse:
@@ -187,7 +187,7 @@ class ClusterCalls:
             failures[address] = found.failure
         raise StorageError(next(iter(failures.values())))
 
-    def _holders(self, group: GroupId) -> Sequence[NodeId]:
+    def _holders(self, group: RaftGroupId) -> Sequence[NodeId]:
         """Of a partition or a deleted one. Raises NotFound."""
         partition = self.metadata.group(group)
         if partition is not None:
@@ -198,7 +198,7 @@ class ClusterCalls:
                     return list(each.holders)
         raise NotFound(f"the topic of group {group} was purged")
 
-    def _of_staged(self, group: GroupId, nodes: Sequence[NodeId]) -> list[str]:
+    def _of_staged(self, group: RaftGroupId, nodes: Sequence[NodeId]) -> list[str]:
         if not self.metadata.is_kept(group):
             raise NotFound(
                 "the unfinished topic was purged, by an operator or because a disk is full"
@@ -258,7 +258,7 @@ def is_transient(error: QuorumlogError) -> bool:
     return can_retry(error) or isinstance(error, NotFound | WrongCluster)
 
 
-def name_of(metadata: MetadataState, group: GroupId) -> str:
+def name_of(metadata: MetadataState, group: RaftGroupId) -> str:
     """What messages call a group."""
     if (partition := metadata.group(group)) is not None:
         return f"{metadata.topic_of(group).name}/{partition.partition}"

@@ -18,7 +18,7 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import NotFound, StorageError
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.runtime.tasks import for_each
-from quorumlog.types import METADATA_GROUP, GroupId
+from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,15 +39,15 @@ class LackingSearch:
     def __init__(self, archive: Archive, keys: KeyRing | None) -> None:
         self._archive = archive
         self._keys = keys
-        self._never_uploaded: set[GroupId] = set()
+        self._never_uploaded: set[RaftGroupId] = set()
         """A partition keeps its catalog for ever, so these had none in earlier backups either."""
-        self._names: dict[GroupId, str] = {}
+        self._names: dict[RaftGroupId, str] = {}
 
     async def of(self, manifest: Manifest) -> Lacking:
         """Raises Corrupt, Unavailable."""
         point = Point(self._archive, self._keys, manifest.point_ms, manifest, ())
         is_readable = can_decrypt(manifest.key_check, self._keys)
-        holes: dict[GroupId, Sequence[Offsets]] = {
+        holes: dict[RaftGroupId, Sequence[Offsets]] = {
             group: entry.uploaded.lacking
             for group, entry in manifest.logs.items()
             if entry.uploaded is not None and entry.uploaded.lacking
@@ -59,7 +59,7 @@ class LackingSearch:
                 f"there were any, add the file with key {key_of(manifest.key_check)!r} as --keys"
             )
 
-        async def examine(group: GroupId) -> None:
+        async def examine(group: RaftGroupId) -> None:
             entry = manifest.logs[group]
             catalog = await catalog_in_backup(entry, point.read)
             if catalog is None:
@@ -76,7 +76,7 @@ class LackingSearch:
             self._names.update((group, name_of(metadata, group)) for group in unnamed)
         return Lacking([lacking_text(self._names[group], holes[group]) for group in sorted(holes)])
 
-    def _suspects_in(self, manifest: Manifest) -> list[GroupId]:
+    def _suspects_in(self, manifest: Manifest) -> list[RaftGroupId]:
         """The logs whose first records may have been in object storage."""
         excluded = self._never_uploaded | {METADATA_GROUP}
         logs = manifest.logs.items()

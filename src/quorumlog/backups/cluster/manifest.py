@@ -22,7 +22,7 @@ from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.log.format.batch import BatchHeader
 from quorumlog.log.state_snapshot import LogOrigin
 from quorumlog.protocol.releases import release_of
-from quorumlog.types import GroupId, Index, Offset, Term
+from quorumlog.types import Index, Offset, RaftGroupId, Term
 
 FORMAT: Final = 2
 _FORMAT_OF_0_3: Final = 1
@@ -283,7 +283,7 @@ class Manifest:
     key_check: str
     topics: int
     copied_bytes: int
-    logs: Mapping[GroupId, LogEntry]
+    logs: Mapping[RaftGroupId, LogEntry]
 
     @property
     def knows_uploads(self) -> bool:
@@ -313,7 +313,7 @@ class Manifest:
             tree = json.loads(gzip.decompress(encoded))
             if tree.pop("format") not in (_FORMAT_OF_0_3, FORMAT):
                 raise UnusableDirectory(f"{name} was written by a later release: use that release")
-            logs = {GroupId(int(group)): _entry(log) for group, log in tree.pop("logs").items()}
+            logs = {RaftGroupId(int(group)): _entry(log) for group, log in tree.pop("logs").items()}
             return Manifest(**tree, logs=logs)
         except _MALFORMED as error:
             raise Corrupt(name, 0, "a manifest", repr(error), ANOTHER_BACKUP) from error
@@ -407,7 +407,7 @@ def time_of(backup: str) -> int:
     return int(time.timestamp()) * 1000
 
 
-def object_name(backup: str, group: GroupId, number: int) -> str:
+def object_name(backup: str, group: RaftGroupId, number: int) -> str:
     return f"logs/{backup}/{group}-{number}"
 
 

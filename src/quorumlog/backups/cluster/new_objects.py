@@ -27,13 +27,13 @@ from quorumlog.broker.tiering.registry import Registry
 from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.runtime.tasks import for_each
-from quorumlog.types import GroupId, Offset
+from quorumlog.types import Offset, RaftGroupId
 
 PAGE_OBJECTS: Final = TieringConfig().page_objects
 
 
 async def write_objects(
-    storage: ObjectStorage, cluster_id: str, group: GroupId, partition: PartitionAtPoint
+    storage: ObjectStorage, cluster_id: str, group: RaftGroupId, partition: PartitionAtPoint
 ) -> Catalog:
     """Store the pieces of ``partition``, at least one, and return their catalog. Objects that an
     earlier attempt or another node has written are not written again.

@@ -43,7 +43,7 @@ from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.ports import Bucket
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.runtime.tasks import for_each
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 LIST_OBJECTS: Final = 512
 """The objects in one list. A backup writes only the first and the last list of a partition."""
@@ -68,8 +68,8 @@ class Copying:
     calls: ClusterCalls
     archive: Archive
     keys: KeyRing | None
-    new_name: Callable[[GroupId], str]
-    store: Callable[[GroupId, bytes, Position], Awaitable[Stored]]
+    new_name: Callable[[RaftGroupId], str]
+    store: Callable[[RaftGroupId, bytes, Position], Awaitable[Stored]]
     open_bucket: OpenBucket | None
     copied_bytes: int = 0
     slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_OBJECTS_AT_ONCE))
@@ -89,7 +89,7 @@ class ObjectCopies:
         failure: why the last object or page that no node can read is not copied.
     """
 
-    def __init__(self, copying: Copying, group: GroupId, last: Uploaded | None) -> None:
+    def __init__(self, copying: Copying, group: RaftGroupId, last: Uploaded | None) -> None:
         """``last`` is what the last complete backup has, whether this one continues it or not."""
         self.saved: Uploaded | None = None
         self.failure = ""

@@ -37,7 +37,7 @@ from quorumlog.errors import Corrupt, NotFound
 from quorumlog.log.filtering.matching import NO_TIMES
 from quorumlog.log.format.batch import Batch, gap_batch, iterate_batches, join_batches
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.types import GroupId, Index, Offset, Term
+from quorumlog.types import Index, Offset, RaftGroupId, Term
 
 _MAX_NAMED: Final = 10
 """The partitions that a refusal names."""
@@ -57,7 +57,7 @@ class PartitionAtPoint:
         failure: why an original in the bucket could not be used, or empty.
     """
 
-    def __init__(self, point: Point, group: GroupId, name: str) -> None:
+    def __init__(self, point: Point, group: RaftGroupId, name: str) -> None:
         self.name = name
         self.log = LogAtPoint(point, group, name)
         self.has_uploads = False

@@ -31,7 +31,7 @@ from quorumlog.log.format.batch import Batch, Kind, gap_batch
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.ports import Bucket
-from quorumlog.types import METADATA_GROUP, GroupId, Index
+from quorumlog.types import METADATA_GROUP, Index, RaftGroupId
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,10 +106,10 @@ class Point:
         """The newest backup that is used."""
         return next(each for each in (*reversed(self.later), self.earlier) if each is not None)
 
-    def has(self, group: GroupId) -> bool:
+    def has(self, group: RaftGroupId) -> bool:
         return any(each is not None and group in each.logs for each in (self.earlier, *self.later))
 
-    def knows_uploads(self, group: GroupId, entry: LogEntry) -> bool:
+    def knows_uploads(self, group: RaftGroupId, entry: LogEntry) -> bool:
         """Whether the backup that has ``entry`` tells of all records in object storage."""
         used = (each for each in (self.earlier, *self.later) if each is not None)
         return all(each.knows_uploads for each in used if each.logs.get(group) == entry)
@@ -158,7 +158,7 @@ class LogAtPoint:
     def __init__(
         self,
         point: Point,
-        group: GroupId,
+        group: RaftGroupId,
         name: str,
         uploads: Mapping[LogEntry, UploadedPart] | None = None,
     ) -> None:

@@ -38,7 +38,7 @@ from quorumlog.log.state_snapshot import save_snapshot
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.topic_config import UNSET, TopicConfig
 from quorumlog.runtime.tasks import for_each
-from quorumlog.types import METADATA_GROUP, GroupId
+from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 _DOWNLOAD: Final = "download"
 
@@ -84,7 +84,7 @@ async def restore_cluster(
     shortfalls = [line for it in partitions.values() for line in (*it.lacking, *it.shortfalls)]
     on_start([*notes, *shortfalls], any(each.pieces for each in partitions.values()))
 
-    async def copy(group: GroupId) -> None:
+    async def copy(group: RaftGroupId) -> None:
         directory, config = f"{download}/{GROUPS}/{group}", _log_config(settings[group], keys)
         await _download(partitions[group], disk, directory, config, clock)
 
@@ -209,7 +209,7 @@ class _Downloaded(Backups):
     """The logs as the backup of one node that has all partitions."""
 
     def __init__(
-        self, disk: Disk, path: str, point: Point, logs: Mapping[GroupId, LogAtPoint]
+        self, disk: Disk, path: str, point: Point, logs: Mapping[RaftGroupId, LogAtPoint]
     ) -> None:
         entries = point.last.logs
         manifest: dict[str, Any] = {

@@ -48,7 +48,7 @@ from quorumlog.log.format.batch import Batch
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.runtime.tasks import for_each
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 PROGRESS_S: Final = 30.0
 """A backup that is killed loses the work of about this time."""
@@ -196,7 +196,7 @@ class _Backup:
         rng: Random,
     ) -> None:
         """``last`` is the newest complete backup whose manifest is intact."""
-        self.notes: dict[GroupId, str] = {}
+        self.notes: dict[RaftGroupId, str] = {}
         self.findings: list[str] = []
         self.saved: set[str] = set()
         self._calls = calls
@@ -207,14 +207,14 @@ class _Backup:
         self._last_logs = {} if last is None else last.logs
         self._id = new_id(calls.time_ms, previous, rng)
         self._started_ms = self._point_ms = calls.time_ms
-        self._copies: dict[GroupId, LogCopy] = {}
+        self._copies: dict[RaftGroupId, LogCopy] = {}
         self._numbers = count()
         self._packer = Packer(archive, lambda: pack_name(self._id, next(self._numbers)))
         self._stored_bytes = 0
         self._copying = Copying(
             calls, archive, options.keys, self._new_name, self._store_part, options.open_bucket
         )
-        self._objects: dict[GroupId, ObjectCopies] = {}
+        self._objects: dict[RaftGroupId, ObjectCopies] = {}
         self._check_encryption()
 
     @property
@@ -310,7 +310,7 @@ class _Backup:
         await for_each(groups, self._update)
         await self._update(METADATA_GROUP)
 
-    async def _update(self, group: GroupId) -> None:
+    async def _update(self, group: RaftGroupId) -> None:
         """The topic may be deleted, brought back or purged at any time."""
         calls, failures = self._calls, 0
         copy = self._copies.setdefault(group, LogCopy(None, partial(self._store, group)))
@@ -334,7 +334,7 @@ class _Backup:
                 await calls.describe()
 
     async def _update_with(
-        self, read: Read, group: GroupId, name: str, *, is_deleted: bool = False
+        self, read: Read, group: RaftGroupId, name: str, *, is_deleted: bool = False
     ) -> None:
         """The log first: what leaves it later stays in the bucket until it is deleted."""
         copy = self._copies[group]
@@ -342,14 +342,14 @@ class _Backup:
         if group != METADATA_GROUP and copy.entry is not None:
             await self._objects_of(group).update(read, copy.entry.start.next_offset)
 
-    def _objects_of(self, group: GroupId) -> ObjectCopies:
+    def _objects_of(self, group: RaftGroupId) -> ObjectCopies:
         if group not in self._objects:
             last = self._last_logs.get(group)
             uploaded = None if last is None else last.uploaded
             self._objects[group] = ObjectCopies(self._copying, group, uploaded)
         return self._objects[group]
 
-    async def _update_deleted(self, group: GroupId, copy: LogCopy, name: str) -> bool:
+    async def _update_deleted(self, group: RaftGroupId, copy: LogCopy, name: str) -> bool:
         """Copy the newest replica that responds. Return whether it has all committed batches."""
         until_ms, partition = next(
             (deleted.kept_until_ms, each)
@@ -395,12 +395,12 @@ class _Backup:
         return ends
 
     async def _store(
-        self, group: GroupId, start: Position, batches: Sequence[Batch], end: Position
+        self, group: RaftGroupId, start: Position, batches: Sequence[Batch], end: Position
     ) -> Stored:
         self._check_encryption()
         return await self._store_part(group, encode_object(start, batches, self._keys), end)
 
-    async def _store_part(self, group: GroupId, data: bytes, end: Position) -> Stored:
+    async def _store_part(self, group: RaftGroupId, data: bytes, end: Position) -> Stored:
         # A cluster that can still go back to release 0.3 gets backups which that release reads.
         if len(data) < SMALL_BYTES and self._calls.metadata.has_level(LEVEL_0_4):
             stored = await self._packer.add(data, end)
@@ -409,7 +409,7 @@ class _Backup:
         self._stored_bytes += stored.size_bytes
         return stored
 
-    def _new_name(self, group: GroupId) -> str:
+    def _new_name(self, group: RaftGroupId) -> str:
         self._check_encryption()
         return object_name(self._id, group, next(self._numbers))
 
@@ -441,7 +441,7 @@ class _Backup:
                 await self._archive.save_progress(manifest)
 
     def _manifest(self) -> Manifest:
-        logs: dict[GroupId, LogEntry] = {
+        logs: dict[RaftGroupId, LogEntry] = {
             group: replace(copy.entry, uploaded=self._objects_of(group).saved)
             for group, copy in sorted(self._copies.items())
             if copy.entry

@@ -28,7 +28,13 @@ from quorumlog.log.backup.key_files import KeyFiles
 from quorumlog.net.buckets.folder import FolderBucket
 from quorumlog.protocol.shared_directory import SETTINGS_NAME
 from quorumlog.runtime.cancellation import finish
-from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, ThreadWorker, real_path
+from quorumlog.runtime.system import (
+    PathArgument,
+    SystemClock,
+    SystemDisk,
+    ThreadExecutor,
+    real_path,
+)
 
 _ARCHIVE: Final = "archive"
 _SCHEMES: Final = ("file:", "memory:", "quorumlog://")
@@ -48,20 +54,20 @@ async def back_up_to_directory(
     key_path = None if keys is None else real_path("keys", keys)
     calls = ClusterCalls(client, client._request_timeout_s)
     await calls.describe()
-    with closing(ThreadWorker(_THREADS)) as worker, typed_errors(path):
-        ring = await worker.run(partial(key_files, key_path))
+    with closing(ThreadExecutor(_THREADS)) as executor, typed_errors(path):
+        ring = await executor.run(partial(key_files, key_path))
         _check_can_copy(calls, ring)
         begun: list[_Copy] = []
         try:
-            begin = partial(_Copy, path, key_path, ring, worker)
-            copy = await finish(worker.run(begin), begun.append)
-            await finish(worker.run(copy.create_archive))
+            begin = partial(_Copy, path, key_path, ring, executor)
+            copy = await finish(executor.run(begin), begun.append)
+            await finish(executor.run(copy.create_archive))
             await copy_cluster(calls, copy.archive, Options(keys=ring), SystemRandom())
             # A restore blocks on the disk, so it gets a thread with an event loop of its own.
-            await finish(worker.run(lambda: asyncio.run(copy.restore())))
+            await finish(executor.run(lambda: asyncio.run(copy.restore())))
         finally:
             for each in begun:
-                await finish(worker.run(each.end))
+                await finish(executor.run(each.end))
 
 
 def _check_can_copy(calls: ClusterCalls, keys: KeyFiles | None) -> None:
@@ -86,7 +92,7 @@ class _Copy:
     """The new directory, which is locked until :meth:`end`. Its methods block."""
 
     def __init__(
-        self, path: str, key_path: str | None, keys: KeyFiles | None, worker: ThreadWorker
+        self, path: str, key_path: str | None, keys: KeyFiles | None, executor: ThreadExecutor
     ) -> None:
         self._disk = SystemDisk()
         self._key_path = key_path
@@ -100,7 +106,7 @@ class _Copy:
         self._draft = self._destination.path
         folder = f"{self._draft}/{_ARCHIVE}"
         # A local disk that fails is not worth waiting for.
-        self.archive = Archive(FolderBucket(folder, self._disk, worker), folder, timeout_s=0)
+        self.archive = Archive(FolderBucket(folder, self._disk, executor), folder, timeout_s=0)
 
     def create_archive(self) -> None:
         self._disk.make_directory(self.archive.location)

@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 
 from quorumlog.errors import ConfigError, PermissionDenied, QuotaExceeded
 from quorumlog.permissions.answers import Identity
-from quorumlog.ports import Worker
+from quorumlog.ports import Executor
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
@@ -33,8 +33,8 @@ _log = get_logger(__name__)
 class AuditLog:
     """No method waits or raises. Each gap is reported by an ``audit_records_omitted``."""
 
-    def __init__(self, file: tuple[str, Worker] | None = None) -> None:
-        """``file`` is a path, and the worker that writes to it. None: the log of the node."""
+    def __init__(self, file: tuple[str, Executor] | None = None) -> None:
+        """``file`` is a path, and the executor that writes to it. None: the log of the node."""
         self.has_file = file is not None
         self._file = file
         self._unwritten: list[str] = []
@@ -47,9 +47,9 @@ class AuditLog:
     async def open(self) -> None:
         """Raises ConfigError if the file cannot be written."""
         if self._file is not None:
-            path, worker = self._file
+            path, executor = self._file
             try:
-                await worker.run(lambda: _append(path, ""))
+                await executor.run(lambda: _append(path, ""))
             except OSError as error:
                 raise ConfigError(
                     f"audit_log {path} cannot be written: {error.strerror}"
@@ -127,12 +127,12 @@ class AuditLog:
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(*self._file))
 
-    async def _write(self, path: str, worker: Worker) -> None:
+    async def _write(self, path: str, executor: Executor) -> None:
         try:
             while lines := self._unwritten:
                 self._unwritten = []
                 try:
-                    await worker.run(lambda: _append(path, "".join(lines)))
+                    await executor.run(lambda: _append(path, "".join(lines)))
                 except OSError as error:
                     self._omit("unwritten", len(lines))
                     if self._warnings.allows(asyncio.get_running_loop().time()):

@@ -51,7 +51,7 @@ from quorumlog.protocol.workers import (
     machines_of,
 )
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 _FIRST_WORKER: Final = f"{SEPARATOR}0"
 _NEWS_TIMEOUT_S: Final = 1.0
@@ -142,7 +142,7 @@ class ClusterAdmin:
             workers, key=lambda it: (it not in partition.target, it not in able, load.get(it, 0))
         )
 
-    async def _assign(self, group: GroupId, wanted: Sequence[NodeId], *, pin: bool) -> None:
+    async def _assign(self, group: RaftGroupId, wanted: Sequence[NodeId], *, pin: bool) -> None:
         message = metadata_pb2.AssignReplicas(group=group, wanted=wanted)
         if self._broker.metadata.has_level(LEVEL_0_3):
             message.pin = pin
@@ -267,7 +267,7 @@ class ClusterAdmin:
         await self._prefer(partition.group, leader)
         return leader
 
-    async def _prefer(self, group: GroupId, leader: NodeId) -> None:
+    async def _prefer(self, group: RaftGroupId, leader: NodeId) -> None:
         """Make ``leader`` the first replica, which is the preferred leader.
 
         If the metadata cannot be changed now, the leadership soon returns to the previous one.

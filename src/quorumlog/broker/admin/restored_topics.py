@@ -11,7 +11,7 @@ from quorumlog.broker.metadata.deleted import check_not_reserved, is_staged
 from quorumlog.broker.metadata.growth import count_active
 from quorumlog.errors import InvalidArgument, NotFound, TopicExists
 from quorumlog.protocol.names import STAGED, check_topic_name
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 _STAGED_MS: Final = 7 * 86_400_000
 """A restore that takes longer counts as abandoned, and its files are purged."""
@@ -21,7 +21,7 @@ _NAME_CHARACTERS: Final = 100
 
 async def stage_topic(
     broker: Broker, name: str, partitions: int, replicas: int, settings: Settings, owner: str
-) -> GroupId:
+) -> RaftGroupId:
     """Assign groups and nodes to a topic that nothing can use yet, and return its first group."""
     check_topic_name(name)
     check_not_reserved(name)
@@ -41,7 +41,7 @@ async def stage_topic(
     raise _purged()
 
 
-async def activate_topic(broker: Broker, name: str, first_group: GroupId) -> None:
+async def activate_topic(broker: Broker, name: str, first_group: RaftGroupId) -> None:
     """Bring a staged topic into service. The call can be repeated."""
     await apply_command(broker, BARRIER)
     metadata = broker.metadata

@@ -18,7 +18,7 @@ from quorumlog.broker.tiering.objects import Block, Extent, decode_blocks, decod
 from quorumlog.broker.tiering.reader import BucketReader, ListedObject
 from quorumlog.errors import ConfigError, InvalidArgument, NotFound, StorageError
 from quorumlog.replication.host import GroupHost
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 UNREADABLE: Final = (FileNotFoundError, StorageError, ConfigError)
 """An object is missing or damaged, or the reader lacks its key or its bucket."""
@@ -40,7 +40,7 @@ class ObjectReading:
     def location(self) -> str:
         return self._storage.config.location
 
-    async def extents_in(self, group: GroupId, catalog: Catalog, page: int) -> list[Extent]:
+    async def extents_in(self, group: RaftGroupId, catalog: Catalog, page: int) -> list[Extent]:
         """The objects of a page that may not be removed yet."""
         if page not in catalog.pages:
             raise InvalidArgument(f"the catalog of group {group} has no page {page}")
@@ -48,7 +48,7 @@ class ObjectReading:
         return [each.extent for each in await self._reader.objects_in(catalog, page)]
 
     async def find(
-        self, group: GroupId, catalog: Catalog, number: int, extent: Extent
+        self, group: RaftGroupId, catalog: Catalog, number: int, extent: Extent
     ) -> ListedObject:
         self._check_folders(group, catalog)
         name = catalog.object_name(number, extent)
@@ -65,7 +65,7 @@ class ObjectReading:
             decode_blocks(stored[extent.head_bytes :], name, head.cipher, head.extents)
             return raw, crc32c(stored)
 
-        return await self._host.worker.run(check)
+        return await self._host.executor.run(check)
 
     async def blocks_from(self, found: ListedObject, first: int) -> tuple[list[Block], bool]:
         """Some blocks from number ``first`` on, and whether the object ends with them."""
@@ -80,9 +80,9 @@ class ObjectReading:
         size_bytes = extents[-1].next_position - wanted.position
         stored = await self._storage.get(name, extent.head_bytes + wanted.position, size_bytes)
         decode = partial(decode_blocks, stored, name, head.cipher, extents)
-        return await self._host.worker.run(decode), extents[-1] == head.extents[-1]
+        return await self._host.executor.run(decode), extents[-1] == head.extents[-1]
 
-    def _check_folders(self, group: GroupId, catalog: Catalog) -> None:
+    def _check_folders(self, group: RaftGroupId, catalog: Catalog) -> None:
         """Other clusters may share the bucket, and the caller has no rights in them."""
         metadata = self._metadata()
         # The origin of a restored cluster has partitions that were not in the backup.

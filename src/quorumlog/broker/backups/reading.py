@@ -19,7 +19,7 @@ from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, load_newest
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 READ_BYTES: Final = 2 * 1024 * 1024
 
@@ -57,7 +57,7 @@ class LogReading:
         keys = self._log_config(TopicConfig()).keys
         return keys is not None and bool(keys.active)
 
-    async def read(self, group: GroupId, index: int, *, wants_state: bool) -> LogPart:
+    async def read(self, group: RaftGroupId, index: int, *, wants_state: bool) -> LogPart:
         """The committed batches from ``index`` on, or the state. The end is at least as new as what
         was committed before the call.
 
@@ -87,7 +87,7 @@ class LogReading:
             segments, _ = await replica.trimmer.segments_before_damage()
             size_bytes = sum(each.size_bytes for each in segments)
         read = partial(_read, replica.log, index, replica.applied_index, not wants_state)
-        part = await self._host.worker.run(read)
+        part = await self._host.executor.run(read)
         # After the read, so that they cover the compaction that the batches have been through.
         return replace(
             part,
@@ -98,7 +98,7 @@ class LogReading:
             compaction=_compaction_of(replica),
         )
 
-    async def read_deleted(self, group: GroupId, index: int, *, wants_state: bool) -> LogPart:
+    async def read_deleted(self, group: RaftGroupId, index: int, *, wants_state: bool) -> LogPart:
         """As :meth:`read`, from the files of a deleted topic. They may be behind those of other
         nodes, and may end with batches that were never committed."""
         if not self._metadata().is_kept(group):
@@ -117,7 +117,7 @@ class LogReading:
                 return part
             return replace(part, state=load_newest(host.disk, directory, part.last_index).snapshot)
 
-        return await host.worker.run(read)
+        return await host.executor.run(read)
 
 
 def _compaction_of(replica: Replica) -> CompactionState:

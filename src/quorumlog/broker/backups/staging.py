@@ -36,7 +36,7 @@ from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.tasks import shielded
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 
 class Staging:
@@ -56,7 +56,7 @@ class Staging:
 
     async def write(
         self,
-        group: GroupId,
+        group: RaftGroupId,
         origin: LogOrigin,
         batches: Sequence[Batch],
         state: StateSnapshot | None,
@@ -72,13 +72,13 @@ class Staging:
             Unavailable, StorageError
         """
         write = partial(self._write_files, group, origin, batches, state, is_last)
-        # The lock must be held as long as the worker writes, also if the caller gives up.
+        # The lock must be held as long as the executor writes, also if the caller gives up.
         task = asyncio.ensure_future(self._write(group, write))
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
         await shielded(task)
 
     async def write_object(
-        self, group: GroupId, before: Catalog | None, batches: Sequence[Batch]
+        self, group: RaftGroupId, before: Catalog | None, batches: Sequence[Batch]
     ) -> Catalog:
         """Store ``batches`` in the bucket, and return the catalog ``before`` with that object.
 
@@ -97,7 +97,7 @@ class Staging:
         elif before.folders != ((0, folder),) or first_offset < before.recent[-1].next_offset:
             raise InvalidArgument(f"the batches do not continue the objects of group {group}")
         encode = partial(encode_object, batches, config.keys, config.block_bytes)
-        data, extent = await self._host.worker.run(encode)
+        data, extent = await self._host.executor.run(encode)
         catalog = before or Catalog.before_first(first_offset, config.page_objects)
         catalog = catalog.with_object(folder, extent)
         await storage.put(catalog.object_name(catalog.next_number - 1, extent), data)
@@ -122,14 +122,14 @@ class Staging:
         name = f"{topic.name.removeprefix(STAGED)}/{partition.partition}"
         await registry.add_partition(partition.group, name)
 
-    async def _write(self, group: GroupId, write: Callable[[LogConfig], None]) -> None:
+    async def _write(self, group: RaftGroupId, write: Callable[[LogConfig], None]) -> None:
         async with self._lock:
             topic, _ = self._staged(group)
             config, metadata = self._log_config(topic.config), self._metadata()
             if self._host.space.is_low:
                 raise DiskFull("the disk of this node is nearly full: free space, then try again")
             try:
-                await self._host.worker.run(partial(write, config))
+                await self._host.executor.run(partial(write, config))
             except InvariantViolation as error:
                 raise InvalidArgument(f"the batches do not continue the log: {error}") from error
             except OSError as error:
@@ -139,7 +139,7 @@ class Staging:
                 if not metadata.is_kept(group) and metadata.group(group) is None:
                     await self._host.delete_group(group)  # it was purged during the write
 
-    def _staged(self, group: GroupId) -> tuple[Topic, PartitionInfo]:
+    def _staged(self, group: RaftGroupId) -> tuple[Topic, PartitionInfo]:
         metadata = self._metadata()
         if group >= metadata.next_group:
             raise Unavailable(f"this node does not know group {group} yet: try again in a moment")
@@ -154,7 +154,7 @@ class Staging:
 
     def _write_files(
         self,
-        group: GroupId,
+        group: RaftGroupId,
         origin: LogOrigin,
         batches: Sequence[Batch],
         state: StateSnapshot | None,

@@ -8,7 +8,7 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.errors import UnsafeChange
 from quorumlog.protocol.workers import machines_of
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,8 +26,8 @@ class BucketAccess:
 
     unfit: Mapping[NodeId, str] = field(default_factory=dict)
     unconfirmed: Mapping[NodeId, str] = field(default_factory=dict)
-    groups_with_objects: Collection[GroupId] = frozenset()
-    _needed_by: dict[GroupId, bool] = field(default_factory=dict, init=False, compare=False)
+    groups_with_objects: Collection[RaftGroupId] = frozenset()
+    _needed_by: dict[RaftGroupId, bool] = field(default_factory=dict, init=False, compare=False)
     """By the first group of a topic. Planners ask for each of its partitions."""
 
     def is_needed_by(self, topic: Topic) -> bool:

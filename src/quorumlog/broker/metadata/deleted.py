@@ -8,7 +8,7 @@ from quorumlog.broker.metadata.events import Change, PartitionRemoved
 from quorumlog.broker.metadata.model import MAX_PARTITIONS, Topic
 from quorumlog.errors import InvalidArgument, UnsafeChange
 from quorumlog.protocol.names import STAGED
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 MAX_KEPT: Final = 1000
 """Topics. Beyond this number, or beyond ``MAX_PARTITIONS``, the oldest ones are purged."""
@@ -22,7 +22,7 @@ class DeletedTopic:
     kept_until_ms: int
 
     @property
-    def first_group(self) -> GroupId:
+    def first_group(self) -> RaftGroupId:
         return self.topic.partitions[0].group
 
 
@@ -30,9 +30,9 @@ class DeletedTable:
     """A part of :class:`~quorumlog.broker.metadata.state.MetadataState`."""
 
     def __init__(self, topics: Iterable[DeletedTopic] = ()) -> None:
-        self.topics: dict[GroupId, DeletedTopic] = {}
+        self.topics: dict[RaftGroupId, DeletedTopic] = {}
         """By first group, in the order of their deletion."""
-        self.groups: set[GroupId] = set()
+        self.groups: set[RaftGroupId] = set()
         for each in topics:
             self.keep(each)
 
@@ -44,12 +44,12 @@ class DeletedTable:
             changes += self.purge(next(iter(self.topics)))
         return changes
 
-    def take(self, first_group: GroupId) -> Topic:
+    def take(self, first_group: RaftGroupId) -> Topic:
         topic = self.topics.pop(first_group).topic
         self.groups.difference_update(each.group for each in topic.partitions)
         return topic
 
-    def purge(self, first_group: GroupId) -> list[Change]:
+    def purge(self, first_group: RaftGroupId) -> list[Change]:
         return removals(self.take(first_group)) if first_group in self.topics else []
 
 

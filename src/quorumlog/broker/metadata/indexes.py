@@ -23,7 +23,7 @@ from quorumlog.broker.metadata.placement import Load
 from quorumlog.errors import InvalidArgument, NodeRemoved, NotFound, UnsafeChange
 from quorumlog.protocol.releases import release_of
 from quorumlog.protocol.workers import is_further_worker, is_part_of, machine_of
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 
 class NodeTable:
@@ -171,7 +171,7 @@ class _NodeIndex:
     after each change."""
 
     def __init__(self, partitions: Iterable[PartitionInfo]) -> None:
-        self.held: defaultdict[NodeId, set[GroupId]] = defaultdict(set)
+        self.held: defaultdict[NodeId, set[RaftGroupId]] = defaultdict(set)
         self.load = Load()
         for each in partitions:
             self.add(each)
@@ -194,8 +194,8 @@ class PartitionTable:
 
     def __init__(self, topics: Iterable[Topic] = ()) -> None:
         self.topics: dict[str, Topic] = {topic.name: topic for topic in topics}
-        self._groups: dict[GroupId, PartitionInfo] = {}
-        self._names: dict[GroupId, str] = {}
+        self._groups: dict[RaftGroupId, PartitionInfo] = {}
+        self._names: dict[RaftGroupId, str] = {}
         self._index: _NodeIndex | None = None
         """Built at its first use: a table for the trial of a command rarely needs it."""
         for topic in self.topics.values():
@@ -205,10 +205,10 @@ class PartitionTable:
         """Sorted by name."""
         return [self.topics[name] for name in sorted(self.topics)]
 
-    def partition(self, group: GroupId) -> PartitionInfo | None:
+    def partition(self, group: RaftGroupId) -> PartitionInfo | None:
         return self._groups.get(group)
 
-    def topic_of(self, group: GroupId) -> Topic:
+    def topic_of(self, group: RaftGroupId) -> Topic:
         return self.topics[self._names[group]]
 
     @property
@@ -271,7 +271,7 @@ class PartitionTable:
             if self._index is not None:
                 self._index.add(each)
 
-    def _remove(self, group: GroupId) -> str:
+    def _remove(self, group: RaftGroupId) -> str:
         """Returns the name of its topic."""
         partition = self._groups.pop(group)
         if self._index is not None:

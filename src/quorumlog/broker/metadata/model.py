@@ -8,7 +8,7 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.topic_config import TopicConfig
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 MAX_PARTITIONS_PER_TOPIC: Final = 10_000
 
@@ -75,7 +75,7 @@ class PartitionInfo:
     """
 
     partition: int
-    group: GroupId
+    group: RaftGroupId
     replicas: tuple[NodeId, ...]
     """The voters of the group, as its leader last reported them."""
     pending_replicas: tuple[NodeId, ...] = ()

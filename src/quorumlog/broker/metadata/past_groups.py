@@ -15,10 +15,10 @@ from quorumlog.errors import InvalidArgument, StorageError
 from quorumlog.log.format.batch import Kind
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.types import METADATA_GROUP, GroupId
+from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 
-def first_new_group(metadata: MetadataState, replica: Replica) -> GroupId | None:
+def first_new_group(metadata: MetadataState, replica: Replica) -> RaftGroupId | None:
     """The first group number that this node cannot have opened. Does not change ``metadata``.
 
     Must be called in the turn of the event loop in which group 0 was opened. It reads the batches
@@ -40,7 +40,7 @@ def first_new_group(metadata: MetadataState, replica: Replica) -> GroupId | None
     except (InvalidArgument, StorageError):
         # A command of another release, or corruption. Applying the batch will report the error.
         return None
-    return GroupId(state.next_group)
+    return RaftGroupId(state.next_group)
 
 
 def is_durable_here(host: GroupHost, metadata: MetadataState) -> bool:

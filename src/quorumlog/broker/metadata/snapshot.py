@@ -63,7 +63,7 @@ from quorumlog.protocol.quotas import LOWEST
 from quorumlog.protocol.releases import Level, level_text
 from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.protocol.topic_config import TopicConfig
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 FORMAT: Final = 5
 _WITH_PERMISSIONS: Final = 6
@@ -292,7 +292,7 @@ def _decode_partition(
 ) -> PartitionInfo:
     return PartitionInfo(
         number,
-        GroupId(group),
+        RaftGroupId(group),
         _ids(replicas),
         _ids(pending_replicas),
         _ids(superseded_replicas),

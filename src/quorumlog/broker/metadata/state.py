@@ -89,7 +89,7 @@ from quorumlog.protocol.topic_id import (
     topic_id_of,
 )
 from quorumlog.protocol.workers import is_part_of, machine_of, machines_of
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 
 class MetadataState:
@@ -158,7 +158,7 @@ class MetadataState:
             raise PartitionOutOfRange(topic, partition, len(partitions))
         return partitions[partition]
 
-    def first_group(self, topic: str, topic_id: TopicId) -> GroupId:
+    def first_group(self, topic: str, topic_id: TopicId) -> RaftGroupId:
         """The ``first_group`` of a command that must only change the topic with ``topic_id``.
 
         It is 0, which means any topic of that name, without a ``topic_id``, if this node does not
@@ -168,9 +168,9 @@ class MetadataState:
             first = self.partition(topic, 0, topic_id).group
             if self.has_level(LEVEL_0_2):
                 return first
-        return GroupId(0)
+        return RaftGroupId(0)
 
-    def _check_id(self, topic: str, topic_id: TopicId, first_group: GroupId) -> None:
+    def _check_id(self, topic: str, topic_id: TopicId, first_group: RaftGroupId) -> None:
         current = topic_id_of(self.cluster_id, first_group)
         if topic_id == current:
             return
@@ -184,11 +184,11 @@ class MetadataState:
             topic, topic_id, current, self.restored.backup_ms if self.restored else None
         )
 
-    def group(self, group: GroupId) -> PartitionInfo | None:
+    def group(self, group: RaftGroupId) -> PartitionInfo | None:
         """The partition of ``group``; None if it does not exist. Fast."""
         return self._partitions.partition(group)
 
-    def topic_of(self, group: GroupId) -> Topic:
+    def topic_of(self, group: RaftGroupId) -> Topic:
         """The topic of ``group``, which must exist."""
         return self._partitions.topic_of(group)
 
@@ -208,7 +208,7 @@ class MetadataState:
         deleted = (each.topic for each in self.deleted_topics())
         return [*self.topics(), *(topic for topic in deleted if not is_staged(topic))]
 
-    def is_kept(self, group: GroupId) -> bool:
+    def is_kept(self, group: RaftGroupId) -> bool:
         """Whether ``group`` belongs to one of the :meth:`deleted_topics`."""
         return group in self._deleted.groups
 
@@ -480,7 +480,7 @@ class MetadataState:
     # ----------------------------------------------------------------------------- reassignments
 
     def _assign_replicas(self, message: metadata_pb2.AssignReplicas, index: int) -> list[Change]:
-        partition = self._partitions.partition(GroupId(message.group))
+        partition = self._partitions.partition(RaftGroupId(message.group))
         if partition is None:
             raise NotFound(f"there is no partition with group {message.group}: it was deleted")
         target = tuple(NodeId(node) for node in message.wanted)
@@ -496,7 +496,7 @@ class MetadataState:
     def _balance_replicas(self, message: metadata_pb2.BalanceReplicas, index: int) -> list[Change]:
         moves: list[Reassignment] = []
         for each in message.moves if self.settings.balance else ():
-            partition = self._partitions.partition(GroupId(each.group))
+            partition = self._partitions.partition(RaftGroupId(each.group))
             if partition is None or partition.pending_replicas or partition.is_pinned:
                 continue
             target = tuple(NodeId(node) for node in each.wanted)
@@ -512,7 +512,7 @@ class MetadataState:
     def _add_replicas(self, message: metadata_pb2.AddReplicas, index: int) -> list[Change]:
         grown: list[Reassignment] = []
         for each in message.partitions:
-            partition = self._partitions.partition(GroupId(each.group))
+            partition = self._partitions.partition(RaftGroupId(each.group))
             if partition is None or partition.pending_replicas:
                 continue
             topic, count = self._partitions.topic_of(partition.group), len(partition.replicas)
@@ -530,7 +530,7 @@ class MetadataState:
     def _replicas_moved(self, message: metadata_pb2.ReplicasMoved) -> list[Change]:
         changed: list[PartitionInfo] = []
         for each in message.moved:
-            partition = self._partitions.partition(GroupId(each.group))
+            partition = self._partitions.partition(RaftGroupId(each.group))
             if partition is not None:
                 replicas = [NodeId(node) for node in each.replicas]
                 changed.append(
@@ -607,7 +607,9 @@ class MetadataState:
             nodes = self._nodes.eligible_nodes(candidates)
             check_replica_count(topic.replicas, len(machines_of(nodes)))
             added = [
-                PartitionInfo(len(topic.partitions) + at, GroupId(self.next_group + at), replicas)
+                PartitionInfo(
+                    len(topic.partitions) + at, RaftGroupId(self.next_group + at), replicas
+                )
                 for at, replicas in enumerate(
                     place(missing, topic.replicas, nodes, self._partitions.load(), racks)
                 )
@@ -640,7 +642,7 @@ class MetadataState:
     def _undelete_topic(
         self, message: metadata_pb2.UndeleteTopic, index: int, racks: Racks
     ) -> list[Change]:
-        group = GroupId(message.first_group)
+        group = RaftGroupId(message.first_group)
         if self.has_topic(message.name):
             if self.partition(message.name, 0).group == group:
                 return []
@@ -669,7 +671,7 @@ class MetadataState:
     def _purge_topics(self, message: metadata_pb2.PurgeTopics) -> list[Change]:
         changes: list[Change] = []
         for each in message.deletions:
-            kept = self._deleted.topics.get(GroupId(each.first_group))
+            kept = self._deleted.topics.get(RaftGroupId(each.first_group))
             if kept is not None and kept.kept_until_ms == each.kept_until_ms:
                 changes += self._deleted.purge(kept.first_group)
         return changes

@@ -17,7 +17,7 @@ from quorumlog.log.format.batch import Kind
 from quorumlog.log.state_snapshot import load_newest
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, Index
+from quorumlog.types import Index, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -52,14 +52,14 @@ class KeptCatalogs:
         storage: ObjectStorage,
         on_loaded: Callable[[], None],
     ) -> None:
-        self.loaded: dict[GroupId, KeptCatalog] = {}
+        self.loaded: dict[RaftGroupId, KeptCatalog] = {}
         self._host = host
         self._metadata = metadata
         self._keys = storage.config.keys
         self._on_loaded = on_loaded
-        self._retry_s: dict[GroupId, float] = {}
+        self._retry_s: dict[RaftGroupId, float] = {}
 
-    def get(self, group: GroupId) -> KeptCatalog | None:
+    def get(self, group: RaftGroupId) -> KeptCatalog | None:
         return self.loaded.get(group) if self._metadata.is_kept(group) else None
 
     async def update(self) -> None:
@@ -83,14 +83,14 @@ class KeptCatalogs:
                 continue
             try:
                 read = partial(self._read, group, kept_until_ms)
-                self.loaded[group] = await self._host.worker.run(read)
+                self.loaded[group] = await self._host.executor.run(read)
             except (QuorumlogError, OSError) as error:
                 self._retry_s[group] = now_s + _RETRY_S
                 _log.warning("deleted_partition_not_read", group=group, error=str(error))
             else:
                 self._on_loaded()
 
-    def _read(self, group: GroupId, kept_until_ms: int) -> KeptCatalog:
+    def _read(self, group: RaftGroupId, kept_until_ms: int) -> KeptCatalog:
         """Blocks. The last commands may be uncommitted, but their objects were stored before."""
         from quorumlog.log.following.follower import FollowedLog
 

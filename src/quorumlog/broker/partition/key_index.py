@@ -18,7 +18,7 @@ from quorumlog.log.key_index.reading import EncodedRecord, read_page
 from quorumlog.log.key_index.store import DamagedIndex, Entry, KeyStore
 from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.log.pacer import Stopped
-from quorumlog.ports import Worker
+from quorumlog.ports import Executor
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import PAGE_BYTES, ExpectedVersions, Offset
@@ -38,7 +38,7 @@ _RETRY_S: Final = 0.05
 
 
 class PartitionKeyIndex:
-    """Belongs to one replica. Called in the event loop. Blocking work runs on ``worker``.
+    """Belongs to one replica. Called in the event loop. Blocking work runs on ``executor``.
 
     The index follows the committed batches. :meth:`advance` has to be called from time to time.
     """
@@ -47,12 +47,12 @@ class PartitionKeyIndex:
         self,
         replica: Replica,
         store: KeyStore,
-        worker: Worker,
+        executor: Executor,
         reader: BucketReader,
         pages: KeyPages,
     ) -> None:
         self.replica = replica
-        self._worker = worker
+        self._executor = executor
         self._uploaded = UploadedRecords(replica, reader)
         self._store = BufferedKeyStore(store, writes_through=True)
         self._index = KeyIndex(replica.log, self._store, self._uploaded)
@@ -68,14 +68,14 @@ class PartitionKeyIndex:
 
     async def open(self) -> None:
         """Raises StorageError."""
-        await self._worker.run(self._index.open)
+        await self._executor.run(self._index.open)
 
     async def close(self) -> None:
         self._is_closing = True
         self._index.stop()
         if self._advancing is not None:
             await asyncio.wait([self._advancing])
-        await self._worker.run(self._index.close)
+        await self._executor.run(self._index.close)
 
     def prepare(self, draft: Draft, conditions: ExpectedVersions | None = None) -> PreparedBatch:
         """See :meth:`KeyedAppends.prepare`. Only for the leader, which must append the batch before
@@ -111,11 +111,11 @@ class PartitionKeyIndex:
         try:
             if self._damage is not None:
                 try:
-                    await self._worker.run(partial(self._index.discard, self._damage))
+                    await self._executor.run(partial(self._index.discard, self._damage))
                 finally:
                     self._damage = None  # not earlier, or a read could find the store empty
             if await self._add_uploaded():
-                await self._worker.run(partial(self._add_through, self.replica.applied_index))
+                await self._executor.run(partial(self._add_through, self.replica.applied_index))
                 self._stall = ""
         except DamagedIndex as error:
             self._damage = error
@@ -142,7 +142,7 @@ class PartitionKeyIndex:
                 return True
             batches = await self._uploaded.batches_from(index.covered_index + 1)
             self._stall = ""
-            await self._worker.run(partial(index.add_older, batches))
+            await self._executor.run(partial(index.add_older, batches))
         return False
 
     async def catch_up(self) -> None:
@@ -327,7 +327,7 @@ class PartitionKeyIndex:
 
     async def _run(self, function: Callable[[], T]) -> T:
         try:
-            return await self._worker.run(function)
+            return await self._executor.run(function)
         except DamagedIndex as error:
             raise self._damaged(error) from error
 

@@ -28,7 +28,7 @@ from quorumlog.log.key_index.reading import earlier_versions
 from quorumlog.log.key_index.versions import versions_of
 from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.types import CheckpointMove, ExpectedVersions, GroupId
+from quorumlog.types import CheckpointMove, ExpectedVersions, RaftGroupId
 
 _MAX_RECORDS: Final = 1000
 _MAX_KEYS: Final = 1000
@@ -52,7 +52,7 @@ class KeyedRecordHandler:
     """
 
     lead: Lead
-    indexes: Mapping[GroupId, PartitionKeyIndex]
+    indexes: Mapping[RaftGroupId, PartitionKeyIndex]
     append_records: AppendRecords
     client_state: ClientStateHandler
     has_index: Callable[[str], bool]

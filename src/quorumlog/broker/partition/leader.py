@@ -34,7 +34,7 @@ from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.tasks import shielded
-from quorumlog.types import CheckpointMove, GroupId, Offset
+from quorumlog.types import CheckpointMove, Offset, RaftGroupId
 
 
 @fast_dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class LedPartition:
     If the node has lost the leadership meanwhile, the calls raise NotLeader with the address of
     the new leader."""
 
-    group: GroupId
+    group: RaftGroupId
     replica: Replica
     machine: PartitionMachine
     leader_address: Callable[[], str | None]

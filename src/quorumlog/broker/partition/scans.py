@@ -10,7 +10,7 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Batch, iterate_batches, join_batches
 from quorumlog.log.format.compression import first_batches
 from quorumlog.log.log import Log
-from quorumlog.ports import Worker
+from quorumlog.ports import Executor
 
 MAX_QUEUED_S: Final = 2.0
 """A read that has no turn within this time gets an empty response, which is its heartbeat."""
@@ -20,8 +20,8 @@ class Scans:
     """One step runs at a time in a node. More would compete for the interpreter, and take the
     threads that flush."""
 
-    def __init__(self, worker: Worker) -> None:
-        self._worker = worker
+    def __init__(self, executor: Executor) -> None:
+        self._executor = executor
         self._turn = asyncio.Lock()
 
     async def step(
@@ -52,8 +52,8 @@ class Scans:
         except TimeoutError:
             return b"", start
         try:
-            await asyncio.sleep(0)  # the worker of a node in memory runs in the event loop
-            batches, stop = await self._worker.run(scan)
+            await asyncio.sleep(0)  # the executor of a node in memory runs in the event loop
+            batches, stop = await self._executor.run(scan)
         except Closed as error:
             raise NotLeader("this node has closed its replica of the partition") from error
         finally:

@@ -11,7 +11,7 @@ from quorumlog.errors import Corrupt, NotLeader
 from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.runtime.tasks import shielded
 from quorumlog.tables.rows import committed_batches
-from quorumlog.types import GroupId, Offset
+from quorumlog.types import Offset, RaftGroupId
 
 
 class PartitionTableLog:
@@ -21,7 +21,7 @@ class PartitionTableLog:
         self,
         partition: LedPartition,
         cluster_id: str,
-        report_damage: Callable[[GroupId, Corrupt], bool],
+        report_damage: Callable[[RaftGroupId, Corrupt], bool],
     ) -> None:
         """This node need not lead ``partition``."""
         self.replica = partition.replica

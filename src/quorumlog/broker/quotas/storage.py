@@ -13,7 +13,7 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reports.usage import Usage, largest_replicas
 from quorumlog.errors import QuotaExceeded
 from quorumlog.protocol.quotas import STORED_BYTES
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 _INTERVAL_S: Final = 1.0
 _NODES_S: Final = 10
@@ -33,7 +33,7 @@ class Storage:
     def __init__(self, metadata: MetadataState) -> None:
         self.used: Counter[str] = Counter()
         self._metadata = metadata
-        self._sizes: dict[GroupId, int] = {}
+        self._sizes: dict[RaftGroupId, int] = {}
         self._accepted: Counter[str] = Counter()
 
     def admit(self, topic: Topic, size_bytes: int) -> None:
@@ -94,7 +94,7 @@ class Storage:
             for subject in metadata.quotas.subjects_of(topic):
                 self.used[subject] += sum(own.values())
 
-    def _sizes_in(self, reports: Collection[Usage]) -> dict[GroupId, int]:
+    def _sizes_in(self, reports: Collection[Usage]) -> dict[RaftGroupId, int]:
         """The size of each partition: its largest replica, and its objects in the bucket."""
         sizes = largest_replicas(reports)
         if self._counts_objects:

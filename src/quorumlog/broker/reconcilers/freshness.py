@@ -16,7 +16,7 @@ from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import Unavailable
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 _TIMEOUT_S: Final = 5.0
 
@@ -40,9 +40,9 @@ class MetadataFreshness:
         self._requested = self._begun = self._completed = self._polled = 0
         """Numbers of reads. ``_polled`` is the last one that :meth:`is_confirmed` has requested."""
         self._completion = asyncio.Event()
-        self._occasions: dict[tuple[str, GroupId], tuple[int, int]] = {}
+        self._occasions: dict[tuple[str, RaftGroupId], tuple[int, int]] = {}
 
-    def is_confirmed(self, purpose: str, group: GroupId, occasion: int) -> bool:
+    def is_confirmed(self, purpose: str, group: RaftGroupId, occasion: int) -> bool:
         """Whether the copy has everything that was committed before the first call with these
         arguments. If not, ``on_confirmed`` is called when it has."""
         known, read = self._occasions.get((purpose, group), (None, 0))

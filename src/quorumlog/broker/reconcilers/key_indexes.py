@@ -12,11 +12,11 @@ from quorumlog.broker.partition.key_pages import KeyPages
 from quorumlog.broker.tiering.reader import BucketReader
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.key_index.store import DamagedIndex, KeyStore
-from quorumlog.ports import Worker
+from quorumlog.ports import Executor
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -33,19 +33,19 @@ _OPEN_RETRY_S: Final = 0.1
 class KeyStores(Protocol):
     """The stores of the key indexes of one node. All calls block."""
 
-    def open(self, group: GroupId) -> KeyStore:
+    def open(self, group: RaftGroupId) -> KeyStore:
         """Raises DamagedIndex or StorageError: it cannot be opened or created."""
         ...
 
-    def stored(self) -> Sequence[GroupId]:
+    def stored(self) -> Sequence[RaftGroupId]:
         """The groups that have a store."""
         ...
 
-    def sizes(self) -> Mapping[GroupId, int]:
+    def sizes(self) -> Mapping[RaftGroupId, int]:
         """The bytes that the stores take on the node's disk."""
         ...
 
-    def remove(self, group: GroupId) -> None:
+    def remove(self, group: RaftGroupId) -> None:
         """Delete the store of a group. It must be closed."""
         ...
 
@@ -61,10 +61,10 @@ class SqliteKeyStores:
         self._directory = Path(directory)
         self._prepare = prepare
 
-    def path_of(self, group: GroupId) -> Path:
+    def path_of(self, group: RaftGroupId) -> Path:
         return self._directory / f"{group}.sqlite"
 
-    def open(self, group: GroupId) -> KeyStore:
+    def open(self, group: RaftGroupId) -> KeyStore:
         # Imported here, because most nodes do not need SQLite.
         from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
 
@@ -72,19 +72,19 @@ class SqliteKeyStores:
         path = str(self.path_of(group))
         return SqliteKeyStore(path, before_use_of_path=lambda: self._prepare(path))
 
-    def stored(self) -> Sequence[GroupId]:
+    def stored(self) -> Sequence[RaftGroupId]:
         names = (path.stem for path in self._directory.glob("*.sqlite"))
-        return sorted(GroupId(int(name)) for name in names if name.isdecimal())
+        return sorted(RaftGroupId(int(name)) for name in names if name.isdecimal())
 
-    def sizes(self) -> Mapping[GroupId, int]:
-        sizes: dict[GroupId, int] = {}
+    def sizes(self) -> Mapping[RaftGroupId, int]:
+        sizes: dict[RaftGroupId, int] = {}
         for group in self.stored():
             # It may have been removed just now.
             with suppress(FileNotFoundError):
                 sizes[group] = self.path_of(group).stat().st_size
         return sizes
 
-    def remove(self, group: GroupId) -> None:
+    def remove(self, group: RaftGroupId) -> None:
         for path in self._directory.glob(f"{group}.sqlite*"):
             path.unlink(missing_ok=True)
 
@@ -103,29 +103,29 @@ class KeyIndexReconciler:
         host: GroupHost,
         metadata: MetadataState,
         stores: KeyStores,
-        has_descriptors: Callable[[GroupId], bool],
-        worker: Worker,
+        has_descriptors: Callable[[RaftGroupId], bool],
+        executor: Executor,
         reader: BucketReader,
         is_caught_up: Callable[[], bool],
     ) -> None:
         """
         Args:
             has_descriptors: tells whether file descriptors are reserved for the index of a group.
-            worker: only for indexes, because building one takes long.
+            executor: only for indexes, because building one takes long.
             is_caught_up: tells whether ``metadata`` contains everything that was committed before
                 this node started.
         """
-        self.indexes: dict[GroupId, PartitionKeyIndex] = {}
+        self.indexes: dict[RaftGroupId, PartitionKeyIndex] = {}
         self._node_id = node_id
         self._host = host
         self._metadata = metadata
         self._stores = stores
         self._has_descriptors = has_descriptors
-        self._worker = worker
+        self._executor = executor
         self._reader = reader
         self._pages = KeyPages()
         self._is_caught_up = is_caught_up
-        self._stored: set[GroupId] | None = None
+        self._stored: set[RaftGroupId] | None = None
 
     async def reconcile(self) -> float | None:
         assigned = {
@@ -156,10 +156,10 @@ class KeyIndexReconciler:
             await index.close()
         self._pages.clear()
 
-    async def _open(self, group: GroupId, replica: Replica) -> None:
+    async def _open(self, group: RaftGroupId, replica: Replica) -> None:
         try:
-            store = await self._worker.run(partial(self._stores.open, group))
-            index = PartitionKeyIndex(replica, store, self._worker, self._reader, self._pages)
+            store = await self._executor.run(partial(self._stores.open, group))
+            index = PartitionKeyIndex(replica, store, self._executor, self._reader, self._pages)
             await index.open()
         except (DamagedIndex, QuorumlogError, OSError) as error:
             _log.warning("key_index_not_opened", group=group, error=str(error))
@@ -168,13 +168,13 @@ class KeyIndexReconciler:
         if self._stored is not None:
             self._stored.add(group)
 
-    async def _remove_unused(self, assigned: set[GroupId]) -> None:
+    async def _remove_unused(self, assigned: set[RaftGroupId]) -> None:
         """Delete the stores of partitions that this node does not have any more, or whose topics
         have no index any more."""
         if self._stored is None:
-            self._stored = set(await self._worker.run(self._stores.stored))
+            self._stored = set(await self._executor.run(self._stores.stored))
         for group in self._stored - assigned:
-            await self._worker.run(partial(self._stores.remove, group))
+            await self._executor.run(partial(self._stores.remove, group))
             self._stored.discard(group)
 
 

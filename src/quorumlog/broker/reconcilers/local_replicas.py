@@ -29,7 +29,7 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger, text_of
-from quorumlog.types import METADATA_GROUP, GroupId, Index, NodeId
+from quorumlog.types import METADATA_GROUP, Index, NodeId, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -84,9 +84,9 @@ class LocalReplicaReconciler:
         metadata: MetadataState,
         log_config: Callable[[TopicConfig], LogConfig],
         is_durable: Callable[[], bool],
-        is_confirmed: Callable[[GroupId, int], bool],
+        is_confirmed: Callable[[RaftGroupId, int], bool],
         requeue: Callable[[], None],
-        new_machine: Callable[[GroupId], PartitionMachine] = lambda group: PartitionMachine(),
+        new_machine: Callable[[RaftGroupId], PartitionMachine] = lambda group: PartitionMachine(),
         capacity: PartitionCapacity | None = None,
     ) -> None:
         """
@@ -100,10 +100,10 @@ class LocalReplicaReconciler:
             new_machine: makes the state machine of a partition.
             capacity: limits the open partitions; None: no limit.
         """
-        self.machines: dict[GroupId, PartitionMachine] = {}
+        self.machines: dict[RaftGroupId, PartitionMachine] = {}
         self.has_tried_all = False
         """Whether this object has tried to open all partitions that were known at the start."""
-        self.deferred: set[GroupId] = set()
+        self.deferred: set[RaftGroupId] = set()
         """Partitions that stay closed for now. Trigger a call after removing some."""
         self.bugs: deque[Exception] = deque(maxlen=8)
         """The last exceptions that only a bug can cause; for simulators."""
@@ -116,19 +116,19 @@ class LocalReplicaReconciler:
         self._requeue = requeue
         self._new_machine = new_machine
         self._capacity = capacity
-        self._stored: frozenset[GroupId] = frozenset()
-        self._opened_with: dict[GroupId, LogConfig] = {}
-        self._reserved: dict[GroupId, int] = {}
+        self._stored: frozenset[RaftGroupId] = frozenset()
+        self._opened_with: dict[RaftGroupId, LogConfig] = {}
+        self._reserved: dict[RaftGroupId, int] = {}
         """The file descriptors of each partition that is open or being opened."""
         self._reserved_sum = 0
         self._elections = FirstElections(0)
-        self._removed: list[GroupId] = []
-        self._leftovers: set[GroupId] = set()
+        self._removed: list[RaftGroupId] = []
+        self._leftovers: set[RaftGroupId] = set()
         """Groups that may have data on this node without an open replica."""
-        self._failures: dict[GroupId, _Failure] = {}
+        self._failures: dict[RaftGroupId, _Failure] = {}
         self._has_listed_stored = False
         self._listing_error: str | None = None
-        self._first_new: GroupId | None = None
+        self._first_new: RaftGroupId | None = None
         self._list_is_complete = False
         self._waits_for_disk = False
 
@@ -144,7 +144,7 @@ class LocalReplicaReconciler:
                 failure.retry_at = 0.0
 
     @property
-    def closed(self) -> dict[GroupId, str]:
+    def closed(self) -> dict[RaftGroupId, str]:
         """The partitions that could not be opened or removed, with the reasons."""
         return {group: failure.reason for group, failure in self._failures.items()}
 
@@ -153,7 +153,7 @@ class LocalReplicaReconciler:
         """Whether partitions were deleted that are still to be closed or removed."""
         return bool(self._removed)
 
-    def has_descriptors(self, group: GroupId) -> bool:
+    def has_descriptors(self, group: RaftGroupId) -> bool:
         """Whether the file descriptors are reserved that the settings of ``group`` need."""
         exists = self._metadata.group(group) is not None
         return exists and self._reserved.get(group) == self._descriptors_of(group)
@@ -187,7 +187,7 @@ class LocalReplicaReconciler:
 
     # -- failures ------------------------------------------------------------------------------
 
-    async def _attempt(self, group: GroupId, work: Callable[[], Awaitable[None]]) -> None:
+    async def _attempt(self, group: RaftGroupId, work: Callable[[], Awaitable[None]]) -> None:
         """Run ``work``, unless the delay after its last failure is not over.
 
         Every exception is caught, even one that only a bug can cause: it closes this replica, and
@@ -208,7 +208,7 @@ class LocalReplicaReconciler:
         else:
             self._failures.pop(group, None)
 
-    def _record_failure(self, group: GroupId, error: Exception, now: float) -> None:
+    def _record_failure(self, group: RaftGroupId, error: Exception, now: float) -> None:
         before = self._failures.get(group)
         reason = text_of(error)
         backoff = Backoff(FIRST_RETRY_S, LAST_RETRY_S) if before is None else before.backoff
@@ -237,12 +237,12 @@ class LocalReplicaReconciler:
         if await self._host.has_incomplete_group_list():
             if self._first_new is None:
                 await caught_up()
-                self._first_new = GroupId(self._metadata.next_group)
+                self._first_new = RaftGroupId(self._metadata.next_group)
             await self._write_first_new(self._first_new)
         self._list_is_complete = True
         self._requeue()
 
-    async def _write_first_new(self, group: GroupId) -> None:
+    async def _write_first_new(self, group: RaftGroupId) -> None:
         """Write the result, and retry until that succeeds."""
         while True:
             try:
@@ -280,7 +280,7 @@ class LocalReplicaReconciler:
                 self._removed.append(group)
         return True
 
-    async def _remove(self, group: GroupId) -> None:
+    async def _remove(self, group: RaftGroupId) -> None:
         self.machines.pop(group, None)
         if self._is_needed(group):
             if group in self._host.replicas:
@@ -291,7 +291,7 @@ class LocalReplicaReconciler:
             self._leftovers.discard(group)
         self._removed.remove(group)
 
-    def _is_needed(self, group: GroupId) -> bool:
+    def _is_needed(self, group: RaftGroupId) -> bool:
         """Whether its topic exists, or can be brought back."""
         return self._metadata.group(group) is not None or self._metadata.is_kept(group)
 
@@ -314,11 +314,11 @@ class LocalReplicaReconciler:
                 are_confirmed = False
         return are_confirmed
 
-    def _is_unassigned(self, group: GroupId) -> bool:
+    def _is_unassigned(self, group: RaftGroupId) -> bool:
         partition = self._metadata.group(group)
         return partition is not None and self._node_id not in partition.holders
 
-    async def _release(self, group: GroupId) -> None:
+    async def _release(self, group: RaftGroupId) -> None:
         self._leftovers.add(group)
         if group not in self._host.replicas:
             if await self._host.is_replica_removed(group):
@@ -358,7 +358,7 @@ class LocalReplicaReconciler:
         config_of = cache(self._log_config)
         for group in self._reserved.keys() - self._host.replicas.keys():
             self._reserve(group, 0)
-        due: list[tuple[GroupId, LogConfig]] = []
+        due: list[tuple[RaftGroupId, LogConfig]] = []
         for topic, partition in self._metadata.groups_of(self._node_id):
             if partition.group in self.deferred:
                 continue
@@ -373,7 +373,7 @@ class LocalReplicaReconciler:
             await self._elections.end_round()
         await self._elections.end_round()
 
-    async def _open_round(self, due: deque[tuple[GroupId, LogConfig]]) -> None:
+    async def _open_round(self, due: deque[tuple[RaftGroupId, LogConfig]]) -> None:
         async def open_due() -> None:
             while due:
                 group, config = due.popleft()
@@ -383,7 +383,7 @@ class LocalReplicaReconciler:
             for _ in range(min(len(due), _OPENED_AT_ONCE)):
                 tasks.create_task(open_due())
 
-    async def _ensure_open(self, group: GroupId, config: LogConfig) -> None:
+    async def _ensure_open(self, group: RaftGroupId, config: LogConfig) -> None:
         partition = self._metadata.group(group)
         if partition is None or self._node_id not in partition.holders:
             return  # deleted or reassigned while others were opened: the next call removes it
@@ -404,10 +404,10 @@ class LocalReplicaReconciler:
             self._reserve(group, 0)
             raise
 
-    def _descriptors_of(self, group: GroupId) -> int:
+    def _descriptors_of(self, group: RaftGroupId) -> int:
         return descriptors_of(self._metadata.topic_of(group).config)
 
-    def _refusal(self, group: GroupId, needed: int) -> str:
+    def _refusal(self, group: RaftGroupId, needed: int) -> str:
         """The error if ``group`` would take file descriptors that connections need, or empty."""
         if self._capacity is None:
             return ""
@@ -416,12 +416,12 @@ class LocalReplicaReconciler:
         fits = used + needed <= (self._capacity.stored if is_here else self._capacity.new)
         return "" if fits else self._capacity.refusal(used, needed)
 
-    def _reserve(self, group: GroupId, descriptors: int) -> None:
+    def _reserve(self, group: RaftGroupId, descriptors: int) -> None:
         self._reserved_sum += descriptors - self._reserved.pop(group, 0)
         if descriptors:
             self._reserved[group] = descriptors
 
-    async def _may_open(self, group: GroupId) -> bool:
+    async def _may_open(self, group: RaftGroupId) -> bool:
         """Whether ``group`` can be opened for the first time now. If not, a later call does it."""
         if not self._is_durable():
             self._waits_for_disk = True

@@ -20,7 +20,7 @@ from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -69,7 +69,7 @@ class OpenPartitions:
         self._host = host
         self._metadata = metadata
         self._confirm = confirm
-        self._damaged: dict[GroupId, Replica] = {}
+        self._damaged: dict[RaftGroupId, Replica] = {}
         """Replicas with a damaged segment that was already logged."""
 
     def __iter__(self) -> Iterator[OpenPartition]:

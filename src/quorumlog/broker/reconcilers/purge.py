@@ -13,7 +13,7 @@ from quorumlog.errors import ConfigError, StorageError, Unavailable
 from quorumlog.replication.clocks import ClockTrust
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -41,7 +41,7 @@ class PurgeReconciler:
         self._bucket = bucket
         self._propose = propose
         self._lone_clock = lone_clock
-        self._uploaded: dict[GroupId, bool] = {}
+        self._uploaded: dict[RaftGroupId, bool] = {}
         """By the first group of a deleted topic, whether it has uploaded records."""
 
     async def reconcile(self) -> None:
@@ -74,7 +74,7 @@ class PurgeReconciler:
         staged = [each for each in here if is_staged(each.topic)]
         here = staged or await self._without_uploaded(here)
         sizes = [await self._host.stored_bytes(self._groups_here(each)) for each in here]
-        missing_bytes = await self._host.worker.run(self._host.space.reserve.missing_bytes)
+        missing_bytes = await self._host.executor.run(self._host.space.reserve.missing_bytes)
         if not here or (not staged and sum(sizes) < missing_bytes):
             return
         # Another node may have purged a topic meanwhile.
@@ -106,10 +106,10 @@ class PurgeReconciler:
                 self._uploaded[each.first_group] = any(it.group in groups for it in partitions)
         return [each for each in topics if not self._uploaded[each.first_group]]
 
-    def _groups_here(self, deleted: DeletedTopic) -> list[GroupId]:
+    def _groups_here(self, deleted: DeletedTopic) -> list[RaftGroupId]:
         return [each.group for each in deleted.topic.partitions if self._node_id in each.holders]
 
-    def _is_purged(self, group: GroupId) -> bool:
+    def _is_purged(self, group: RaftGroupId) -> bool:
         metadata = self._metadata
         was_created = METADATA_GROUP < group < metadata.next_group
         return was_created and metadata.group(group) is None and not metadata.is_kept(group)

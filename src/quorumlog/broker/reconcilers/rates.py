@@ -12,7 +12,7 @@ from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.traffic import Counts
 from quorumlog.broker.reports.usage import INTERVAL_S, KEPT_INTERVALS, WIDTH, Usage
 from quorumlog.ports import Clock
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 _PER_TURN: Final = 1000
 """Replicas or topics that are looked at before other tasks may run."""
@@ -25,17 +25,20 @@ class RateMeter:
     """A topic takes 1 kB while it has had traffic in a kept interval."""
 
     def __init__(
-        self, machines: Mapping[GroupId, PartitionMachine], metadata: MetadataState, clock: Clock
+        self,
+        machines: Mapping[RaftGroupId, PartitionMachine],
+        metadata: MetadataState,
+        clock: Clock,
     ) -> None:
         self._machines = machines
         self._metadata = metadata
         self._clock = clock
         self._measured_at_s = clock.monotonic_s()
         self._node = array("f")
-        self._topics: dict[GroupId, array[float]] = {}
+        self._topics: dict[RaftGroupId, array[float]] = {}
         """By first group. A series begins with the first traffic."""
 
-    def add_to(self, usage: Usage, topic: GroupId | None) -> Usage:
+    def add_to(self, usage: Usage, topic: RaftGroupId | None) -> Usage:
         """With the series of one topic, or else the newest interval of all that had traffic."""
         if self._clock.monotonic_s() - self._measured_at_s > _STALE_S:
             return usage  # the node is idle, and does not measure
@@ -62,8 +65,8 @@ class RateMeter:
         self._node, self._topics = _continued(self._node, total, elapsed_s), topics
         return INTERVAL_S
 
-    async def _take_counts(self) -> dict[GroupId, Counts]:
-        metadata, counted = self._metadata, dict[GroupId, Counts]()
+    async def _take_counts(self) -> dict[RaftGroupId, Counts]:
+        metadata, counted = self._metadata, dict[RaftGroupId, Counts]()
         for number, (group, machine) in enumerate([*self._machines.items()], 1):
             if number % _PER_TURN == 0:
                 await asyncio.sleep(0)

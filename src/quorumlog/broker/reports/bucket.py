@@ -5,7 +5,7 @@ from dataclasses import field
 from enum import StrEnum
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 
 class BucketFault(StrEnum):
@@ -41,8 +41,8 @@ class BucketReport:
     is_confirmed: bool = False
     found_processes: Mapping[str, bool] = field(default_factory=dict)
     keys: Mapping[str, str] = field(default_factory=dict)
-    kept: Mapping[GroupId, int] = field(default_factory=dict)
-    known_groups: Collection[GroupId] = ()
+    kept: Mapping[RaftGroupId, int] = field(default_factory=dict)
+    known_groups: Collection[RaftGroupId] = ()
     newest_objects: Mapping[str, int] = field(default_factory=dict)
 
 

@@ -7,7 +7,7 @@ knows its voters during a change, and whether a node is up while its replica is 
 from collections.abc import Mapping
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +23,6 @@ class LedGroup:
     silent: frozenset[NodeId] = frozenset()
 
 
-LedGroups = Mapping[GroupId, LedGroup | None]
+LedGroups = Mapping[RaftGroupId, LedGroup | None]
 """None: the group has no leader, according to all nodes that are up. A group that is missing is
 unknown, because a node did not answer."""

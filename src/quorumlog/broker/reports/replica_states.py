@@ -15,7 +15,7 @@ from typing import Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.replication.replica import Replica
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 IN_SYNC_S: Final = 2.0
 
@@ -86,7 +86,7 @@ class Led:
     """Groups with the same leader and the same view, each with its term. The lags are sums over all
     groups."""
 
-    groups: Sequence[GroupId]
+    groups: Sequence[RaftGroupId]
     terms: Sequence[int]
     view: GroupView
 
@@ -96,7 +96,7 @@ class NodeReport:
     """The report of one node: the groups that it leads, and why some of its replicas are closed."""
 
     led: Sequence[Led] = ()
-    closed: Mapping[GroupId, str] = field(default_factory=dict)
+    closed: Mapping[RaftGroupId, str] = field(default_factory=dict)
     clock: str = ""
     """A value of :class:`~quorumlog.replication.clocks.ClockTrust`; empty: not reported."""
 
@@ -108,7 +108,7 @@ class ReplicaStates:
         """``silent`` are the nodes that did not answer, or run a release without these reports."""
         self.reports = reports
         self.silent = frozenset(silent)
-        self._views: dict[GroupId, tuple[int, GroupView]] = {}
+        self._views: dict[RaftGroupId, tuple[int, GroupView]] = {}
         for report in reports.values():
             for led in report.led:
                 for group, term in zip(led.groups, led.terms, strict=True):
@@ -118,16 +118,16 @@ class ReplicaStates:
                         self._views[group] = term, led.view
 
     @property
-    def groups(self) -> Iterable[GroupId]:
+    def groups(self) -> Iterable[RaftGroupId]:
         """The groups with a leader that reported them."""
         return self._views.keys()
 
-    def view(self, group: GroupId) -> GroupView | None:
+    def view(self, group: RaftGroupId) -> GroupView | None:
         """The view of the group's leader; None if no leader reported the group."""
         found = self._views.get(group)
         return found[1] if found is not None else None
 
-    def term(self, group: GroupId) -> int:
+    def term(self, group: RaftGroupId) -> int:
         """The term of the leader that reported the group; 0 if none did."""
         found = self._views.get(group)
         return found[0] if found is not None else 0
@@ -137,14 +137,14 @@ class ReplicaStates:
         ``replicas`` did not answer, and may be the leader."""
         return not self.silent.intersection(replicas)
 
-    def replicas_of(self, group: GroupId, nodes: Iterable[NodeId]) -> tuple[ReplicaView, ...]:
+    def replicas_of(self, group: RaftGroupId, nodes: Iterable[NodeId]) -> tuple[ReplicaView, ...]:
         """The states of the replicas of ``group`` on ``nodes``, in this order."""
         view = self.view(group)
         seen = {each.node: each for each in view.replicas} if view is not None else {}
         return tuple(self._replica(group, node, seen.get(node), view is None) for node in nodes)
 
     def _replica(
-        self, group: GroupId, node: NodeId, seen: ReplicaView | None, is_unknown: bool
+        self, group: RaftGroupId, node: NodeId, seen: ReplicaView | None, is_unknown: bool
     ) -> ReplicaView:
         report = self.reports.get(node)
         reason = report.closed.get(group) if report is not None else None

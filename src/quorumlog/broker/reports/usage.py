@@ -7,7 +7,7 @@ from typing import Final
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.reports.bucket import BucketReport
 from quorumlog.ports import Space
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 INTERVAL_S: Final = 5
 KEPT_INTERVALS: Final = 60
@@ -25,32 +25,32 @@ class Usage:
     group, and leave out what had no traffic. ``uploaded`` has the bytes of partitions in object
     storage. ``bucket`` is None for a node of release 0.3."""
 
-    sizes: Mapping[GroupId, int] = field(default_factory=dict)
+    sizes: Mapping[RaftGroupId, int] = field(default_factory=dict)
     space: Space | None = None
     rates: Series = ()
-    topic_rates: Mapping[GroupId, Series] = field(default_factory=dict)
-    uploaded: Mapping[GroupId, int] = field(default_factory=dict)
-    index_sizes: Mapping[GroupId, int] = field(default_factory=dict)
+    topic_rates: Mapping[RaftGroupId, Series] = field(default_factory=dict)
+    uploaded: Mapping[RaftGroupId, int] = field(default_factory=dict)
+    index_sizes: Mapping[RaftGroupId, int] = field(default_factory=dict)
     """The bytes of the key indexes."""
     is_disk_full: bool = field(default=False, kw_only=True)
     """Whether the node refuses records for lack of space."""
     bucket: BucketReport | None = None
 
-    def bytes_of(self, group: GroupId) -> int:
+    def bytes_of(self, group: RaftGroupId) -> int:
         """The disk space that a replica takes on this node."""
         return self.sizes.get(group, 0) + self.index_sizes.get(group, 0)
 
 
-def largest_replicas(reports: Iterable[Usage]) -> dict[GroupId, int]:
+def largest_replicas(reports: Iterable[Usage]) -> dict[RaftGroupId, int]:
     """The size of each partition. A replica that is catching up is smaller."""
-    sizes: dict[GroupId, int] = {}
+    sizes: dict[RaftGroupId, int] = {}
     for report in reports:
         for group, size_bytes in report.sizes.items():
             sizes[group] = max(size_bytes, sizes.get(group, 0))
     return sizes
 
 
-def rates_of_topic(reports: Collection[Usage], topic: GroupId, intervals: int) -> Series:
+def rates_of_topic(reports: Collection[Usage], topic: RaftGroupId, intervals: int) -> Series:
     """The sum over the nodes in up to this number of intervals, aligned at the newest one."""
     length = min(max((len(each.rates) for each in reports), default=0), intervals * WIDTH)
     total = [0.0] * length

@@ -8,9 +8,9 @@ from quorumlog.broker.partition.uploaded import start_of, timestamp_of
 from quorumlog.errors import QuorumlogError
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.time_slices import TimeSlices
-from quorumlog.types import METADATA_GROUP, GroupId
+from quorumlog.types import METADATA_GROUP, RaftGroupId
 
-Position = tuple[GroupId, int]
+Position = tuple[RaftGroupId, int]
 """A partition, and an offset in it."""
 
 END: Final = (1 << 63) - 1

@@ -16,7 +16,7 @@ from quorumlog.broker.status.safety import names_of
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.ports import Space
 from quorumlog.protocol.workers import machine_of
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 _MIB: Final = 1024 * 1024
 
@@ -87,7 +87,7 @@ class DiskRoom:
     """
 
     def __init__(self, moving: Iterable[PartitionInfo], reports: Mapping[NodeId, Usage]) -> None:
-        self.shortages: dict[GroupId, Shortage] = {}
+        self.shortages: dict[RaftGroupId, Shortage] = {}
         self._reports = reports
         self._promised = Counter[NodeId]()
         """By machine, because its workers share a disk."""
@@ -103,7 +103,7 @@ class DiskRoom:
                 return node
         return nodes[0]
 
-    def _precedence(self, partition: PartitionInfo) -> tuple[bool, int, GroupId]:
+    def _precedence(self, partition: PartitionInfo) -> tuple[bool, int, RaftGroupId]:
         return not self._is_copying(partition), partition.reassignment_index, partition.group
 
     def _admit(self, partition: PartitionInfo) -> None:

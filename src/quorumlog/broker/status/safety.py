@@ -21,7 +21,7 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reports.led_groups import LedGroup, LedGroups
 from quorumlog.errors import UnsafeChange
 from quorumlog.protocol.workers import is_further_worker, machine_of
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 MAX_NAMED: Final = 5
 """The number of partitions that an error names. The others are only counted."""
@@ -141,7 +141,7 @@ class _Group:
     @classmethod
     def of(
         cls,
-        group: GroupId,
+        group: RaftGroupId,
         registered: Sequence[NodeId],
         alive: Collection[NodeId],
         led: LedGroups,

@@ -19,7 +19,7 @@ from quorumlog.broker.reports.replica_states import (
 )
 from quorumlog.broker.status.safety import names_of
 from quorumlog.protocol.workers import is_part_of
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 MAX_LISTED: Final = 100
 """The number of obstacles that a result names. The others are only counted."""
@@ -92,7 +92,7 @@ def check_stop(
 
 def _groups_on(
     metadata: MetadataState, states: ReplicaStates, node: NodeId
-) -> Iterator[tuple[str, GroupId, tuple[NodeId, ...]]]:
+) -> Iterator[tuple[str, RaftGroupId, tuple[NodeId, ...]]]:
     """The groups on ``node``, each with its name and all its nodes.
 
     First the metadata group, then the partitions. The last ones are groups that their leaders have
@@ -119,7 +119,7 @@ def _why_unknown(metadata: MetadataState, states: ReplicaStates, nodes: tuple[No
 def _why_not(
     metadata: MetadataState,
     states: ReplicaStates,
-    group: GroupId,
+    group: RaftGroupId,
     view: GroupView,
     node: NodeId,
     can_lose: bool,

@@ -21,7 +21,7 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import shielded
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 MAX_GROUPS: Final = 5000
 """Groups in one request. The answer is about 1 MB."""
@@ -56,7 +56,7 @@ class GroupSurvey:
         node_id: NodeId,
         host: GroupHost,
         calls: PeerCalls,
-        closed: Callable[[], Mapping[GroupId, str]] = dict,
+        closed: Callable[[], Mapping[RaftGroupId, str]] = dict,
     ) -> None:
         """``closed`` returns the partitions that this node could not open, with the reasons."""
         self._node_id = node_id
@@ -65,7 +65,7 @@ class GroupSurvey:
         self._closed = closed
         self._recent: tuple[float, int, asyncio.Task[ReplicaStates]] | None = None
 
-    def here(self, groups: Iterable[GroupId]) -> dict[GroupId, LedGroup]:
+    def here(self, groups: Iterable[RaftGroupId]) -> dict[RaftGroupId, LedGroup]:
         """The ``groups`` that this node leads."""
         replicas = ((group, self._host.replicas.get(group)) for group in groups)
         return {
@@ -74,7 +74,9 @@ class GroupSurvey:
             if replica is not None and replica.serving
         }
 
-    async def led_groups(self, groups: Sequence[GroupId], nodes: Collection[NodeId]) -> LedGroups:
+    async def led_groups(
+        self, groups: Sequence[RaftGroupId], nodes: Collection[NodeId]
+    ) -> LedGroups:
         """The ``groups`` as their leaders among ``nodes`` see them.
 
         If all nodes answer, and none leads a group, they are asked again for as long as an election
@@ -83,7 +85,7 @@ class GroupSurvey:
         loop = asyncio.get_running_loop()
         wait_s = max(ELECTION_WAIT_S, _ELECTION_WAIT_TIMEOUTS * self._host.election_timeout_s)
         deadline = loop.time() + wait_s
-        found: dict[GroupId, LedGroup | None] = {}
+        found: dict[RaftGroupId, LedGroup | None] = {}
         while True:
             missing = [group for group in groups if group not in found]
             found |= self.here(missing)
@@ -105,7 +107,7 @@ class GroupSurvey:
     # -- replica states ------------------------------------------------------------------------
 
     async def replica_states(
-        self, groups: Sequence[GroupId], nodes: Collection[NodeId]
+        self, groups: Sequence[RaftGroupId], nodes: Collection[NodeId]
     ) -> ReplicaStates:
         """The reports of ``nodes`` about ``groups``; without ``groups``, about all groups.
 
@@ -129,10 +131,10 @@ class GroupSurvey:
             recent = self._recent = now, next_group, task
         return await shielded(recent[2])
 
-    async def _report_of(self, node: NodeId, groups: Sequence[GroupId]) -> NodeReport | None:
+    async def _report_of(self, node: NodeId, groups: Sequence[RaftGroupId]) -> NodeReport | None:
         """None if the node does not answer, or does not know this request."""
         led: list[Led] = []
-        closed: dict[GroupId, str] = {}
+        closed: dict[RaftGroupId, str] = {}
         clock = ""
         for first in range(0, len(groups) or 1, MAX_GROUPS):
             try:
@@ -146,7 +148,7 @@ class GroupSurvey:
             clock = report.clock
         return NodeReport(led, closed, clock)
 
-    async def states_here(self, groups: Sequence[GroupId]) -> NodeReport:
+    async def states_here(self, groups: Sequence[RaftGroupId]) -> NodeReport:
         """The report of this node about the ``groups`` that it leads, each separately.
 
         Without ``groups``, it is about all groups that this node leads, and groups in the same
@@ -177,10 +179,10 @@ class GroupSurvey:
         )
 
     async def _led_groups_of(
-        self, node: NodeId, groups: Sequence[GroupId]
-    ) -> dict[GroupId, LedGroup] | None:
+        self, node: NodeId, groups: Sequence[RaftGroupId]
+    ) -> dict[RaftGroupId, LedGroup] | None:
         """None if the node does not answer."""
-        found: dict[GroupId, LedGroup] = {}
+        found: dict[RaftGroupId, LedGroup] = {}
         for first in range(0, len(groups), MAX_GROUPS):
             try:
                 found |= await self._calls.led_groups(node, groups[first : first + MAX_GROUPS])
@@ -197,7 +199,7 @@ class _SameState:
         self._members = members
         self._states = [(each.node, each.state) for each in seen]
         self._lags = [(0, 0)] * len(seen)
-        self._groups: list[GroupId] = []
+        self._groups: list[RaftGroupId] = []
         self._terms: list[int] = []
 
     def add(self, replica: Replica, seen: Sequence[ReplicaView]) -> None:

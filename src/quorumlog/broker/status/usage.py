@@ -16,7 +16,7 @@ from quorumlog.broker.status.room import DiskRoom, moving_partitions
 from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 _TIMEOUT_S: Final = 1.0
 
@@ -29,8 +29,8 @@ class UsageSurvey:
         node_id: NodeId,
         host: GroupHost,
         calls: PeerCalls,
-        add_rates: Callable[[Usage, GroupId | None], Usage],
-        index_sizes: Callable[[], Mapping[GroupId, int]],
+        add_rates: Callable[[Usage, RaftGroupId | None], Usage],
+        index_sizes: Callable[[], Mapping[RaftGroupId, int]],
     ) -> None:
         """``index_sizes`` returns the bytes of the key indexes. It may block."""
         self._node_id = node_id
@@ -41,7 +41,7 @@ class UsageSurvey:
         self._reading: asyncio.Future[Usage] | None = None
 
     async def of(
-        self, nodes: Collection[NodeId], topic: GroupId | None = None
+        self, nodes: Collection[NodeId], topic: RaftGroupId | None = None
     ) -> dict[NodeId, Usage]:
         """The reports of those ``nodes`` that give one within two seconds. With the first group of
         a ``topic``, they have all of its rates instead of the newest of each topic."""
@@ -63,7 +63,7 @@ class UsageSurvey:
                 await asyncio.gather(*map(ask, nodes))
         return DiskRoom(moving_partitions(metadata), reports).pick
 
-    async def _report_of(self, node: NodeId, topic: GroupId | None) -> Usage | None:
+    async def _report_of(self, node: NodeId, topic: RaftGroupId | None) -> Usage | None:
         try:
             if node == self._node_id:
                 return await self.here(topic)
@@ -71,11 +71,11 @@ class UsageSurvey:
         except QuorumlogError:
             return None
 
-    async def here(self, topic: GroupId | None = None) -> Usage:
+    async def here(self, topic: RaftGroupId | None = None) -> Usage:
         """Raises Unavailable."""
         if self._reading is None or self._reading.done():
             read = partial(self._read, self._host.replicas.copy())
-            self._reading = asyncio.ensure_future(self._host.worker.run(read))
+            self._reading = asyncio.ensure_future(self._host.executor.run(read))
             # After a timeout, no caller may be left to retrieve the error.
             self._reading.add_done_callback(lambda done: done.cancelled() or done.exception())
         reading = self._reading
@@ -85,7 +85,7 @@ class UsageSurvey:
         usage = replace(reading.result(), is_disk_full=self._host.space.is_low)
         return self._add_rates(usage, topic)
 
-    def _read(self, replicas: Mapping[GroupId, Replica]) -> Usage:
+    def _read(self, replicas: Mapping[RaftGroupId, Replica]) -> Usage:
         sizes = {
             group: replica.log.maintenance.size_bytes()
             for group, replica in replicas.items()

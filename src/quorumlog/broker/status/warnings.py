@@ -12,7 +12,7 @@ from quorumlog.broker.status.gossip_view import GossipView
 from quorumlog.ports import Clock, MemberState
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 POLL_INTERVAL_S: Final = 1.0
 
@@ -96,7 +96,7 @@ class ClusterWatch:
         host: GroupHost,
         metadata: MetadataState,
         gossip: GossipView,
-        closed: Callable[[], Mapping[GroupId, str]],
+        closed: Callable[[], Mapping[RaftGroupId, str]],
         is_unreachable: Callable[[NodeId], bool],
         clock: Clock,
     ) -> None:
@@ -150,7 +150,7 @@ class ClusterWatch:
         inactive = {**self._host.inactive(), **self._closed()}
         self._inactive.update(dict(zip(self._names(inactive), inactive.values(), strict=True)))
 
-    def _expects_leader(self, group: GroupId) -> bool:
+    def _expects_leader(self, group: RaftGroupId) -> bool:
         """Whether ``group`` is a partition whose leader must be in contact with this node. A new
         replica hears from no leader while its move waits."""
         partition = self._metadata.group(group)
@@ -170,7 +170,7 @@ class ClusterWatch:
             and not self._is_unreachable(node.id)
         }
 
-    def _names(self, groups: Iterable[GroupId]) -> list[str]:
+    def _names(self, groups: Iterable[RaftGroupId]) -> list[str]:
         names = []
         for group in groups:
             partition = self._metadata.group(group)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from quorumlog.broker.tiering.catalog import partition_folder
 from quorumlog.broker.tiering.storage import ObjectStorage
 from quorumlog.errors import ConfigError
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -58,21 +58,21 @@ class Registry:
                 "start all nodes with the same key file"
             )
 
-    async def add_partition(self, group: GroupId, name: str) -> None:
+    async def add_partition(self, group: RaftGroupId, name: str) -> None:
         """Call this before its first upload."""
         await self._storage.put(f"{self._partitions}/{group}", _encoded(partition=name))
 
-    async def partitions(self) -> Sequence[GroupId]:
+    async def partitions(self) -> Sequence[RaftGroupId]:
         names = (each.rpartition("/")[2] for each in await self._storage.names_in(self._partitions))
-        return [GroupId(int(each)) for each in names if each.isascii() and each.isdigit()]
+        return [RaftGroupId(int(each)) for each in names if each.isascii() and each.isdigit()]
 
-    async def empty_partition(self, group: GroupId) -> int:
+    async def empty_partition(self, group: RaftGroupId) -> int:
         """Remove the objects of a partition, and return their number."""
         names = await self._storage.names_in(partition_folder(self._cluster_id, group))
         await self._storage.delete(names)
         return len(names)
 
-    async def remove_partition(self, group: GroupId) -> None:
+    async def remove_partition(self, group: RaftGroupId) -> None:
         await self._storage.delete([f"{self._partitions}/{group}"])
 
     async def _keys_of(self, node: NodeId, token: str | None) -> list[object] | None:

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 BURST: Final = 64
 """A node that has made no small uploads for a long time may make this many at once."""
@@ -19,9 +19,9 @@ class SmallUploads:
         self._turn_s = _INTERVALS_PER_TURN * retention_interval_s
         self._turns = float(BURST)
         self._counted_s = now_s
-        self._waiting: list[GroupId] = []
+        self._waiting: list[RaftGroupId] = []
 
-    def take_turns(self, wanting: Sequence[GroupId], now_s: float) -> Sequence[GroupId]:
+    def take_turns(self, wanting: Sequence[RaftGroupId], now_s: float) -> Sequence[RaftGroupId]:
         """Those of ``wanting`` that may upload now. The others keep their place while they ask in
         every call."""
         self._turns = min(self._turns + (now_s - self._counted_s) / self._turn_s, BURST)

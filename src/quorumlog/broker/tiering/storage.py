@@ -9,7 +9,7 @@ from quorumlog.errors import ConfigError
 from quorumlog.ports import Bucket
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import for_each
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -63,7 +63,7 @@ class ObjectStorage:
         self.uploaded_bytes = self.downloaded_bytes = self.failures = 0
         self.failure = ""
         self.check_may_change: Callable[[], Awaitable[None]] = _allow
-        self.on_lost: Callable[[GroupId], None] = lambda group: None
+        self.on_lost: Callable[[RaftGroupId], None] = lambda group: None
         self._downloads = asyncio.Semaphore(_MAX_DOWNLOADS)
         self._logged_s = -_LOG_INTERVAL_S
 

@@ -117,10 +117,10 @@ def _object_storage_option(text: str) -> "Callable[[Callable[..., Any]], Callabl
 def _buckets() -> "Iterator[Callable[[str], Bucket]]":
     """A function that opens the bucket of nodes at a location, once."""
     from quorumlog.net.buckets.locations import open_bucket
-    from quorumlog.runtime.system import SystemDisk, ThreadWorker
+    from quorumlog.runtime.system import SystemDisk, ThreadExecutor
 
-    with closing(ThreadWorker(_THREADS)) as worker:
-        yield cache(lambda it: open_bucket("--object-storage", it, SystemDisk(), worker))
+    with closing(ThreadExecutor(_THREADS)) as executor:
+        yield cache(lambda it: open_bucket("--object-storage", it, SystemDisk(), executor))
 
 
 @contextmanager
@@ -147,7 +147,7 @@ def _resolved_bucket(location: str | None) -> str | None:
 def _opened(location: str, timeout_s: float, *, creates: bool = False) -> "Iterator[Archive]":
     from quorumlog.backups.cluster.archive import Archive
     from quorumlog.net.buckets.locations import is_cloud, open_bucket, resolved_location
-    from quorumlog.runtime.system import SystemDisk, ThreadWorker
+    from quorumlog.runtime.system import SystemDisk, ThreadExecutor
 
     location, disk = resolved_location("LOCATION", location), SystemDisk()
     if not is_cloud(location) and not os.path.isdir(location):
@@ -155,8 +155,8 @@ def _opened(location: str, timeout_s: float, *, creates: bool = False) -> "Itera
         if not creates or os.path.exists(location) or not os.path.isdir(os.path.dirname(location)):
             raise ConfigError(f"{location} is not a folder: check the path, or create or mount it")
         disk.make_directory(location)
-    with closing(ThreadWorker(_THREADS)) as worker:
-        yield Archive(open_bucket("LOCATION", location, disk, worker), location, timeout_s)
+    with closing(ThreadExecutor(_THREADS)) as executor:
+        yield Archive(open_bucket("LOCATION", location, disk, executor), location, timeout_s)
 
 
 def _document(manifest: "Manifest") -> dict[str, Any]:

@@ -19,7 +19,7 @@ from quorumlog.kafka.wire.messages.offset_fetch import (
 from quorumlog.permissions.rules import DESCRIBE, READ
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.topic_id import ANY_TOPIC
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 _Results = dict[str, dict[int, OffsetFetchResponsePartition]]
 
@@ -55,7 +55,7 @@ async def _check_missing(call: Call, positions: Positions, missing: set[tuple[st
     for source in await positions.sources():
         if (source.topic, source.partition) in missing and (
             source.number >= metadata.next_group
-            or metadata.group(GroupId(source.number)) is not None
+            or metadata.group(RaftGroupId(source.number)) is not None
         ):
             raise Unavailable(f"this node does not know partition {source} yet")
 

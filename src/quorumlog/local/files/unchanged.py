@@ -14,7 +14,7 @@ from quorumlog.protocol import shared_directory as shared
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.runtime.memory_disk import MemoryDisk
 from quorumlog.runtime.system import SystemDisk
-from quorumlog.types import METADATA_GROUP, GroupId
+from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 
 class UnchangedDirectory:
@@ -67,7 +67,7 @@ class UnchangedDirectory:
                 self._synced.add(path)
             return file.read_at(position, size_bytes)
 
-    def open(self, group: GroupId) -> KeyStore:
+    def open(self, group: RaftGroupId) -> KeyStore:
         original = SqliteKeyStores(f"{self._path}/{KEY_INDEXES}").path_of(group)
         try:
             self._copies = self._copies or TemporaryDirectory(
@@ -81,13 +81,13 @@ class UnchangedDirectory:
             return MemoryKeyStore()  # the node builds it from the log
         return copies.open(group)
 
-    def sizes(self) -> Mapping[GroupId, int]:
+    def sizes(self) -> Mapping[RaftGroupId, int]:
         return {}
 
-    def stored(self) -> Sequence[GroupId]:
+    def stored(self) -> Sequence[RaftGroupId]:
         return ()
 
-    def remove(self, group: GroupId) -> None:
+    def remove(self, group: RaftGroupId) -> None:
         """All copies are removed by :meth:`close`."""
 
     def close(self) -> None:

@@ -83,9 +83,9 @@ async def _start_writer(path: str, stack: AsyncExitStack) -> OpenNode:
     _check_root_is_owner(path)
     if disk.is_locked(f"{path}/{LOCK_NAME}"):
         await _stop_moved_nodes()  # one of them may have the lock under its old path
-    workers, capacity = node_thread().workers(), PartitionCapacity(descriptor_limit())
+    executors, capacity = node_thread().executors(), PartitionCapacity(descriptor_limit())
     key_stores = ExclusiveKeyStores(disk)
-    machine = Machine(disk, SystemClock(), workers, key_stores, random.Random(), capacity)
+    machine = Machine(disk, SystemClock(), executors, key_stores, random.Random(), capacity)
     node = LocalNode(_config_of(path), machine, on_sleep=disk.give_back)
     stack.push_async_callback(node.close)
     try:
@@ -113,8 +113,8 @@ async def _start_reader(path: str, stack: AsyncExitStack) -> OpenNode:
         raise _in_use(path)
     directory = stack.enter_context(closing(UnchangedDirectory(path)))
     config = replace(_config_of(path), disk_reserve_bytes=0, scrub_bytes_s=0, audit_log="")
-    workers = node_thread().workers()
-    machine = Machine(directory.disk(), SystemClock(), workers, directory, random.Random())
+    executors = node_thread().executors()
+    machine = Machine(directory.disk(), SystemClock(), executors, directory, random.Random())
     node = LocalNode(config, machine, is_read_only=True)
     stack.push_async_callback(node.close)
     try:

@@ -19,7 +19,7 @@ from quorumlog.errors import WrongContext
 from quorumlog.local.files.own_files import InheritingDisk
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.system import SystemFile, SystemLock, descriptor_limit
-from quorumlog.types import Buffer, GroupId
+from quorumlog.types import Buffer, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
@@ -124,7 +124,7 @@ class ExclusiveDisk:
                 "first call in the worker, or connect without exclusive=1"
             )
         self.path = path
-        self.indexes: dict[GroupId, _Index] = {}
+        self.indexes: dict[RaftGroupId, _Index] = {}
         self._real = real = InheritingDisk(path)
         self._files: set[_File] = set()
         self._locks: list[_Lock] = []
@@ -407,7 +407,7 @@ class ExclusiveKeyStores(SqliteKeyStores):
         super().__init__(f"{disk.path}/{KEY_INDEXES}")
         self._disk = disk
 
-    def open(self, group: GroupId) -> "SqliteKeyStore":
+    def open(self, group: RaftGroupId) -> "SqliteKeyStore":
         self._disk.check()
         self._directory.mkdir(exist_ok=True)
         with _process.no_fork:
@@ -415,12 +415,12 @@ class ExclusiveKeyStores(SqliteKeyStores):
             index = self._disk.indexes[group] = _Index(self._disk, str(self.path_of(group)))
         return index.store
 
-    def remove(self, group: GroupId) -> None:
+    def remove(self, group: RaftGroupId) -> None:
         self._disk.check()
         self._close(group)
         super().remove(group)
 
-    def _close(self, group: GroupId) -> None:
+    def _close(self, group: RaftGroupId) -> None:
         index = self._disk.indexes.pop(group, None)
         if index is not None:
             index.close()

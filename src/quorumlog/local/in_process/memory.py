@@ -15,11 +15,11 @@ from quorumlog.local.in_process.node_thread import in_node_thread, node_thread, 
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.log.key_index.store import MemoryKeyStore
 from quorumlog.node.config import NodeConfig
-from quorumlog.node.core import Machine, Workers
+from quorumlog.node.core import Executors, Machine
 from quorumlog.runtime.affinity import at_fork, forks
 from quorumlog.runtime.memory_disk import MemoryDisk
-from quorumlog.runtime.system import SystemClock, ThreadWorker
-from quorumlog.types import GroupId
+from quorumlog.runtime.system import SystemClock, ThreadExecutor
+from quorumlog.types import RaftGroupId
 
 T = TypeVar("T")
 
@@ -48,10 +48,10 @@ class _Data:
             # A thread of the parent may have been in the middle of a write.
             self._forks = forks()
             self._disk, self._key_stores = MemoryDisk(), MemoryKeyStores()
-        at_once = InlineWorker()
-        compaction = ThreadWorker(1)  # it sleeps to keep its rate
-        workers = Workers(at_once, at_once, at_once, compaction)
-        machine = Machine(self._disk, SystemClock(), workers, self._key_stores, random.Random())
+        at_once = InlineExecutor()
+        compaction = ThreadExecutor(1)  # it sleeps to keep its rate
+        executors = Executors(at_once, at_once, at_once, compaction)
+        machine = Machine(self._disk, SystemClock(), executors, self._key_stores, random.Random())
         node = LocalNode(NodeConfig(**SETTINGS), machine)
         stack.push_async_callback(node.close)
         await node.start()
@@ -109,7 +109,7 @@ async def _serve_named(data: _Data, link: ClientLink) -> None:
     await in_node_thread(serve_shared(data, data.start_node, link, asyncio.get_running_loop()))
 
 
-class InlineWorker:
+class InlineExecutor:
     """For a disk that never blocks."""
 
     def run(self, function: Callable[[], T]) -> Awaitable[T]:
@@ -125,16 +125,16 @@ class MemoryKeyStores:
     """Implements :class:`~quorumlog.broker.reconcilers.key_indexes.KeyStores`."""
 
     def __init__(self) -> None:
-        self._stores: dict[GroupId, MemoryKeyStore] = {}
+        self._stores: dict[RaftGroupId, MemoryKeyStore] = {}
 
-    def open(self, group: GroupId) -> MemoryKeyStore:
+    def open(self, group: RaftGroupId) -> MemoryKeyStore:
         return self._stores.setdefault(group, MemoryKeyStore())
 
-    def sizes(self) -> Mapping[GroupId, int]:
+    def sizes(self) -> Mapping[RaftGroupId, int]:
         return {}
 
-    def stored(self) -> Sequence[GroupId]:
+    def stored(self) -> Sequence[RaftGroupId]:
         return sorted(self._stores)
 
-    def remove(self, group: GroupId) -> None:
+    def remove(self, group: RaftGroupId) -> None:
         self._stores.pop(group, None)

@@ -14,19 +14,19 @@ from typing import Any, Final
 from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink
 from quorumlog.local.in_process.hosting import InProcessNode, OpenNode
-from quorumlog.local.node.worker_share import OrderedShare, WorkerShare
-from quorumlog.node.core import Workers, new_threads
+from quorumlog.local.node.executor_share import ExecutorShare, OrderedShare
+from quorumlog.node.core import Executors, new_threads
 from quorumlog.runtime.affinity import at_fork, check_threads, is_subinterpreter
 from quorumlog.runtime.background_loop import close_in_subinterpreter
 from quorumlog.runtime.loop_thread import LoopThread
 
 _BUSY_NODES: Final = 8
 """The number of nodes that can build a key index at once, and the number that can compact. Both can
-take hours, and a node can neither open nor close without these workers."""
+take hours, and a node can neither open nor close without these executors."""
 
 
 class NodeThread(LoopThread):
-    """An event loop in a daemon thread, and the workers of its nodes. It lasts as long as the
+    """An event loop in a daemon thread, and the executors of its nodes. It lasts as long as the
     process, and sleeps while no node has work.
 
     Attributes:
@@ -38,15 +38,15 @@ class NodeThread(LoopThread):
     def __init__(self) -> None:
         self.nodes: dict[object, InProcessNode] = {}
         # They must outlast the functions of `atexit`, which may use a client or close it.
-        self._workers = new_threads(nodes=_BUSY_NODES, closes_at_exit=False)
+        self._executors = new_threads(nodes=_BUSY_NODES, closes_at_exit=False)
         super().__init__(shares_clock=False, name="quorumlog-node")
 
-    def workers(self) -> Workers:
-        """Return the workers of one node, which closes them."""
-        disk, hard_state, key_index, compaction = self._workers
-        return Workers(
-            WorkerShare(disk),
-            WorkerShare(hard_state),
+    def executors(self) -> Executors:
+        """Return the executors of one node, which closes them."""
+        disk, hard_state, key_index, compaction = self._executors
+        return Executors(
+            ExecutorShare(disk),
+            ExecutorShare(hard_state),
             OrderedShare(key_index),
             OrderedShare(compaction),
         )
@@ -54,8 +54,8 @@ class NodeThread(LoopThread):
     def close(self) -> None:
         """Stop all nodes, and end all threads."""
         self.end(self._stop_nodes())
-        for worker in self._workers:
-            worker.close()
+        for executor in self._executors:
+            executor.close()
 
     async def _stop_nodes(self) -> None:
         await asyncio.gather(*(node.stop() for node in self.nodes.values()))

@@ -13,7 +13,7 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import OutcomeUnknown, StorageError, Unavailable
 from quorumlog.node.core import NodeCore
 from quorumlog.protocol.topic_config import DELETE
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 TURNS_S: Final = 2.0
 """No turn begins after this time. The next program continues the work. A pass of compaction that
@@ -23,7 +23,7 @@ _PAUSE_S: Final = 0.002
 """Between two turns, the logs seal their segments, and commit the commands of the last turn."""
 
 
-async def do_due_work(core: NodeCore, visited: Sequence[GroupId]) -> None:
+async def do_due_work(core: NodeCore, visited: Sequence[RaftGroupId]) -> None:
     """Open the ``visited`` partitions, and make turns until nothing is due in any open one."""
     loop, controller = asyncio.get_running_loop(), core.controller
     deadline_s = loop.time() + TURNS_S
@@ -37,7 +37,7 @@ async def do_due_work(core: NodeCore, visited: Sequence[GroupId]) -> None:
 
 def partitions_to_visit(
     metadata: MetadataState, *, since_ms: int, now_ms: int, interval_ms: int
-) -> list[GroupId]:
+) -> list[RaftGroupId]:
     """One partition with retention or compaction for each interval that has begun since the last
     run. They take turns. So a script that runs often visits at most one, however many there are,
     and a daily one visits them all."""

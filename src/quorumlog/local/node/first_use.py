@@ -16,7 +16,7 @@ from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 OPEN_ALL_AFTER_S: Final = 5.0
 """A node that runs for this time is not that of a script, and does all periodic work."""
@@ -101,5 +101,5 @@ class FirstUse:
             self._is_deferring = False
 
 
-def _groups_of(topics: Iterable[Topic]) -> list[GroupId]:
+def _groups_of(topics: Iterable[Topic]) -> list[RaftGroupId]:
     return [partition.group for topic in topics for partition in topic.partitions]

@@ -16,10 +16,10 @@ from quorumlog.broker.metadata.levels import NEWEST, parse_level
 from quorumlog.broker.metadata.model import LOCAL_ADDRESS
 from quorumlog.errors import OwnedByNode, QuorumlogError, Unavailable
 from quorumlog.local.node.due_work import do_due_work, partitions_to_visit
+from quorumlog.local.node.executor_share import ExecutorShare
 from quorumlog.local.node.first_use import FirstUse
 from quorumlog.local.node.idle import Sleeper
 from quorumlog.local.node.last_run import LastRun, load_last_run, save_last_run
-from quorumlog.local.node.worker_share import WorkerShare
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import Machine, NodeCore, failure_of, load_keys, replication_config
 from quorumlog.node.identity import Seat
@@ -28,7 +28,7 @@ from quorumlog.ports import Member, MemberState
 from quorumlog.protocol.releases import Level
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
-from quorumlog.runtime.system import ThreadWorker
+from quorumlog.runtime.system import ThreadExecutor
 from quorumlog.types import NodeId
 
 if TYPE_CHECKING:
@@ -132,9 +132,9 @@ class LocalNode:
         keys = load_keys(config)
         data = self._data = DataDirectory.open(machine.disk, config.data_dir, "", self._new_id)
         stack.callback(data.release)
-        for worker in machine.workers:
-            if isinstance(worker, ThreadWorker | WorkerShare):
-                stack.callback(worker.close)  # its writes end before the lock does
+        for executor in machine.executors:
+            if isinstance(executor, ThreadExecutor | ExecutorShare):
+                stack.callback(executor.close)  # its writes end before the lock does
         self._form_cluster()
         identity = data.identity
         self._name = config.name or f"node-{identity.node_id[:8]}"
@@ -160,7 +160,7 @@ class LocalNode:
             require_level=self._require_level,
         )
         controller = self.core.controller
-        audit = AuditLog((config.audit_log, machine.workers.disk) if config.audit_log else None)
+        audit = AuditLog((config.audit_log, machine.executors.disk) if config.audit_log else None)
         await audit.open()
         stack.push_async_callback(audit.close)
         gate = Gate(controller.metadata, audit=audit)

@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 from typing import Final, TypeVar
 
 from quorumlog.errors import Unavailable
-from quorumlog.ports import Bucket, Disk, File, StoredObject, Worker, transfer_limit_s
+from quorumlog.ports import Bucket, Disk, Executor, File, StoredObject, transfer_limit_s
 
 T = TypeVar("T")
 
@@ -24,10 +24,10 @@ class FolderBucket:
     """Implements :class:`~quorumlog.ports.Bucket`. The folder must exist: a mount that is missing
     is a failure, and not an empty bucket."""
 
-    def __init__(self, root: str, disk: Disk, worker: Worker) -> None:
+    def __init__(self, root: str, disk: Disk, executor: Executor) -> None:
         self._root = root
         self._disk = disk
-        self._worker = worker
+        self._executor = executor
 
     async def put(self, name: str, data: bytes) -> None:
         def write() -> None:
@@ -134,7 +134,7 @@ class FolderBucket:
 
         try:
             async with asyncio.timeout(limit_s):
-                return await self._worker.run(in_folder)
+                return await self._executor.run(in_folder)
         except OSError as error:
             cause = error.strerror or str(error) or f"no answer in {limit_s:g} s"
             raise Unavailable(f"cannot {verb} {self._path(name)}: {cause}") from error

@@ -5,7 +5,7 @@ from urllib.parse import unquote, urlsplit
 
 from quorumlog.errors import ConfigError
 from quorumlog.net.buckets.folder import FolderBucket
-from quorumlog.ports import Bucket, Disk, Worker
+from quorumlog.ports import Bucket, Disk, Executor
 from quorumlog.runtime.system import absolute_path
 
 _CLOUD_SCHEMES: Final = ("s3", "gs", "az", "abfs", "abfss")
@@ -45,16 +45,16 @@ def resolved_location(name: str, location: str) -> str:
     return f"{url.scheme}://{url.netloc}{url.path.rstrip('/')}"
 
 
-def open_bucket(name: str, location: str, disk: Disk, worker: Worker) -> Bucket:
+def open_bucket(name: str, location: str, disk: Disk, executor: Executor) -> Bucket:
     """Return the bucket at ``location``, without a request to it. Only a folder uses ``disk`` and
-    ``worker``.
+    ``executor``.
 
     Raises:
         ConfigError: as :func:`resolved_location`, or the library is not installed.
     """
     location = resolved_location(name, location)
     if not is_cloud(location):
-        return FolderBucket(location, disk, worker)
+        return FolderBucket(location, disk, executor)
     try:
         from quorumlog.net.buckets.cloud import CloudBucket
     except ImportError as error:

@@ -11,7 +11,7 @@ from quorumlog.node.metrics import families as f
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.metrics import OTHER, Labels, Samples
 from quorumlog.runtime.time_slices import TimeSlices
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 CHECKPOINTS_PER_SCRAPE: Final = 5000
 """When a scrape has measured this number, it begins no further partition."""
@@ -25,7 +25,7 @@ class CheckpointLagMetrics:
         self._host = host
         self._metadata = metadata
         self._max_names = max_names
-        self._lags: dict[GroupId, list[tuple[Labels, int, float]]] = {}
+        self._lags: dict[RaftGroupId, list[tuple[Labels, int, float]]] = {}
         """In records and seconds. The partition whose turn is next comes first."""
 
     async def collect(self, samples: Samples, slices: TimeSlices) -> None:
@@ -44,7 +44,7 @@ class CheckpointLagMetrics:
             await slices.pause_if_due()
         await self._write(samples, slices)
 
-    async def _led(self, slices: TimeSlices) -> dict[GroupId, tuple[str, PartitionMachine]]:
+    async def _led(self, slices: TimeSlices) -> dict[RaftGroupId, tuple[str, PartitionMachine]]:
         """The partitions that have checkpoints, with their topics."""
         led = {}
         for group, replica in self._host.replicas.copy().items():
@@ -57,7 +57,7 @@ class CheckpointLagMetrics:
         return led
 
     async def _measure(
-        self, group: GroupId, topic: str, machine: PartitionMachine
+        self, group: RaftGroupId, topic: str, machine: PartitionMachine
     ) -> list[tuple[Labels, int, float]]:
         offsets = machine.client_state.checkpoints_of_clients
         backlogs = await backlogs_here(self._host, [(group, each) for each in offsets.values()])

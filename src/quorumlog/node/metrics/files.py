@@ -10,33 +10,33 @@ from pathlib import Path
 from typing import Final
 
 from quorumlog.node.metrics import families as f
-from quorumlog.ports import Disk, Worker
+from quorumlog.ports import Disk, Executor
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.metrics import Samples
 from quorumlog.runtime.system import descriptor_limit, has_free_descriptor
 from quorumlog.runtime.time_slices import TimeSlices
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 TIMEOUT_S: Final = 2.0
 
 
 class FileMetrics:
-    """Uses at most one thread of ``worker``, however long the disk hangs."""
+    """Uses at most one thread of ``executor``, however long the disk hangs."""
 
     def __init__(
         self,
         host: GroupHost,
         disk: Disk,
         directory: str,
-        worker: Worker,
-        labels: Callable[[], Mapping[GroupId, str]],
+        executor: Executor,
+        labels: Callable[[], Mapping[RaftGroupId, str]],
     ) -> None:
         """``labels`` returns the label of the topic of each replica."""
         self._host = host
         self._disk = disk
         self._directory = directory
-        self._worker = worker
+        self._executor = executor
         self._labels = labels
         self._reading: asyncio.Future[Samples] | None = None
 
@@ -44,14 +44,16 @@ class FileMetrics:
         """Raises TimeoutError, OSError."""
         if self._reading is None or self._reading.done():
             read = partial(self._read, self._host.replicas.copy(), self._labels())
-            self._reading = asyncio.ensure_future(self._worker.run(read))
+            self._reading = asyncio.ensure_future(self._executor.run(read))
             # After a timeout, no scrape may be left to retrieve the error.
             self._reading.add_done_callback(lambda done: done.cancelled() or done.exception())
         if not (await asyncio.wait([self._reading], timeout=TIMEOUT_S))[0]:
             raise TimeoutError(f"the disk has not responded within {TIMEOUT_S:g} s")
         samples.update(self._reading.result())
 
-    def _read(self, replicas: Mapping[GroupId, Replica], labels: Mapping[GroupId, str]) -> Samples:
+    def _read(
+        self, replicas: Mapping[RaftGroupId, Replica], labels: Mapping[RaftGroupId, str]
+    ) -> Samples:
         samples, sizes = Samples(), Counter[str]()
         for group, label in labels.items():
             if group in replicas:

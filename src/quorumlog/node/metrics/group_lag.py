@@ -24,7 +24,7 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.metrics import OTHER, Samples
 from quorumlog.runtime.time_slices import TimeSlices
 from quorumlog.tables.state import TableState
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 POSITIONS_PER_SCRAPE: Final = 5000
 """When a scrape has read this number of positions and other keys, it begins no further group."""
@@ -95,8 +95,8 @@ class GroupLagMetrics:
         self._tables = tables
         self._ask_peer = ask_peer
         self._max_names = max_names
-        self._lags: dict[GroupId, list[_Lag]] = {}
-        self._due_s: dict[GroupId, float] = {}
+        self._lags: dict[RaftGroupId, list[_Lag]] = {}
+        self._due_s: dict[RaftGroupId, float] = {}
         """When each table was last measured, or else first seen. The oldest comes first."""
 
     async def collect(self, samples: Samples, slices: TimeSlices) -> None:
@@ -112,7 +112,7 @@ class GroupLagMetrics:
         samples.set(f.LAG_AGE, now_s - next(iter(self._due_s.values()), now_s))
         await self._write(samples, slices)
 
-    async def _led_tables(self, slices: TimeSlices) -> dict[GroupId, _Table]:
+    async def _led_tables(self, slices: TimeSlices) -> dict[RaftGroupId, _Table]:
         tables = {}
         for group in list(self._host.replicas):
             await slices.pause_if_due()
@@ -129,10 +129,10 @@ class GroupLagMetrics:
         return tables
 
     async def _measure(
-        self, tables: Mapping[GroupId, _Table], slices: TimeSlices
-    ) -> dict[GroupId, list[_Lag]]:
+        self, tables: Mapping[RaftGroupId, _Table], slices: TimeSlices
+    ) -> dict[RaftGroupId, list[_Lag]]:
         """Measure the first of ``tables``, as many as one scrape may."""
-        measured: dict[GroupId, list[_Lag]] = {}
+        measured: dict[RaftGroupId, list[_Lag]] = {}
         questions: list[_Question] = []
         other_keys = 0
         for group, table in tables.items():
@@ -200,7 +200,7 @@ class GroupLagMetrics:
                 tasks.create_task(ask(node, list(positions)))
         return backlogs
 
-    def _possible_leaders(self, group: GroupId) -> Sequence[NodeId]:
+    def _possible_leaders(self, group: RaftGroupId) -> Sequence[NodeId]:
         replica = self._host.replicas.get(group)
         if replica is not None and replica.takes_part and replica.core.leader_id is not None:
             return (replica.core.leader_id,)

@@ -65,7 +65,7 @@ class NodeMetrics:
         certificates: "NodeCertificates | None" = None,
     ) -> None:
         host, controller, tables = core.host, core.controller, core.broker.tables
-        disk, worker, clock = machine.disk, machine.workers.disk, machine.clock
+        disk, executor, clock = machine.disk, machine.executors.disk, machine.clock
         self.http: HttpServer | None = None
         self.tenants: Tenants | None = None
         self._storage, self._max_names = core.broker.storage, config.metrics_max_names
@@ -81,7 +81,7 @@ class NodeMetrics:
         limit = config.metrics_max_names
         partitions = PartitionMetrics(host, controller, tables, limit)
         groups = GroupLagMetrics(host, controller.metadata, tables, calls.backlogs, limit)
-        files = FileMetrics(host, disk, config.data_dir, worker, lambda: partitions.labels)
+        files = FileMetrics(host, disk, config.data_dir, executor, lambda: partitions.labels)
         self.scraper = Scraper(
             {
                 "node": self._collect,

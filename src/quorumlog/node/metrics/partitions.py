@@ -21,7 +21,7 @@ from quorumlog.replication.replica import Replica
 from quorumlog.runtime.metrics import NameLimit, Samples
 from quorumlog.runtime.time_slices import TimeSlices
 from quorumlog.tables.server import TableServer
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 INTERNAL: Final = "(internal)"
 """The label of the tables of groups, queues, deduplication and outboxes."""
@@ -47,7 +47,7 @@ class PartitionMetrics:
     def __init__(
         self, host: GroupHost, controller: Controller, tables: NodeTables, max_names: int
     ) -> None:
-        self.labels: dict[GroupId, str] = {}
+        self.labels: dict[RaftGroupId, str] = {}
         self._host = host
         self._controller = controller
         self._metadata = controller.metadata
@@ -58,7 +58,7 @@ class PartitionMetrics:
 
     async def collect(self, samples: Samples, slices: TimeSlices) -> None:
         sums, nodes = _Sums(), count_active(self._metadata.nodes())
-        labels: dict[GroupId, str] = {}
+        labels: dict[RaftGroupId, str] = {}
         for group, replica in self._host.replicas.copy().items():
             await slices.pause_if_due()
             machine = replica.state_machine

@@ -33,7 +33,7 @@ from quorumlog.node.workers.messages import REPORT_INTERVAL_S, Assignment, Other
 from quorumlog.ports import Disk
 from quorumlog.protocol.workers import id_prefix, is_part_of, number_of
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.system import SystemClock, ThreadWorker
+from quorumlog.runtime.system import SystemClock, ThreadExecutor
 from quorumlog.types import NodeId
 
 _PR_SET_PDEATHSIG: Final = 1
@@ -89,7 +89,7 @@ class FirstWorker(WorkerNode):
     """Has the addresses of the node, so its health and its metrics are those of all workers."""
 
     async def _hold_directory(
-        self, stack: AsyncExitStack, disk: Disk, threads: list[ThreadWorker]
+        self, stack: AsyncExitStack, disk: Disk, threads: list[ThreadExecutor]
     ) -> DataDirectory:
         """Unlike a node in a program, it may use a directory that has further workers."""
         return await hold_directory(stack, disk, threads, self.config.data_dir)
@@ -128,7 +128,7 @@ class FirstWorker(WorkerNode):
 
 class FurtherWorker(WorkerNode):
     async def _hold_directory(
-        self, stack: AsyncExitStack, disk: Disk, threads: list[ThreadWorker]
+        self, stack: AsyncExitStack, disk: Disk, threads: list[ThreadExecutor]
     ) -> DataDirectory:
         prefix = id_prefix(self._assignment.machine, self._assignment.number)
         return await hold_directory(

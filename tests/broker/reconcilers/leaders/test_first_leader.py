@@ -10,7 +10,7 @@ import pytest
 from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.broker.reconcilers import local_replicas
 from quorumlog.broker.reconcilers.leaders import first_elections
-from sim.worker import WorkerSpeed
+from sim.executor import ExecutorSpeed
 from support.moving_cluster import SETTINGS, MovingCluster
 from support.thorough import times
 
@@ -43,7 +43,7 @@ def test_preferred_leaders_win_the_first_terms_although_one_node_opens_partition
 
     async def scenario(cluster: MovingCluster) -> None:
         await cluster.start("n1", "n2", "n3")
-        cluster.nodes["n2"]._worker.speed = WorkerSpeed(0.04, 0.04)
+        cluster.nodes["n2"]._executor.speed = ExecutorSpeed(0.04, 0.04)
         create = pb.CreateTopic(name="new", partitions=36, replicas=3, candidates=cluster.names)
         await cluster.order(pb.Command(create_topic=create))
         for partition in cluster.metadata.topic("new").partitions:

@@ -15,7 +15,7 @@ from quorumlog.broker.reconcilers.leaders.leader_balance import (
 from quorumlog.errors import DiskFull
 from quorumlog.ports import Member, MemberState
 from quorumlog.replication.core.members import Members
-from quorumlog.types import GroupId, Index, NodeId
+from quorumlog.types import Index, NodeId, RaftGroupId
 
 ME, OTHER, THIRD = NodeId("me"), NodeId("other"), NodeId("third")
 NODES = (ME, OTHER, THIRD)
@@ -30,7 +30,7 @@ class Progress:
 class Replica:
     """The parts of a replica that the reconciler uses."""
 
-    def __init__(self, group: GroupId) -> None:
+    def __init__(self, group: RaftGroupId) -> None:
         self.group = group
         self.serving = True
         self.transferring = False
@@ -74,8 +74,8 @@ class Replica:
 class World:
     """The host, the metadata, the membership and the clock of one node in one object."""
 
-    replicas: dict[GroupId, Replica] = field(default_factory=dict)
-    partitions: dict[GroupId, PartitionInfo] = field(default_factory=dict)
+    replicas: dict[RaftGroupId, Replica] = field(default_factory=dict)
+    partitions: dict[RaftGroupId, PartitionInfo] = field(default_factory=dict)
     infos: dict[NodeId, NodeInfo] = field(
         default_factory=lambda: {node: NodeInfo(node, node, f"{node}:1", "0") for node in NODES}
     )
@@ -90,7 +90,7 @@ class World:
 
     def add(self, number: int, preferred: NodeId = OTHER) -> Replica:
         """A group that this node leads."""
-        group = GroupId(number)
+        group = RaftGroupId(number)
         others = tuple(node for node in NODES if node != preferred)
         self.partitions[group] = PartitionInfo(number, group, (preferred, *others))
         self.replicas[group] = Replica(group)
@@ -108,7 +108,7 @@ class World:
     def nodes(self) -> list[NodeInfo]:
         return list(self.infos.values())
 
-    def group(self, group: GroupId) -> PartitionInfo | None:
+    def group(self, group: RaftGroupId) -> PartitionInfo | None:
         return self.partitions.get(group)
 
     def members(self) -> list[Member]:

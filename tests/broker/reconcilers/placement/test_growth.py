@@ -18,7 +18,7 @@ from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.status.gossip_view import INELIGIBLE_TAG
 from quorumlog.ports import Space
 from quorumlog.protocol.names import LOCKS_TABLE, dead_letter_topic
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 from support.metadata_leader import MetadataLeader, wait
 
 A, B, C, D, E = map(NodeId, "abcde")
@@ -48,7 +48,7 @@ class World(MetadataLeader):
             clock=self.clock,
         )
 
-    async def led_groups(self, groups: Sequence[GroupId], nodes: Sequence[NodeId]) -> LedGroups:
+    async def led_groups(self, groups: Sequence[RaftGroupId], nodes: Sequence[NodeId]) -> LedGroups:
         return dict.fromkeys(group for group in groups if group in self.leaderless)
 
     async def propose(self, command: pb.Command) -> pb.Result:

@@ -16,7 +16,7 @@ import pytest
 from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.broker.metadata.model import MembershipStatus
 from quorumlog.log.format.batch import Kind
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 from sim.node import SimNode
 from support.moving_cluster import MovingCluster
 from support.thorough import share
@@ -38,7 +38,7 @@ class Steps:
         self._strike = strike
         self._cluster = cluster
         self._group = cluster.group
-        self._counted: dict[GroupId, tuple[int, int]] = {}
+        self._counted: dict[RaftGroupId, tuple[int, int]] = {}
         self._seen = self._look()
         cluster.after_turn = self._after_turn
 
@@ -48,14 +48,14 @@ class Steps:
             count(group) for group in groups for count in (self._committed, self._appended)
         )
 
-    def _committed(self, group: GroupId) -> int:
+    def _committed(self, group: RaftGroupId) -> int:
         found = self._cluster.checker.history(group).committed
         counted, count = self._counted.get(group, (0, 0))
         count += sum(each.header.kind in (Kind.COMMAND, Kind.CONFIG) for each in found[counted:])
         self._counted[group] = len(found), count
         return count
 
-    def _appended(self, group: GroupId) -> int:
+    def _appended(self, group: RaftGroupId) -> int:
         leader = self._cluster.leader(group)
         if leader is None:
             return 0

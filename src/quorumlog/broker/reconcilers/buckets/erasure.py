@@ -48,7 +48,7 @@ from quorumlog.protocol.topic_config import COMPACT, SCAVENGE
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import Tasks, for_each
-from quorumlog.types import GroupId, Index, Offset
+from quorumlog.types import Index, Offset, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -95,7 +95,7 @@ class ErasureContext:
     host: GroupHost
     metadata: MetadataState
     partitions: OpenPartitions
-    indexes: Mapping[GroupId, PartitionKeyIndex]
+    indexes: Mapping[RaftGroupId, PartitionKeyIndex]
     reader: BucketReader
     config: RetentionConfig
     tasks: Tasks
@@ -322,7 +322,7 @@ class _Leader:
             async with self._context.slot:
                 batches = await self._batches_from(deletions.next_index)
                 add = partial(deletions.add, batches, self._scavenged_to)
-                await self._context.host.worker.run(add)
+                await self._context.host.executor.run(add)
             self._progress_s = self._now_s()
 
     async def _batches_from(self, index: Index) -> Iterable[Batch]:
@@ -331,7 +331,7 @@ class _Leader:
         if catalog.has_records and index < catalog.recent[-1].next_index:
             return await self._reader.batches_from(catalog, index)
         read = partial(log.slice, max(index, log.start_index), _READ_BYTES)
-        return await self._context.host.worker.run(read)
+        return await self._context.host.executor.run(read)
 
     async def _are_members_clean(self, offset: Offset) -> bool:
         clean_point = await self._context.host.clean_points.of_members(self._replica)
@@ -366,16 +366,16 @@ class _Leader:
         return await index.may_have_deleted(ranges, deletions.next_index + 1)
 
     async def _rewrite(self, present: _Round, listed: ListedObject, is_elsewhere: bool) -> None:
-        config, worker = self._storage.config, self._context.host.worker
+        config, executor = self._storage.config, self._context.host.executor
         async with self._context.slot:
             batches = await self._reader.batches_of(listed)
-            remaining = await worker.run(partial(present.deletions.removed_from, batches))
+            remaining = await executor.run(partial(present.deletions.removed_from, batches))
             if remaining is None and not is_elsewhere:
                 return
             await self._prepare_writes()
             own = self._catalog._replace(folders=((0, self._folder),))
             attempt = self._writer.attempt
-            data, extent = await worker.run(
+            data, extent = await executor.run(
                 partial(
                     encode_object, remaining or batches, config.keys, config.block_bytes, attempt
                 )
@@ -418,7 +418,7 @@ class _Leader:
         ]
         attempt = self._writer.begin_attempt()
         replace = partial(catalog.replaced, self._folder, extents, attempt, catalog.first_number)
-        after, pages = await self._context.host.worker.run(replace)
+        after, pages = await self._context.host.executor.run(replace)
 
         async def store(name: str) -> None:
             await self._storage.put(name, encode_page(pages[name], self._storage.config.keys))

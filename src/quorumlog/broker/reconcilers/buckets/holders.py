@@ -13,7 +13,7 @@ from quorumlog.broker.tiering.registry import TOKEN_TAG, Registry
 from quorumlog.broker.tiering.storage import ObjectStorage
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 _CHECKED_S: Final = 60.0
 """For this time, a node counts as able to read what this one uploads."""
@@ -54,9 +54,9 @@ class Holders:
         self._storage = storage
         self._access = access
         self._checked: dict[NodeId, _Checked] = {}
-        self._hand_overs: dict[GroupId, _HandOver] = {}
+        self._hand_overs: dict[RaftGroupId, _HandOver] = {}
 
-    async def check(self, group: GroupId) -> None:
+    async def check(self, group: RaftGroupId) -> None:
         """Call this before writing objects of a partition.
 
         Raises:
@@ -76,7 +76,7 @@ class Holders:
                 await registry.check_node(node, names_of(self._metadata, [node]), token)
                 self._checked[node] = _Checked(token, now_s + _CHECKED_S)
 
-    def is_unfit(self, group: GroupId, node: NodeId) -> bool:
+    def is_unfit(self, group: RaftGroupId, node: NodeId) -> bool:
         """Whether ``node`` could not read the objects of ``group``."""
         exists = self._metadata.group(group) is not None
         return exists and self._access().is_unfit_for(self._metadata.topic_of(group), node)

@@ -35,7 +35,7 @@ from quorumlog.errors import ConfigError, StorageError, Unavailable
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -159,7 +159,7 @@ class BucketIdentity:
                     await asyncio.sleep(_POLL_S)
         return self._access
 
-    def has_newest_files(self, group: GroupId) -> bool:
+    def has_newest_files(self, group: RaftGroupId) -> bool:
         """Whether this node has the newest files of a partition of a deleted topic, among the
         running nodes that have the bucket."""
         kept = self.kept.get(group)
@@ -193,7 +193,7 @@ class BucketIdentity:
         newest = {name: times_ms[name] for name in newest_names(times_ms)}
         return replace(report, known_groups=catalogs.keys(), newest_objects=newest)
 
-    def _certain_catalogs(self) -> Iterator[tuple[GroupId, Catalog | None]]:
+    def _certain_catalogs(self) -> Iterator[tuple[RaftGroupId, Catalog | None]]:
         """That of a follower may list objects that have been removed since."""
         for group, replica in self._host.replicas.items():
             if group != METADATA_GROUP and replica.serving:
@@ -288,7 +288,7 @@ class BucketIdentity:
             return True
         return any(topic.config._is_tiered for topic in self._metadata.topics_with_records())
 
-    def _groups_with_objects_here(self) -> set[GroupId]:
+    def _groups_with_objects_here(self) -> set[RaftGroupId]:
         catalogs = {group: catalog_of(replica) for group, replica in self._host.replicas.items()}
         catalogs.update((group, kept.catalog) for group, kept in self.kept.loaded.items())
         return {group for group, each in catalogs.items() if each is not None and each.has_records}

@@ -21,7 +21,7 @@ from quorumlog.errors import Closed, LogFenced, NotLeader, Unavailable
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import METADATA_GROUP, GroupId
+from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -89,13 +89,13 @@ class ObjectCheck:
         self._reader = reader
         self._storage = reader.storage
         self._identity = identity
-        self._checked: dict[GroupId, _Checked] = {}
-        self._former: dict[GroupId, _Checked] = {}
+        self._checked: dict[RaftGroupId, _Checked] = {}
+        self._former: dict[RaftGroupId, _Checked] = {}
         """The partitions for which this node was responsible until recently."""
         self._missing_keys: set[str] = set()
         self._keys: dict[str, str] = {}
         self._listed_s = self._slow_s = self._lost_s = self._retry_s = 0.0
-        self._slow_group = GroupId(0)
+        self._slow_group = RaftGroupId(0)
         self._lost_turn = 0
         self._backoff = Backoff(_TICK_S, _SLOWEST_S)
         identity.keys_in_use = lambda: self._keys
@@ -105,7 +105,7 @@ class ObjectCheck:
         """The objects that this node has missed, and whose records are still needed."""
         return sum(1 for checked in self._checked.values() for _ in checked.still_lost())
 
-    async def check(self, group: GroupId, page: int) -> tuple[PageFindings, int | None]:
+    async def check(self, group: RaftGroupId, page: int) -> tuple[PageFindings, int | None]:
         """Check the first page of a partition from ``page`` on. Returns the findings, and the next
         page or None.
 
@@ -130,7 +130,7 @@ class ObjectCheck:
                 return found, page + 1 if page < checked.recent_page else None
         raise Unavailable("objects are being removed or replaced: try again")
 
-    async def _newest_catalog(self, group: GroupId) -> Catalog | None:
+    async def _newest_catalog(self, group: RaftGroupId) -> Catalog | None:
         kept = self._identity.kept.get(group)
         if kept is not None and self._identity.has_newest_files(group):
             return kept.catalog
@@ -143,7 +143,7 @@ class ObjectCheck:
             raise NotLeader("this node does not lead the partition") from error
         return catalog_of(replica)
 
-    def _record(self, group: GroupId, page: int, found: PageFindings) -> None:
+    def _record(self, group: RaftGroupId, page: int, found: PageFindings) -> None:
         checked = self._checked.get(group)
         if checked is None:
             return  # the next turn finds the partition, and checks all of it
@@ -161,7 +161,7 @@ class ObjectCheck:
         if found.missing_keys or not found.key_ends.keys() <= {"", *self._keys}:
             self._update_keys()
 
-    def _suspect(self, group: GroupId) -> None:
+    def _suspect(self, group: RaftGroupId) -> None:
         """A reader could not read an object."""
         checked = self._checked.get(group)
         if checked is not None and checked.quick_from is None and not checked.lost:
@@ -206,7 +206,7 @@ class ObjectCheck:
             if now_s < checked.seen_s + _REMEMBERED_S and self._may_have_objects(group)
         }
 
-    def _own_catalogs(self) -> Iterator[tuple[GroupId, int, Catalog]]:
+    def _own_catalogs(self) -> Iterator[tuple[RaftGroupId, int, Catalog]]:
         """The group, term and catalog of each partition with objects that this node checks."""
         for group, replica in self._host.replicas.items():
             catalog = catalog_of(replica)
@@ -217,7 +217,7 @@ class ObjectCheck:
             if catalog and catalog.has_records and self._identity.has_newest_files(group):
                 yield group, 0, catalog
 
-    def _may_have_objects(self, group: GroupId) -> bool:
+    def _may_have_objects(self, group: RaftGroupId) -> bool:
         replica = self._host.replicas.get(group)
         if replica is not None and (catalog := catalog_of(replica)) is not None:
             return catalog.has_records
@@ -280,7 +280,7 @@ class ObjectCheck:
         group = min(self._checked, key=lambda each: (each < self._slow_group, each))
         checked = self._checked[group]
         # First, so that a partition whose check fails does not stop that of the others.
-        self._slow_group = GroupId(group + 1)
+        self._slow_group = RaftGroupId(group + 1)
         found, next_page = await self.check(group, checked.slow_from)
         checked.slow_from = next_page or 0
         if next_page is not None:

@@ -21,7 +21,7 @@ from quorumlog.broker.status.safety import names_of
 from quorumlog.broker.tiering.catalog import cluster_of
 from quorumlog.broker.tiering.registry import Registry
 from quorumlog.broker.tiering.storage import ObjectStorage
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 NEWEST_OBJECTS: Final = 3
 """More than one, so that one lost object does not make the right bucket a wrong one."""
@@ -150,7 +150,7 @@ class Recognition:
 
     def _unknown_partition(self, reports: Collection[BucketReport]) -> str:
         """The name of a partition with local retention of which no report tells; or empty."""
-        known: set[GroupId] = set()
+        known: set[RaftGroupId] = set()
         for report in reports:
             known.update(report.known_groups)
         for topic in self._metadata.topics():
@@ -170,7 +170,7 @@ class Recognition:
         return _RIGHT if here > len(elsewhere) else self._differs_from(elsewhere)
 
 
-def report_of_older_node(token: str | None, groups: Collection[GroupId]) -> BucketReport:
+def report_of_older_node(token: str | None, groups: Collection[RaftGroupId]) -> BucketReport:
     """What a node of release 0.3 would report. It announces itself in any bucket that it has.
 
     Args:

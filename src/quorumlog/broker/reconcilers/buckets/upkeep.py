@@ -12,7 +12,7 @@ from quorumlog.ports import MAX_TRANSFER_S
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import METADATA_GROUP, GroupId
+from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -39,7 +39,7 @@ class BucketUpkeep:
         self._backoff = Backoff(min(1.0, interval_s), interval_s)
         self._sweep_s = 0.0
         self._swept_term = 0
-        self._emptied_s: dict[GroupId, float] = {}
+        self._emptied_s: dict[RaftGroupId, float] = {}
         metadata.on_change(self._metadata_changed)
 
     def _metadata_changed(self, change: Change) -> None:

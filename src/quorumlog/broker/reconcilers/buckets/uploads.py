@@ -55,7 +55,7 @@ from quorumlog.replication.state_machine import LogStart
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import Tasks, together
-from quorumlog.types import GroupId, Index, Offset
+from quorumlog.types import Index, Offset, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.broker.reconcilers.buckets.erasure import (
@@ -112,7 +112,7 @@ class UploadReconciler:
         holders: Holders,
         partitions: OpenPartitions,
         ages: PartitionAges,
-        indexes: Mapping[GroupId, PartitionKeyIndex],
+        indexes: Mapping[RaftGroupId, PartitionKeyIndex],
         reader: BucketReader,
         config: RetentionConfig,
         on_moved: Callable[[], None],
@@ -131,7 +131,7 @@ class UploadReconciler:
         self._min_upload_bytes = config.min_upload_bytes
         self._small_uploads = SmallUploads(config.interval_s, host.clock.monotonic_s())
         self._on_moved = on_moved
-        self._progress: dict[GroupId, _Progress] = {}
+        self._progress: dict[RaftGroupId, _Progress] = {}
         self._slots = asyncio.Semaphore(_MAX_UPLOADS)
         self._tasks = Tasks()
         self._config = config
@@ -158,7 +158,7 @@ class UploadReconciler:
         """Whether a partition uploads or removes objects, or checks if it has to."""
         return any(each.is_working for each in self._progress.values())
 
-    def oldest_objects(self, group: GroupId) -> Sequence[Extent]:
+    def oldest_objects(self, group: RaftGroupId) -> Sequence[Extent]:
         """At the leader: some objects from the start of the partition on, if they are loaded."""
         progress = self._progress.get(group)
         catalog = catalog_of(progress.replica) if progress else None
@@ -166,12 +166,12 @@ class UploadReconciler:
             return ()
         return progress.oldest
 
-    def unscavenged_objects(self, group: GroupId) -> Sequence[Extent]:
+    def unscavenged_objects(self, group: RaftGroupId) -> Sequence[Extent]:
         """At the leader: some objects from ``scavenged_to`` on, if they are loaded."""
         progress = self._progress.get(group)
         return progress.erasure.unscavenged_objects if progress else ()
 
-    def erasure_status(self, group: GroupId) -> "ErasureStatus | None":
+    def erasure_status(self, group: RaftGroupId) -> "ErasureStatus | None":
         """At the leader. None: the cleanup of the partition does not concern the bucket."""
         progress = self._progress.get(group)
         catalog = catalog_of(progress.replica) if progress else None
@@ -398,7 +398,7 @@ class UploadReconciler:
     ) -> Catalog:
         await self._slots.acquire()
         try:
-            data, extent = await self._host.worker.run(encode)
+            data, extent = await self._host.executor.run(encode)
             after = catalog.with_object(folder, extent)
             name = after.object_name(catalog.next_number, extent)
             upload = uploads.create_task(self._storage.put(name, data))

@@ -33,7 +33,7 @@ from quorumlog.protocol.topic_config import COMPACT, DELETE, SCAVENGE, UNSET
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, Offset
+from quorumlog.types import Offset, RaftGroupId
 
 MIN_DIRTY_RATIO: Final = 0.5
 """A partition is compacted when this share of its sealed segments, by size, never was. So each
@@ -61,7 +61,7 @@ class CompactionReconciler:
         interval_s: float,
         on_committed: Callable[[], None],
         erases_objects: Callable[[], bool],
-        unscavenged_objects: Callable[[GroupId], Sequence[Extent]],
+        unscavenged_objects: Callable[[RaftGroupId], Sequence[Extent]],
     ) -> None:
         """
         Args:
@@ -79,7 +79,7 @@ class CompactionReconciler:
         self._ages = ages
         self._busy_interval_s = min(interval_s, BUSY_INTERVAL_S)
         self._on_committed = on_committed
-        self._proposed: set[GroupId] = set()
+        self._proposed: set[RaftGroupId] = set()
         self._decided: list[Deletion] = []
 
     async def reconcile(self) -> float | None:

@@ -16,13 +16,13 @@ from quorumlog.broker.reconcilers.cleaning.retention import BUSY_INTERVAL_S, Ret
 from quorumlog.broker.reconcilers.open_partitions import OpenPartition, OpenPartitions
 from quorumlog.log.cleaning.compaction_plan import Compaction, Order
 from quorumlog.log.format.batch import Batch
-from quorumlog.ports import Worker
+from quorumlog.ports import Executor
 from quorumlog.protocol.retention import Retention
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
@@ -58,19 +58,19 @@ class LocalCompactionReconciler:
         *,
         host: GroupHost,
         partitions: OpenPartitions,
-        indexes: Mapping[GroupId, PartitionKeyIndex],
-        worker: Worker,
+        indexes: Mapping[RaftGroupId, PartitionKeyIndex],
+        executor: Executor,
         config: RetentionConfig,
     ) -> None:
-        """``worker`` is only for compaction, because a pass can take hours."""
+        """``executor`` is only for compaction, because a pass can take hours."""
         self.is_busy = False
         """Whether the last call has left further steps for the next one."""
         self._host = host
         self._partitions = partitions
         self._indexes = indexes
-        self._worker = worker
+        self._executor = executor
         self._config = config
-        self._work: dict[GroupId, _Work] = {}
+        self._work: dict[RaftGroupId, _Work] = {}
 
     async def reconcile(self) -> float | None:
         """Run at most one pass in each partition. The next call is due soon if there is more."""
@@ -105,7 +105,7 @@ class LocalCompactionReconciler:
         compactor = self._compactor(work, work.keeps_history)
         order = replace(order, kept_from=partition.machine.first_offset)
         retention = _limits_of_segments(partition.config)
-        report = await work.replica.trimmer.compact(compactor, order, retention, self._worker)
+        report = await work.replica.trimmer.compact(compactor, order, retention, self._executor)
         if report is not None and report.is_complete:
             self._partitions.cleaned.compacted_records += report.totals.records_dropped
             self._partitions.cleaned.compacted_bytes += max(report.totals.freed_bytes, 0)

@@ -14,7 +14,7 @@ from quorumlog.replication.clocks import ClockTrust
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId
+from quorumlog.types import RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -32,7 +32,7 @@ class PartitionAges:
         for. A caller that wants to know it sets it to None before a turn."""
         self._host = host
         self._clock = clock
-        self._ages: dict[GroupId, dict[str, RecordAges]] = {}
+        self._ages: dict[RaftGroupId, dict[str, RecordAges]] = {}
         self._steady: SteadyClock | None = None
         """Starts when a majority first agrees on the time. It ignores later steps forward, because
         all clocks may be set forward together."""

@@ -36,7 +36,7 @@ from quorumlog.replication.log_trimming import free_index_of
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.state_machine import LogStart
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, NodeId, Offset
+from quorumlog.types import NodeId, Offset, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -93,7 +93,7 @@ class RetentionReconciler:
         clock: Clock,
         config: RetentionConfig,
         confirm: Callable[[], Awaitable[bool]],
-        oldest_objects: Callable[[GroupId], Sequence[Extent]] = lambda group: (),
+        oldest_objects: Callable[[RaftGroupId], Sequence[Extent]] = lambda group: (),
     ) -> None:
         """``clock`` must be the clock that timestamps the batches: ``host.clock``. ``confirm``
         waits until ``metadata`` is up to date, and returns whether it is. ``oldest_objects``
@@ -106,7 +106,7 @@ class RetentionReconciler:
         self._clock = clock
         self._config = config
         self._oldest_objects = oldest_objects
-        self._proposed: dict[GroupId, asyncio.Future[object]] = {}
+        self._proposed: dict[RaftGroupId, asyncio.Future[object]] = {}
 
     async def reconcile(self) -> float:
         """Check every partition of this node; the next call is due soon if it deleted something."""
@@ -243,7 +243,12 @@ class RetentionReconciler:
 
 
 def log_deletion(
-    partition: str, group: GroupId, first_offset: int, next_offset: int, reason: str, **more: int
+    partition: str,
+    group: RaftGroupId,
+    first_offset: int,
+    next_offset: int,
+    reason: str,
+    **more: int,
 ) -> None:
     """Log at the leader that the records ``[first_offset, next_offset)`` were deleted."""
     _log.info(

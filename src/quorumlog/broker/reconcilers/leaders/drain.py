@@ -15,7 +15,7 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 _POLL_S: Final = 0.2
 _MAX_TRANSFERS: Final = 16
@@ -36,7 +36,7 @@ class DrainReconciler:
         metadata: MetadataState,
         is_alive: Callable[[NodeId], bool],
         is_unreachable: Callable[[NodeId], bool],
-        is_unfit: Callable[[GroupId, NodeId], bool] = lambda group, node: False,
+        is_unfit: Callable[[RaftGroupId, NodeId], bool] = lambda group, node: False,
     ) -> None:
         """
         Args:
@@ -50,7 +50,7 @@ class DrainReconciler:
         self._metadata = metadata
         self._is_alive = is_alive
         self._is_unreachable = is_unreachable
-        self._attempts: Counter[GroupId] = Counter()
+        self._attempts: Counter[RaftGroupId] = Counter()
 
     async def reconcile(self) -> float | None:
         """Begin some transfers. A group that no other node can lead keeps this leader."""

@@ -21,7 +21,7 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.backoff import doubled
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 _log = get_logger(__name__)
 
@@ -108,7 +108,7 @@ class LeaderBalanceReconciler:
         clock: Clock,
         config: BalanceConfig,
         is_unreachable: Callable[[NodeId], bool] = lambda node: False,
-        is_unfit: Callable[[GroupId, NodeId], bool] = lambda group, node: False,
+        is_unfit: Callable[[RaftGroupId, NodeId], bool] = lambda group, node: False,
     ) -> None:
         """``is_unreachable`` tells whether the other nodes cannot reach a node. Such a node gets no
         leaderships. ``is_unfit`` tells whether a node cannot read the objects of a partition."""
@@ -123,7 +123,7 @@ class LeaderBalanceReconciler:
         self._candidates: dict[NodeId, _Candidate] = {}
         self._updated_at = clock.monotonic_s()
         self._under_way = 0
-        self._transfers: dict[GroupId, _Transfer] = {}
+        self._transfers: dict[RaftGroupId, _Transfer] = {}
         """An entry is deleted if its target was down after the transfer."""
 
     async def reconcile(self) -> float:
@@ -175,7 +175,7 @@ class LeaderBalanceReconciler:
                 self._candidates[node.id] = _Candidate(since, max(settle_s, 1.0), since + settle_s)
         self._updated_at = now
 
-    def _check_returned(self, group: GroupId, now: float) -> None:
+    def _check_returned(self, group: RaftGroupId, now: float) -> None:
         """This node leads ``group``. If it has transferred the leadership, that was returned, or
         the transfer failed: delay the next one."""
         transfer = self._transfers.get(group)

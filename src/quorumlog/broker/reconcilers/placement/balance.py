@@ -23,7 +23,7 @@ from quorumlog.errors import UnsafeChange
 from quorumlog.ports import Clock, MemberState
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 MAX_COPYING: Final = 4
 """Partitions that move to other nodes at the same time."""
@@ -59,7 +59,7 @@ class BalanceReconciler:
         usage: UsageSurvey,
         replica: Callable[[], Replica],
         is_unreachable: Callable[[NodeId], bool],
-        led_groups: Callable[[Sequence[GroupId], Sequence[NodeId]], Awaitable[LedGroups]],
+        led_groups: Callable[[Sequence[RaftGroupId], Sequence[NodeId]], Awaitable[LedGroups]],
         propose: Callable[[metadata_pb2.Command], Awaitable[object]],
         clock: Clock,
         calm_s: float,
@@ -88,7 +88,7 @@ class BalanceReconciler:
         self._balanced_at = -1
         """An index of the metadata at which no partition had to move."""
         self._due: deque[Move] = deque()
-        self._begun: list[GroupId] = []
+        self._begun: list[RaftGroupId] = []
 
     async def plan(self) -> Plan:
         metadata, gossip, up = self._metadata, self._gossip, self._nodes_up()

@@ -18,7 +18,7 @@ from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.status.room import margin_of
 from quorumlog.protocol.workers import machine_of
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 MAX_MOVES: Final = 1000
 """Partitions in one plan. The next plan has the rest."""
@@ -115,7 +115,7 @@ class BalancePlanner:
         self._racks = racks
         self._bucket = bucket
         self._machines = {node: machine_of(node) for node in usage}
-        self._movable: dict[NodeId, dict[GroupId, _Placed]] = {node: {} for node in usage}
+        self._movable: dict[NodeId, dict[RaftGroupId, _Placed]] = {node: {} for node in usage}
         self._count = Counter[NodeId]()
         self._bytes = Counter[NodeId]()
         self._leads = Counter[NodeId]()
@@ -125,7 +125,7 @@ class BalancePlanner:
         self._taken_bytes = Counter[NodeId]()
         self._descriptors = dict(limits)
         self._heavy_bytes = 0.0
-        self._moved: dict[GroupId, tuple[_Placed, Reason]] = {}
+        self._moved: dict[RaftGroupId, tuple[_Placed, Reason]] = {}
         self._searches: dict[tuple[Reason, NodeId, NodeId], _Search] = {}
         self._searched: dict[NodeId, list[_Placed]] = {}
 
@@ -324,7 +324,7 @@ class BalancePlanner:
         def fits(each: _Placed) -> bool:
             return each.size_bytes <= room and self._may_take(each, source, to)
 
-        def rank(each: _Placed) -> tuple[int, float, GroupId]:
+        def rank(each: _Placed) -> tuple[int, float, RaftGroupId]:
             in_topic = self._of_topic[each.topic.name, to] - self._of_topic[each.topic.name, source]
             return in_topic, abs(each.size_bytes - ideal), each.partition.group
 

@@ -30,7 +30,7 @@ from quorumlog.ports import Clock, MemberState
 from quorumlog.protocol.workers import machines_of
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 MAX_MOVING: Final = 8
 """No partition begins to grow while this number is being reassigned, for any reason. Those that
@@ -59,7 +59,7 @@ class GrowthReconciler:
         replica: Callable[[], Replica],
         has_contact: Callable[[NodeId], bool],
         is_unreachable: Callable[[NodeId], bool],
-        led_groups: Callable[[Sequence[GroupId], Sequence[NodeId]], Awaitable[LedGroups]],
+        led_groups: Callable[[Sequence[RaftGroupId], Sequence[NodeId]], Awaitable[LedGroups]],
         pick_by_room: Callable[[Sequence[NodeId]], Awaitable[PickNode]],
         propose: Callable[[metadata_pb2.Command], Awaitable[object]],
         clock: Clock,
@@ -90,8 +90,8 @@ class GrowthReconciler:
         self._settled_at_s = 0.0
         self._complete_at = -1
         """An index of the metadata at which no partition had to grow."""
-        self._moving_since_s: dict[GroupId, float] = {}
-        self._unsafe: dict[GroupId, tuple[float, str]] = {}
+        self._moving_since_s: dict[RaftGroupId, float] = {}
+        self._unsafe: dict[RaftGroupId, tuple[float, str]] = {}
         """When and why the last check of a partition has failed."""
         self._waiting = Condition("replicas_not_added", "replicas_can_be_added", clock, WAITING_S)
 

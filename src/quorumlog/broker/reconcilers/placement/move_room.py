@@ -19,7 +19,7 @@ from quorumlog.broker.status.warnings import Condition
 from quorumlog.ports import Clock
 from quorumlog.protocol.releases import release_of
 from quorumlog.replication.host import GroupHost
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 _INTERVAL_S: Final = 1.0
 """Between two checks while this node leads a partition that moves. The rest of each copy is counted
@@ -85,9 +85,9 @@ class MoveRoom:
         self._is_alive = is_alive
         self._requeue = requeue
         self._on_checked = on_checked
-        self._checked: dict[GroupId, _Checked] = {}
+        self._checked: dict[RaftGroupId, _Checked] = {}
         self._clock = clock
-        self._unreported_since_s: dict[GroupId, float] = {}
+        self._unreported_since_s: dict[RaftGroupId, float] = {}
         """The moves that cannot begin, because a node that is up does not report its disk."""
         self._condition = Condition("moves_wait", "moves_continue", clock)
 
@@ -110,9 +110,9 @@ class MoveRoom:
         up = [node for node in sorted(holders) if node == self._node_id or self._is_alive(node)]
         reports = await self._usage.of(up)
         shortages = DiskRoom(moving, reports).shortages
-        checked: dict[GroupId, _Checked] = {}
+        checked: dict[RaftGroupId, _Checked] = {}
         waiting: dict[str, str] = {}
-        unreported_since_s: dict[GroupId, float] = {}
+        unreported_since_s: dict[RaftGroupId, float] = {}
         now_s = self._clock.monotonic_s()
         for partition in led:
             group = partition.group
@@ -144,11 +144,11 @@ class MoveRoom:
         unfit = (node for node in receivers_of(partition) if bucket.is_unfit_for(topic, node))
         return next((bucket.unfit[node] for node in unfit), "")
 
-    def _leads(self, group: GroupId) -> bool:
+    def _leads(self, group: RaftGroupId) -> bool:
         replica = self._host.replicas.get(group)
         return replica is not None and replica.serving
 
-    def _has_learners(self, group: GroupId) -> bool:
+    def _has_learners(self, group: RaftGroupId) -> bool:
         replica = self._host.replicas.get(group)
         return replica is not None and bool(replica.core.members.learners)
 

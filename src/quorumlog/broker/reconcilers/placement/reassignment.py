@@ -30,7 +30,7 @@ from quorumlog.replication.core.role import Role
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 
 def next_members(
@@ -105,7 +105,7 @@ class ReassignmentReconciler:
         host: GroupHost,
         metadata: MetadataState,
         is_alive: Callable[[NodeId], bool],
-        is_confirmed: Callable[[GroupId, int], bool],
+        is_confirmed: Callable[[RaftGroupId, int], bool],
         verdict_on: Callable[[PartitionInfo], Verdict],
         propose: Callable[[metadata_pb2.Command], Awaitable[metadata_pb2.Result]],
         requeue: Callable[[], None],
@@ -126,11 +126,11 @@ class ReassignmentReconciler:
         self._propose = propose
         self._requeue = requeue
         self._reporting: asyncio.Task[None] | None = None
-        self._reported: dict[GroupId, tuple[int, int]] = {}
+        self._reported: dict[RaftGroupId, tuple[int, int]] = {}
 
     async def reconcile(self) -> float | None:
         """Take the next possible step of every reassignment."""
-        progress: dict[GroupId, _MoveState] = {}
+        progress: dict[RaftGroupId, _MoveState] = {}
         waiting: list[tuple[Replica, PartitionInfo]] = []
         replicas, leader = self._host.replicas, Role.LEADER
         for group in sorted(
@@ -261,9 +261,9 @@ class ReassignmentReconciler:
 
     async def _send_report(self, moved: list[metadata_pb2.ReplicasMoved.Moved]) -> None:
         keys = {
-            GroupId(each.group): (each.move, replica.core.members_index)
+            RaftGroupId(each.group): (each.move, replica.core.members_index)
             for each in moved
-            if (replica := self._host.replicas.get(GroupId(each.group))) is not None
+            if (replica := self._host.replicas.get(RaftGroupId(each.group))) is not None
         }
         try:
             await self._propose(

@@ -39,7 +39,7 @@ from quorumlog.ports import Clock, MemberState
 from quorumlog.protocol.workers import machine_of
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId, RaftGroupId
 
 MAX_MOVING: Final = 4
 """Partitions of failed nodes that are reassigned at the same time."""
@@ -117,7 +117,7 @@ class ReplacementReconciler:
         self._pick_by_room = pick_by_room
         self._propose = propose
         self._clock = clock
-        self._begun: dict[GroupId, _Begun] = {}
+        self._begun: dict[RaftGroupId, _Begun] = {}
         self._retry_at_s: dict[NodeId, float] = {}
         self._found: dict[NodeId, Replacement] = {}
 
@@ -269,7 +269,7 @@ class ReplacementReconciler:
             )
         return begun
 
-    async def _revert(self, group: GroupId, begun: _Begun) -> None:
+    async def _revert(self, group: RaftGroupId, begun: _Begun) -> None:
         """Revert an incomplete reassignment, because the node has returned.
 
         The metadata may refuse that: the node is being drained, or another of the previous nodes
@@ -286,7 +286,7 @@ class ReplacementReconciler:
                 _log.info("replacement_given_up", node=begun.node, group=group)
         del self._begun[group]
 
-    async def _assign(self, group: GroupId, target: Sequence[NodeId]) -> metadata_pb2.Result:
+    async def _assign(self, group: RaftGroupId, target: Sequence[NodeId]) -> metadata_pb2.Result:
         message = metadata_pb2.AssignReplicas(group=group, wanted=target)
         return await self._commit(metadata_pb2.Command(assign_replicas=message))
 

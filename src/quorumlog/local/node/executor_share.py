@@ -1,4 +1,4 @@
-"""Lets a node wait for its own functions in a worker that other nodes use too."""
+"""Lets a node wait for its own functions in an executor that other nodes use too."""
 
 import asyncio
 import threading
@@ -8,22 +8,22 @@ from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from quorumlog.errors import Closed
-from quorumlog.runtime.system import ThreadWorker
+from quorumlog.runtime.system import ThreadExecutor
 
 T = TypeVar("T")
 
 
-class WorkerShare:
-    """The use that one node makes of a worker which serves many nodes."""
+class ExecutorShare:
+    """The use that one node makes of an executor which serves many nodes."""
 
-    def __init__(self, worker: ThreadWorker) -> None:
-        self._worker = worker
+    def __init__(self, executor: ThreadExecutor) -> None:
+        self._executor = executor
         self._changed = threading.Condition()
         self._running = 0
         self._is_closed = False
 
     def run(self, function: Callable[[], T]) -> Awaitable[T]:
-        return self._worker.run(partial(self._perform, function))
+        return self._executor.run(partial(self._perform, function))
 
     def close(self) -> None:
         """Wait for the functions of this node that have begun. No other one begins after this."""
@@ -49,14 +49,14 @@ class _Job(NamedTuple):
     outcome: "asyncio.Future[Any]"
 
 
-class OrderedShare(WorkerShare):
-    """Runs one function after the other, as a worker with one thread does. So the node takes at
-    most one thread of the worker, and leaves the others to the other nodes."""
+class OrderedShare(ExecutorShare):
+    """Runs one function after the other, as an executor with one thread does. So the node takes at
+    most one thread of the executor, and leaves the others to the other nodes."""
 
-    def __init__(self, worker: ThreadWorker) -> None:
-        super().__init__(worker)
+    def __init__(self, executor: ThreadExecutor) -> None:
+        super().__init__(executor)
         self._jobs: deque[_Job] = deque()
-        """The first one is with the worker, also after its outcome was cancelled."""
+        """The first one is with the executor, also after its outcome was cancelled."""
 
     def run(self, function: Callable[[], T]) -> Awaitable[T]:
         outcome: asyncio.Future[T] = asyncio.get_running_loop().create_future()

@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class WorkerSpeed:
+class ExecutorSpeed:
     """The duration of a function. With the probability ``slow_chance``, it is up to ``slow_s``."""
 
     shortest_s: float = 0.0002
@@ -21,8 +21,8 @@ class WorkerSpeed:
     slow_s: float = 0.2
 
 
-class SimWorker:
-    """A ``Worker`` that runs each function at once, at a random time within its duration.
+class SimExecutor:
+    """A ``Executor`` that runs each function at once, at a random time within its duration.
 
     So the function can see what its caller does after the call, as in a thread that starts late.
     And its effects are on the disk before the caller gets the result.
@@ -32,7 +32,7 @@ class SimWorker:
         self,
         process: Process,
         rng: random.Random,
-        speed: WorkerSpeed,
+        speed: ExecutorSpeed,
         begins: Callable[[Callable[[], object]], None] = lambda function: None,
         lag_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
