@@ -12,8 +12,8 @@ INDEX = DOCS / "README.md"
 PAGES = [
     *sorted(ROOT.glob("*.md")),
     ROOT / "examples" / "orders" / "README.md",
-    ROOT / "replication" / "README.md",
-    ROOT / "tests" / "README.md",
+    *sorted(ROOT.glob("*/README.md")),
+    *sorted((ROOT / "src").rglob("README.md")),
     *sorted(DOCS.rglob("*.md")),
 ]
 

@@ -1,7 +1,7 @@
 """Reads the rows of a CSV file as records with JSON objects.
 
-1. ``csv_layout`` finds the separator, the quoting and the header.
-2. A first pass surveys the cells, and ``csv_types`` chooses one type for each column.
+1. ``layout.py`` finds the separator, the quoting and the header.
+2. A first pass surveys the cells, and ``column_types.py`` chooses one type for each column.
 3. A second pass converts the cells, and reports the bad rows.
 
 Both passes work on a block of rows at a time, column by column. Most cells repeat, and those take

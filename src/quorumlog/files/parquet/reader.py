@@ -1,6 +1,6 @@
 """Reads the rows of a Parquet file as records with a JSON object each. Needs pyarrow.
 
-``parquet_batches`` reads the file in bounded pieces, and ``parquet_cells`` writes their values as
+``batches.py`` reads the file in bounded pieces, and ``cells.py`` writes their values as
 JSON. This module adds the columns that are not stored as columns, takes the keys and the times, and
 tells the bad rows from the others.
 """
