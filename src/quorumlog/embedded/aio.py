@@ -126,7 +126,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
     def __init__(
         self,
         log: EmbeddedLog,
-        executors: Executors,
+        workers: Executors,  # the name of the argument is released
         max_waiting_bytes: int,
         threads: Iterable[ThreadExecutor] = (),
         *,
@@ -138,7 +138,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         self._affinity.check_loop(self._loop)
         self._log = log
         self._coder = coder
-        self._executors = executors
+        self._executors = workers
         self._threads = threads
         self._waiting_bytes = ByteSemaphore(max_waiting_bytes)
         self._turn = asyncio.Lock()
