@@ -15,7 +15,7 @@ from quorumlog.local.in_process.memory import SETTINGS
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
 from quorumlog.node.config import NodeConfig
-from quorumlog.node.core import Executors, Machine
+from quorumlog.node.core import Executors, Resources
 from sim.clock import SimClock
 from sim.disk import SimDisk, SimFile, SimulatedCrash
 from sim.executor import ExecutorSpeed, SimExecutor
@@ -74,8 +74,8 @@ class World:
         async def start():
             executor = SimExecutor(self.process, self.rng, ExecutorSpeed(slow_chance=0.01))
             executors = Executors(executor, executor, executor, executor)
-            machine = Machine(self.disk, self._clock, executors, self._key_stores, self.rng)
-            node = LocalNode(NodeConfig(**SETTINGS), machine)
+            resources = Resources(self.disk, self._clock, executors, self._key_stores, self.rng)
+            node = LocalNode(NodeConfig(**SETTINGS), resources)
             await node.start()
             self.node = node
             raise await node.failure

@@ -28,7 +28,7 @@ from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
 from quorumlog.net import local_calls as calls
 from quorumlog.node.config import NodeConfig, load_config
-from quorumlog.node.core import Executors, Machine, new_threads, tune_garbage_collector
+from quorumlog.node.core import Executors, Resources, new_threads, tune_garbage_collector
 from quorumlog.node.storage import LOCK_NAME
 from quorumlog.ports import Disk
 from quorumlog.protocol import shared_directory as shared
@@ -102,7 +102,7 @@ async def _serve_all(config: NodeConfig, first: socket.socket | None, files: Sta
 
     disk = _CheckedDisk(path, check_directory)
     key_stores = SqliteKeyStores(f"{path}/{KEY_INDEXES}", disk.prepare_database)
-    node = LocalNode(config, _machine(disk, key_stores), owns_loop=True)
+    node = LocalNode(config, _new_resources(disk, key_stores), owns_loop=True)
     clients = _Clients(node, check_directory, terms=partial(_terms_of, config, files))
     sys.meta_path.insert(0, _ImportGuard(clients, files))
     use_huge_pages_when_busy()
@@ -143,7 +143,7 @@ async def _serve_reader(config: NodeConfig, first: socket.socket | None) -> None
 
         config = replace(config, disk_reserve_bytes=0, scrub_bytes_s=0, audit_log="")
         try:
-            node = LocalNode(config, _machine(directory.disk(), directory), is_read_only=True)
+            node = LocalNode(config, _new_resources(directory.disk(), directory), is_read_only=True)
             clients = _Clients(node, check_directory, before_sending=check_directory)
             await _start(node, first)
         finally:
@@ -217,12 +217,12 @@ class _CheckedDisk(InheritingDisk):
         super().make_directory(path)
 
 
-def _machine(disk: Disk, key_stores: KeyStores) -> Machine:
+def _new_resources(disk: Disk, key_stores: KeyStores) -> Resources:
     executors, capacity = Executors(*new_threads()), PartitionCapacity(descriptor_limit())
     for executor in executors:
         # If the limits allow no thread, the start fails here, and not in the midst of a write.
         executor.run(lambda: None)
-    return Machine(disk, SystemClock(), executors, key_stores, random.Random(), capacity)
+    return Resources(disk, SystemClock(), executors, key_stores, random.Random(), capacity)
 
 
 def _listen(path: str, name: str, mode: int, group: int) -> socket.socket:

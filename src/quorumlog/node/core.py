@@ -59,7 +59,7 @@ def new_threads(*, nodes: int = 1, closes_at_exit: bool = True) -> list[ThreadEx
 
 
 @dataclass(frozen=True, slots=True)
-class Machine:
+class Resources:
     """What a node runs on."""
 
     disk: Disk
@@ -77,7 +77,7 @@ class NodeCore:
         self,
         stack: AsyncExitStack,
         config: NodeConfig,
-        machine: Machine,
+        resources: Resources,
         data: DataDirectory,
         *,
         keys: "KeyRing | None",
@@ -90,17 +90,17 @@ class NodeCore:
         require_level: Callable[[Level], Awaitable[None]],
         bucket_token: str = "",
     ) -> None:
-        self._config, self._machine, self._keys = config, machine, keys
-        node_id, executors = data.identity.node_id, machine.executors
-        bucket = _open_bucket(stack, config, machine.disk, is_read_only=replication.is_read_only)
+        self._config, self._resources, self._keys = config, resources, keys
+        node_id, executors = data.identity.node_id, resources.executors
+        bucket = _open_bucket(stack, config, resources.disk, is_read_only=replication.is_read_only)
         self.host = GroupHost(
             node_id=node_id,
             directory=data.groups,
-            disk=machine.disk,
-            clock=machine.clock,
+            disk=resources.disk,
+            clock=resources.clock,
             executor=executors.disk,
             transport=transport,
-            rng=machine.rng,
+            rng=resources.rng,
             config=replication,
             events=on_event,
             hard_state_executor=executors.hard_state,
@@ -112,7 +112,7 @@ class NodeCore:
             membership=membership,
             calls=calls,
             log_config=self._log_config,
-            clock=machine.clock,
+            clock=resources.clock,
             retention=RetentionConfig(
                 interval_s=config.retention_interval_ms / 1000,
                 max_lag_s=config.retention_max_lag_ms / 1000,
@@ -120,10 +120,10 @@ class NodeCore:
             ),
             balance=BalanceConfig(settle_s=config.leader_return_ms / 1000),
             on_failure=on_failure,
-            capacity=machine.capacity,
+            capacity=resources.capacity,
             can_accept=has_free_descriptor,
             require_level=require_level,
-            key_stores=machine.key_stores,
+            key_stores=resources.key_stores,
             index_executor=executors.key_index,
             compaction_executor=executors.compaction,
             tiering=TieringConfig(
@@ -146,8 +146,8 @@ class NodeCore:
 
         scrubbing = Scrubbing(
             lambda: {group: replica.log for group, replica in self.host.replicas.items()},
-            self._machine.disk,
-            self._machine.clock,
+            self._resources.disk,
+            self._resources.clock,
             self._config.scrub_bytes_s,
             on_damage=self.host.report_damage,
             idleness=self.host.idleness,

@@ -47,8 +47,8 @@ from quorumlog.node import all_parts  # noqa: F401
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import (
     Executors,
-    Machine,
     NodeCore,
+    Resources,
     failure_of,
     load_keys,
     new_threads,
@@ -231,7 +231,7 @@ class Node(KeepsFormerNames):
         )
         stack.push_async_callback(self._members.close)
         self.gossip_address = "{}:{}".format(*self._gossip.address)
-        machine = Machine(
+        resources = Resources(
             disk,
             SystemClock(),
             Executors(*threads),
@@ -242,7 +242,7 @@ class Node(KeepsFormerNames):
         core = NodeCore(
             stack,
             config,
-            machine,
+            resources,
             self._data,
             keys=keys,
             replication=replication_config(config),
@@ -278,7 +278,7 @@ class Node(KeepsFormerNames):
             name=self.name,
             config=config,
             core=core,
-            machine=machine,
+            resources=resources,
             requests=self._server.requests,
             is_ready=lambda: self._server.is_serving("readiness"),
             calls=self._calls,

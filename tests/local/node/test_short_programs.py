@@ -17,7 +17,7 @@ from quorumlog.local.node.first_use import OPEN_ALL_AFTER_S
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
 from quorumlog.node.config import NodeConfig
-from quorumlog.node.core import Executors, Machine
+from quorumlog.node.core import Executors, Resources
 from sim.clock import SimClock
 from sim.disk import SimDisk
 from sim.loop import SimLoop
@@ -37,8 +37,8 @@ class Directory:
     async def program(self):
         """Start a node with one client, and stop it as a directory does after its last client."""
         executors = Executors(*[InlineExecutor()] * 4)
-        machine = Machine(self.disk, self.clock, executors, self.key_stores, self.rng)
-        node = self.node = LocalNode(NodeConfig(**SETTINGS, compaction_bytes_s=2**30), machine)
+        resources = Resources(self.disk, self.clock, executors, self.key_stores, self.rng)
+        node = self.node = LocalNode(NodeConfig(**SETTINGS, compaction_bytes_s=2**30), resources)
         await node.start()
         methods = node.services.methods
         connector = LocalConnector("file:simulated", lambda it: serve_link(Session(methods), it))

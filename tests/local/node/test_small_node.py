@@ -15,7 +15,7 @@ from quorumlog.local.in_process.memory import InlineExecutor, MemoryKeyStores
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.sessions import Session
 from quorumlog.node.config import NodeConfig
-from quorumlog.node.core import Executors, Machine
+from quorumlog.node.core import Executors, Resources
 from sim.clock import SimClock
 from sim.disk import SimDisk
 from support.virtual_time import simulated
@@ -30,10 +30,10 @@ RETRIES_S = 2
 async def node_and_client(disk=None, timeout_s=30, **settings):
     rng, clock, executor = random.Random(1), SimClock(asyncio.get_running_loop()), InlineExecutor()
     executors = Executors(executor, executor, executor, executor)
-    machine = Machine(disk or SimDisk(rng), clock, executors, MemoryKeyStores(), rng)
+    resources = Resources(disk or SimDisk(rng), clock, executors, MemoryKeyStores(), rng)
     # Scrubbing needs a thread, and compaction would sleep to keep its rate.
     config = NodeConfig(data_dir="/data", scrub_bytes_s=0, compaction_bytes_s=1 << 30, **settings)
-    node = LocalNode(config, machine)
+    node = LocalNode(config, resources)
 
     async def attach(link):
         await serve_link(Session(node.services.methods), link)

@@ -30,7 +30,7 @@ from quorumlog.local.in_process.node_thread import (
 )
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.node.config import NodeConfig, load_config
-from quorumlog.node.core import Machine
+from quorumlog.node.core import Resources
 from quorumlog.node.storage import LOCK_NAME
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.directory_address import DirectoryAddress, spelling_of
@@ -85,8 +85,8 @@ async def _start_writer(path: str, stack: AsyncExitStack) -> OpenNode:
         await _stop_moved_nodes()  # one of them may have the lock under its old path
     executors, capacity = node_thread().executors(), PartitionCapacity(descriptor_limit())
     key_stores = ExclusiveKeyStores(disk)
-    machine = Machine(disk, SystemClock(), executors, key_stores, random.Random(), capacity)
-    node = LocalNode(_config_of(path), machine, on_sleep=disk.give_back)
+    resources = Resources(disk, SystemClock(), executors, key_stores, random.Random(), capacity)
+    node = LocalNode(_config_of(path), resources, on_sleep=disk.give_back)
     stack.push_async_callback(node.close)
     try:
         await node.start()
@@ -114,8 +114,8 @@ async def _start_reader(path: str, stack: AsyncExitStack) -> OpenNode:
     directory = stack.enter_context(closing(UnchangedDirectory(path)))
     config = replace(_config_of(path), disk_reserve_bytes=0, scrub_bytes_s=0, audit_log="")
     executors = node_thread().executors()
-    machine = Machine(directory.disk(), SystemClock(), executors, directory, random.Random())
-    node = LocalNode(config, machine, is_read_only=True)
+    resources = Resources(directory.disk(), SystemClock(), executors, directory, random.Random())
+    node = LocalNode(config, resources, is_read_only=True)
     stack.push_async_callback(node.close)
     try:
         await node.start()

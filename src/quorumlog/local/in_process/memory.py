@@ -15,7 +15,7 @@ from quorumlog.local.in_process.node_thread import in_node_thread, node_thread, 
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.log.key_index.store import MemoryKeyStore
 from quorumlog.node.config import NodeConfig
-from quorumlog.node.core import Executors, Machine
+from quorumlog.node.core import Executors, Resources
 from quorumlog.runtime.affinity import at_fork, forks
 from quorumlog.runtime.memory_disk import MemoryDisk
 from quorumlog.runtime.system import SystemClock, ThreadExecutor
@@ -51,8 +51,10 @@ class _Data:
         at_once = InlineExecutor()
         compaction = ThreadExecutor(1)  # it sleeps to keep its rate
         executors = Executors(at_once, at_once, at_once, compaction)
-        machine = Machine(self._disk, SystemClock(), executors, self._key_stores, random.Random())
-        node = LocalNode(NodeConfig(**SETTINGS), machine)
+        resources = Resources(
+            self._disk, SystemClock(), executors, self._key_stores, random.Random()
+        )
+        node = LocalNode(NodeConfig(**SETTINGS), resources)
         stack.push_async_callback(node.close)
         await node.start()
         return OpenNode(node)

@@ -21,7 +21,7 @@ from quorumlog.local.node.first_use import FirstUse
 from quorumlog.local.node.idle import Sleeper
 from quorumlog.local.node.last_run import LastRun, load_last_run, save_last_run
 from quorumlog.node.config import NodeConfig
-from quorumlog.node.core import Machine, NodeCore, failure_of, load_keys, replication_config
+from quorumlog.node.core import NodeCore, Resources, failure_of, load_keys, replication_config
 from quorumlog.node.identity import Seat
 from quorumlog.node.storage import DataDirectory, unusable
 from quorumlog.ports import Member, MemberState
@@ -58,7 +58,7 @@ class LocalNode:
     def __init__(
         self,
         config: NodeConfig,
-        machine: Machine,
+        resources: Resources,
         *,
         is_read_only: bool = False,
         owns_loop: bool = False,
@@ -66,7 +66,7 @@ class LocalNode:
     ) -> None:
         self.failure: asyncio.Future[QuorumlogError] = asyncio.get_running_loop().create_future()
         self._config = config
-        self._machine = machine
+        self._resources = resources
         self._is_read_only = is_read_only
         self._owns_loop = owns_loop
         self._on_sleep = on_sleep
@@ -107,7 +107,7 @@ class LocalNode:
         visited = partitions_to_visit(
             self.core.controller.metadata,
             since_ms=self._last_run.clock.wall_ms if self._last_run else 0,
-            now_ms=self._machine.clock.wall_ms(),
+            now_ms=self._resources.clock.wall_ms(),
             interval_ms=self._config.retention_interval_ms,
         )
         work = self._run(do_due_work(self.core, visited))
@@ -128,11 +128,11 @@ class LocalNode:
         await self._stack.aclose()
 
     async def _open(self) -> None:
-        config, machine, stack = self._config, self._machine, self._stack
+        config, resources, stack = self._config, self._resources, self._stack
         keys = load_keys(config)
-        data = self._data = DataDirectory.open(machine.disk, config.data_dir, "", self._new_id)
+        data = self._data = DataDirectory.open(resources.disk, config.data_dir, "", self._new_id)
         stack.callback(data.release)
-        for executor in machine.executors:
+        for executor in resources.executors:
             if isinstance(executor, ThreadExecutor | ExecutorShare):
                 stack.callback(executor.close)  # its writes end before the lock does
         self._form_cluster()
@@ -143,12 +143,12 @@ class LocalNode:
             "cluster": identity.cluster_id,
             "rpc": LOCAL_ADDRESS,
             "ver": quorumlog.__version__,
-        } | (machine.capacity.tags() if machine.capacity else {})
+        } | (resources.capacity.tags() if resources.capacity else {})
         self._peers = peers = _NoPeers(Member(self._name, "", 0, MemberState.ALIVE, tags))
         self.core: NodeCore = NodeCore(
             stack,
             config,
-            machine,
+            resources,
             data,
             keys=keys,
             replication=self._replication_config(),
@@ -160,7 +160,7 @@ class LocalNode:
             require_level=self._require_level,
         )
         controller = self.core.controller
-        audit = AuditLog((config.audit_log, machine.executors.disk) if config.audit_log else None)
+        audit = AuditLog((config.audit_log, resources.executors.disk) if config.audit_log else None)
         await audit.open()
         stack.push_async_callback(audit.close)
         gate = Gate(controller.metadata, audit=audit)
@@ -176,7 +176,7 @@ class LocalNode:
             is_complete=False,
         )
         voters = Members((identity.node_id,))
-        last_run = self._last_run = load_last_run(machine.disk, config.data_dir)
+        last_run = self._last_run = load_last_run(resources.disk, config.data_dir)
         last_clock = last_run.clock if last_run else None
         await controller.start(
             identity.cluster_id, voters, identity.first_level, _FIRST_SETTINGS, last_clock
@@ -211,7 +211,7 @@ class LocalNode:
             controller = self.core.controller
             index = controller.replica.log.last_index if is_settled else 0
             run = LastRun(controller.lone_clock.state(), index)
-            save_last_run(self._machine.disk, self._config.data_dir, run)
+            save_last_run(self._resources.disk, self._config.data_dir, run)
 
     def _replication_config(self) -> ReplicationConfig:
         config = replication_config(self._config)
@@ -239,7 +239,7 @@ class LocalNode:
             )
 
     def _new_id(self) -> str:
-        return f"{self._machine.rng.getrandbits(128):032x}"
+        return f"{self._resources.rng.getrandbits(128):032x}"
 
     async def _wait_ready(self) -> None:
         """A client would wait for partitions too, but in longer steps."""
@@ -277,7 +277,7 @@ class LocalNode:
                 name=self._name,
                 config=self._config,
                 core=self.core,
-                machine=self._machine,
+                resources=self._resources,
                 requests=self.services.requests,
                 is_ready=lambda: True,
                 calls=self._peers,

@@ -12,7 +12,7 @@ from quorumlog.broker.reports.bucket import BucketFault
 from quorumlog.broker.status.backlogs import Backlog, Position
 from quorumlog.broker.status.gossip_view import without_removed
 from quorumlog.node.config import NodeConfig
-from quorumlog.node.core import Machine, NodeCore
+from quorumlog.node.core import NodeCore, Resources
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.checkpoint_lag import CheckpointLagMetrics
 from quorumlog.node.metrics.expiry import add_certificates, add_tokens
@@ -57,7 +57,7 @@ class NodeMetrics:
         name: str,
         config: NodeConfig,
         core: NodeCore,
-        machine: Machine,
+        resources: Resources,
         requests: RequestMetrics,
         is_ready: Callable[[], bool],
         calls: _Calls,
@@ -65,7 +65,7 @@ class NodeMetrics:
         certificates: "NodeCertificates | None" = None,
     ) -> None:
         host, controller, tables = core.host, core.controller, core.broker.tables
-        disk, executor, clock = machine.disk, machine.executors.disk, machine.clock
+        disk, executor, clock = resources.disk, resources.executors.disk, resources.clock
         self.http: HttpServer | None = None
         self.tenants: Tenants | None = None
         self._storage, self._max_names = core.broker.storage, config.metrics_max_names
