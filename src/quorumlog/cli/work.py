@@ -30,7 +30,7 @@ from quorumlog.runtime import callables
 if TYPE_CHECKING:
     from quorumlog.client.blocking.client import Client
     from quorumlog.client.client import AsyncClient
-    from quorumlog.client.groups.worker import WorkOptions
+    from quorumlog.client.groups.job_runner import WorkOptions
 
 _EXIT_S: Final = 2.0
 _SWITCH_S: Final = 0.001
@@ -153,7 +153,7 @@ def work(
     is cut off after `--grace`, that attempt does not count. A second signal ends the command at
     once.
     """
-    from quorumlog.client.groups.worker import WorkOptions
+    from quorumlog.client.groups.job_runner import WorkOptions
 
     events, subject_keys = options.pop("events"), options.pop("subject_keys")
     if json_values and codec is not None:

@@ -71,11 +71,11 @@ _GROUP_LEAVES = CATALOG.counter(
 )
 _JOBS = CATALOG.counter(
     "quorumlog_client_jobs_total",
-    "Jobs that workers settled. The outcome is accept, release, reject or give_back.",
+    "Jobs that queue consumers settled. The outcome is accept, release, reject or give_back.",
     *("group", "outcome"),
 )
 _JOB_DURATION = CATALOG.histogram(
-    "quorumlog_client_job_duration_seconds", "Time that the handler of a worker took.", "group"
+    "quorumlog_client_job_duration_seconds", "Time that the handler of a job took.", "group"
 )
 
 

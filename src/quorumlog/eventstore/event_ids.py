@@ -23,7 +23,7 @@ def new_event_id() -> UUID:
 
 def new_record_id() -> bytes:
     """The bytes of a :func:`new_event_id`, in a third of the time."""
-    notice_fork()  # otherwise the workers of a server could create the same ids
+    notice_fork()  # otherwise the children of a fork could create the same ids
     bits = (time.time_ns() // 1_000_000) << 80 | _random.getrandbits(76)
     # The version is in bits 76 to 79, and the variant in bits 62 and 63.
     return (bits & ~(0x3 << 62) | 0x7 << 76 | 0x2 << 62).to_bytes(16)

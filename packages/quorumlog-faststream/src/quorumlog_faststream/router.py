@@ -56,7 +56,7 @@ class QuorumlogRegistrator(Registrator[Delivery, QuorumlogConfig]):
 
         Args:
             group: share the partitions with the other members of this consumer group.
-            queue: share the records with the other workers of this work queue. Without a group or a
+            queue: share the records with the other consumers of this queue. Without a group or a
                 queue, each process gets all records, and stores no position.
             start: where a new group or queue begins. None: ``earliest``, or without either
                 ``latest``.

@@ -84,7 +84,7 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
         self._document = document
         self._source: Source | None = None
         self._task: asyncio.Task[None] | None = None
-        self._workers: list[asyncio.Task[None]] = []
+        self._loops: list[asyncio.Task[None]] = []
         self._busy: set[asyncio.Task[None]] = set()
         self._handling: set[asyncio.Task[None]] = set()
         self._stopping = asyncio.Event()
@@ -128,15 +128,15 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
         """Wait for the handlers up to ``graceful_timeout``, cancel the rest, and leave."""
         self.running = False
         self._stopping.set()
-        for worker in self._workers:
-            if worker not in self._busy:
-                worker.cancel()
+        for loop in self._loops:
+            if loop not in self._busy:
+                loop.cancel()
         if asyncio.current_task() in self._handling:
-            return  # after StopConsume, the worker cannot wait for itself
+            return  # after StopConsume, the loop cannot wait for itself
         if (task := self._task) is not None:
             await asyncio.wait([task], timeout=self._outer_config.graceful_timeout or 0)
-            for worker in self._workers:
-                worker.cancel()
+            for loop in self._loops:
+                loop.cancel()
             await asyncio.wait([task])
             self._task = None
         await self._close()
@@ -187,15 +187,15 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
                 self._report("The last outcomes may not be stored", error)
 
     async def _run(self) -> None:
-        """Run the workers, and open the source again after an error."""
+        """Run the loops, and open the source again after an error."""
         while not self._stopping.is_set():
             try:
                 if (source := self._source) is None:
-                    # As a worker, so that `stop` does not wait for a cluster that is down.
-                    await self._run_workers([asyncio.create_task(self._reopen())])
+                    # As a loop, so that `stop` does not wait for a cluster that is down.
+                    await self._run_loops([asyncio.create_task(self._reopen())])
                 else:
                     count = self._options.max_workers
-                    await self._run_workers(
+                    await self._run_loops(
                         [asyncio.create_task(self._work(source)) for _ in range(count)]
                     )
             except Exception as error:
@@ -207,11 +207,11 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
         await asyncio.sleep(_REOPEN_S)
         await self._open()
 
-    async def _run_workers(self, workers: list[asyncio.Task[None]]) -> None:
-        """An error of the source reaches all workers, each when its handler has ended."""
-        self._workers = workers
-        outcomes = await asyncio.gather(*workers, return_exceptions=True)
-        self._workers = []
+    async def _run_loops(self, loops: list[asyncio.Task[None]]) -> None:
+        """An error of the source reaches all loops, each when its handler has ended."""
+        self._loops = loops
+        outcomes = await asyncio.gather(*loops, return_exceptions=True)
+        self._loops = []
         for outcome in outcomes:
             if isinstance(outcome, Exception):
                 raise outcome

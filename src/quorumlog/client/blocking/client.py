@@ -1000,15 +1000,15 @@ class Client(Coordinator):
         ttl_s: float = DEFAULT_TTL_S,
         codec: Codec[V] | None = None,
     ) -> "SyncQueue[V]":
-        """Return a work queue: each record goes to one worker of the group, until it is accepted.
+        """Return a work queue: each record goes to one queue consumer, until it is accepted.
 
-        The worker that has joined last decides ``max_attempts`` and ``ordered`` for the group.
+        The consumer that has joined last decides ``max_attempts`` and ``ordered`` for the group.
 
         Args:
             max_attempts: a record becomes a dead letter after this number of deliveries.
             ordered: deliver a record only when the earlier ones with its key are finished.
             start: where the group begins in a topic that it has never read.
-            ttl_s: a worker's records are delivered again this long after its process has died or
+            ttl_s: a consumer's jobs are delivered again this long after its process has died or
                 is cut off. While it runs, it keeps them without a limit.
             codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
         """

@@ -8,17 +8,17 @@ from contextvars import copy_context
 from typing import Any, Final, Generic, Self
 
 from quorumlog.client.groups.handler_threads import HandlerThreads
-from quorumlog.client.groups.jobs import Delivery, rejected, released
-from quorumlog.client.groups.queue import Queue
-from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK
-from quorumlog.client.groups.worker import (
+from quorumlog.client.groups.job_runner import (
     DEFAULT_GRACE_S,
     DEFAULT_MAX_RETRY_DELAY_S,
     DEFAULT_RETRY_DELAY_S,
     HANDLER,
-    Worker,
+    JobRunner,
     WorkOptions,
 )
+from quorumlog.client.groups.jobs import Delivery, rejected, released
+from quorumlog.client.groups.queue import Queue
+from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK
 from quorumlog.errors import Closed, InvalidArgument
 from quorumlog.runtime import callables
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
@@ -189,9 +189,11 @@ def work_in_threads(
     inner, background, stopping = queue._queue, queue._background, asyncio.Event()
     if (renewer := inner._services.tables.renewer) is not None:
         background.run(renewer.prepare(options.concurrency))
-    worker = Worker(queue._take, handle, callables.ran, options, inner._rng, inner._job_durations)
+    runner = JobRunner(
+        queue._take, handle, callables.ran, options, inner._rng, inner._job_durations
+    )
     with closing(HandlerThreads(options.concurrency)) as threads:
-        running = background.start(worker.run(stopping))
+        running = background.start(runner.run(stopping))
         try:
             try:
                 while not running.done() and not stop.wait(_STOP_CHECK_S):

@@ -9,7 +9,7 @@ from contextvars import copy_context
 from typing import Any, Final, cast
 
 from quorumlog.client.groups.handler_threads import HandlerThreads
-from quorumlog.client.groups.worker import MAX_CONCURRENCY
+from quorumlog.client.groups.job_runner import MAX_CONCURRENCY
 from quorumlog.runtime import callables
 from quorumlog.runtime.logger import text_of
 

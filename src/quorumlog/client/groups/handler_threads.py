@@ -1,4 +1,4 @@
-"""The threads in which a worker calls plain functions."""
+"""The threads in which a queue consumer calls plain functions."""
 
 import asyncio
 import atexit
@@ -62,7 +62,7 @@ class HandlerThreads:
                 return
             self._idle += 1
             self._unstarted -= 1
-        thread = threading.Thread(target=self._serve, name="quorumlog-worker", daemon=True)
+        thread = threading.Thread(target=self._serve, name="quorumlog-handler", daemon=True)
         self._threads.add(thread)
         thread.start()
 

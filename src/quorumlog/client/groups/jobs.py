@@ -151,7 +151,7 @@ class Delivery(KeepsFormerNames, Generic[V]):
 
     @property
     def is_held(self) -> bool:
-        """False when the job is settled, or its lease is lost and another worker may get it."""
+        """False when the job is settled, or its lease is lost and another consumer may get it."""
         return not self.is_settled and self._session.lease.is_valid
 
     def _settle_soon(self, outcome: Outcome) -> Settlements:
@@ -191,10 +191,10 @@ def _reason(reason: str) -> str:
 
 
 class Job(Delivery[V]):
-    """A record that only this worker has, for as long as its queue is open. Accept, release or
+    """A record that only this queue consumer has, while its queue is open. Accept, release or
     reject it once.
 
-    These calls return when the outcome is replicated. They raise ``AssignmentLost`` if the worker's
+    These calls return when the outcome is replicated. They raise ``AssignmentLost`` if the queue's
     lease was lost first: the record may then be delivered again.
     """
 

@@ -1,4 +1,4 @@
-"""What consumers of a group and workers of a queue do to become members."""
+"""What group consumers and queue consumers do to become members."""
 
 import asyncio
 import os

@@ -14,7 +14,7 @@ class TopicPartition(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class GroupMember:
-    """A consumer or a worker.
+    """A member of a consumer group, or a queue consumer.
 
     Attributes:
         id: that of its lease.
@@ -39,7 +39,7 @@ class GroupPartition:
         lag_s: the age of the oldest of them; 0 without any. A lower bound if that record is in
             object storage, and the bucket does not respond in time.
         member: in a consumer group, the id of the member that reads the partition, or None.
-        delivered: in a queue, the records that workers have.
+        delivered: in a queue, the records that queue consumers have.
         waiting: in a queue, the records before ``position`` that wait for a time, for an earlier
             record of their key, or for another attempt.
         is_blocked: the queue has reached a limit of unfinished records. So the records from

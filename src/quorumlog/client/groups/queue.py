@@ -10,17 +10,17 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.client.consuming.consumed import prepare_codec
 from quorumlog.client.groups import joining
 from quorumlog.client.groups.async_handlers import awaiting
-from quorumlog.client.groups.jobs import J, Job
-from quorumlog.client.groups.joining import GroupServices
-from quorumlog.client.groups.session import Session
-from quorumlog.client.groups.worker import (
+from quorumlog.client.groups.job_runner import (
     DEFAULT_GRACE_S,
     DEFAULT_MAX_RETRY_DELAY_S,
     DEFAULT_RETRY_DELAY_S,
     HANDLER,
-    Worker,
+    JobRunner,
     WorkOptions,
 )
+from quorumlog.client.groups.jobs import J, Job
+from quorumlog.client.groups.joining import GroupServices
+from quorumlog.client.groups.session import Session
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.codec import Codec
 from quorumlog.coordination.table import AsyncTable
@@ -60,7 +60,7 @@ class QueueOptions(Generic[V]):
 
 
 class Queue(KeepsFormerNames, Generic[V]):
-    """Gets records of a topic that no other worker of the group has. Use it in an ``async with``
+    """Gets records of a topic that no other queue consumer has. Use it in an ``async with``
     statement. Any number of tasks can get jobs from it.
 
     While the cluster cannot be reached, the queue waits, and then joins the group again.
@@ -132,7 +132,7 @@ class Queue(KeepsFormerNames, Generic[V]):
             self._services, table, self._layouts, options.start, options.ttl_s
         )
         try:
-            # A worker that joins again stores its settings only if the topic was dropped meanwhile.
+            # A consumer that joins again stores its settings only if the topic was dropped since.
             with suppress(ComparisonFailed):
                 key = f"{keys.SETTINGS}{self.topic}"
                 await table.put(key, keys.encode(options.settings), if_absent=self._is_open)
@@ -303,14 +303,16 @@ async def work_in_tasks(
     await queue.open()
     with awaiting(handler) as handle:
         check = callables.refuse_generator
-        worker = Worker(queue.__anext__, handle, check, options, queue._rng, queue._job_durations)
-        error = await worker.run(stop or asyncio.Event())
+        runner = JobRunner(
+            queue.__anext__, handle, check, options, queue._rng, queue._job_durations
+        )
+        error = await runner.run(stop or asyncio.Event())
     if error is not None:
         raise error
 
 
 async def _works_on(services: GroupServices, topic: str, group: str) -> bool:
-    """Whether the queue ``group`` exists, and has had a worker for ``topic``."""
+    """Whether the queue ``group`` exists, and has had a consumer for ``topic``."""
     if await services.find(QUEUE_TABLE + group) is None:
         return False
     table: AsyncTable[bytes] = AsyncTable(services.port(QUEUE_TABLE + group), None)

@@ -56,8 +56,8 @@ class WorkOptions:
         checks.flag("log_messages", self.log_messages)
 
 
-class Worker(Generic[J]):
-    """Each job begins with the context variables with which the worker was created. A task whose
+class JobRunner(Generic[J]):
+    """Each job begins with the context variables with which the runner was created. A task whose
     handler has changed one, or has cancelled the task, is replaced. A new task for each job would
     double the cost of a job.
 
