@@ -5,7 +5,7 @@ import io
 import json
 import random
 import uuid
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 
 import numpy as np
@@ -99,7 +99,7 @@ def generated(kind, rng):
 
 def columns_of(kind, texts):
     """The column as a stream gets it, and as Python alone converts it."""
-    columns = JsonColumns({"a": kind}, infers=False)
+    columns = JsonColumns({"a": kind}, infers=False, reads_base64=True)
     values = pa.array([f'{{"a":{each}}}'.encode() for each in texts])
     for batches in (columns.tables(values), columns.parse_slowly(values)):
         table = pa.Table.from_batches(batches)
@@ -121,7 +121,7 @@ def test_every_scalar_type_is_exact_over_its_range(kind):
         assert column.chunk(0).field("b").flatten() == expected
 
 
-def test_an_imported_parquet_file_is_read_back_with_its_schema(consumer_of):
+def test_an_imported_parquet_file_is_read_back_with_its_schema():
     columns = {}
     # Parquet has no negative scale, and stores date64 and seconds in types with a smaller range.
     for kind in set(SCALARS) - {pa.decimal128(5, -2), pa.date64()}:
@@ -134,9 +134,18 @@ def test_an_imported_parquet_file_is_read_back_with_its_schema(consumer_of):
         columns[f"map of {name}"] = pa.MapArray.from_arrays([0] + [len(keys)] * 40, keys, keys)
     table, file = pa.table(columns), io.BytesIO()
     pq.write_table(table, file)
-    consumer = consumer_of([each.value for each in records_in(file.getvalue())])
-    found = consumer.to_arrow(schema=table.schema).read_all()
+    values = pa.array([each.value for each in records_in(file.getvalue())])
+    reader = JsonColumns(table.schema, infers=False, reads_base64=True)
+    reader.freeze()
+    found = pa.Table.from_batches(reader.tables(values))
     assert [name for name in columns if found[name] != table[name]] == []
+
+
+def test_to_arrow_keeps_the_bytes_of_a_text_and_nested_counts_of_days(consumer_of):
+    consumer = consumer_of([b'{"a":"abcd","b":["\\u00e4"],"c":{"day":1}}'])
+    schema = {"a": "binary", "b": pa.list_(pa.large_binary()), "c": pa.struct({"day": "date32"})}
+    (row,) = consumer.to_arrow(schema=schema).read_all().select(list(schema)).to_pylist()
+    assert row == {"a": b"abcd", "b": ["ä".encode()], "c": {"day": date(1970, 1, 2)}}
 
 
 POINT = pa.struct([pa.field("x", pa.int8(), nullable=False)])

@@ -79,7 +79,7 @@ def _check_json(data: bytes) -> None:
 def _check_types(data: bytes) -> None:
     """The first byte chooses a type, and the others are a value for it."""
     kind, _ = _TYPED[sum(data[:1]) % len(_TYPED)]
-    columns = JsonColumns({"a": kind}, infers=False)
+    columns = JsonColumns({"a": kind}, infers=False, reads_base64=True)
     values = pa.array([b'{"a":%s}' % data[1:]])
     quick = columns.quick_parser.parse(values)
     try:

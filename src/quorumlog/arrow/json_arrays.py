@@ -4,7 +4,7 @@ This is the exact and slow conversion, and it defines which values a type takes.
 column: the values of a nested type are sorted into those of its children, down to scalars.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import pairwise
 from typing import Any, NamedTuple
 
@@ -38,11 +38,17 @@ def is_any_list(kind: pa.DataType) -> bool:
 
 
 class ArrayBuilder:
-    """Converts cells to arrays. With ``selects``, it leaves out the fields of an object that its
-    struct lacks. Otherwise they are an error."""
+    """The converter of cells to arrays, with the options of one read."""
 
-    def __init__(self, *, selects: bool) -> None:
+    def __init__(self, *, selects: bool, reads_base64: bool) -> None:
+        """
+        Args:
+            selects: leave out the fields of an object that its struct lacks. Otherwise they are an
+                error.
+            reads_base64: a binary type decodes strings. Otherwise it holds their UTF-8.
+        """
         self._selects = selects
+        self._reads_base64 = reads_base64
 
     def build(self, cells: Cells, kind: pa.DataType, path: Path = ()) -> pa.Array:
         """``path`` names the cells in errors.
@@ -74,7 +80,8 @@ class ArrayBuilder:
             return _dictionary(self.build(cells, kind.value_type, path), kind)
         if isinstance(kind, pa.BaseExtensionType) and not is_uuid(kind):
             return pa.ExtensionArray.from_storage(kind, self.build(cells, kind.storage_type, path))
-        return _scalars(cells, kind)
+        convert = converter_of(kind, reads_base64=self._reads_base64, is_nested=len(path) > 1)
+        return _scalars(cells, kind, convert)
 
     def _struct(self, cells: Cells, kind: pa.DataType, path: Path) -> pa.Array:
         by_name = {field.name: Cells(cells.length, {}) for field in kind}
@@ -138,8 +145,7 @@ class ArrayBuilder:
         return self.build(cells, field.type, path)
 
 
-def _scalars(cells: Cells, kind: pa.DataType) -> pa.Array:
-    convert = converter_of(kind)
+def _scalars(cells: Cells, kind: pa.DataType, convert: Callable[[Any], Any]) -> pa.Array:
     if not cells.present:
         return pa.nulls(cells.length, kind)
     items = [None] * cells.length

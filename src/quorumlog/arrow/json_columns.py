@@ -46,14 +46,15 @@ class JsonColumns:
         quick_parser: parses values against ``schema``, and is replaced with it.
     """
 
-    def __init__(self, schema: Any, *, infers: bool) -> None:
-        """Without ``infers``, fields that ``schema`` does not name are left out.
+    def __init__(self, schema: Any, *, infers: bool, reads_base64: bool = False) -> None:
+        """Without ``infers``, fields that ``schema`` does not name are left out. With
+        ``reads_base64``, a binary type decodes strings, as the import of Parquet has encoded them.
 
         Raises:
             InvalidArgument: ``schema`` is no schema, or JSON has no values of one of its types.
         """
         self._infers = infers
-        self._builder = ArrayBuilder(selects=not infers)
+        self._builder = ArrayBuilder(selects=not infers, reads_base64=reads_base64)
         try:
             given = pa.schema([] if schema is None else schema)
             # A tombstone has no fields, so every column must take nulls.

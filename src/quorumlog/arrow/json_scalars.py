@@ -1,8 +1,8 @@
 """Converts one JSON value to what an Arrow type without children stores, exactly or not at all.
 
-The spellings are those that the import of Parquet files writes: times in ISO 8601, durations in
-seconds, and bytes in Base64. pyarrow's own conversions are not used, because they round numbers,
-cut digits off times and ignore time zones.
+The spellings are those that the import of Parquet files writes: times in ISO 8601, and durations in
+seconds. pyarrow's own conversions are not used, because they round numbers, cut digits off times
+and ignore time zones.
 """
 
 import base64
@@ -60,9 +60,14 @@ def is_uuid(kind: pa.DataType) -> bool:
     return getattr(kind, "extension_name", None) == "arrow.uuid"
 
 
-def converter_of(kind: pa.DataType) -> Callable[[Any], Any]:
+def converter_of(kind: pa.DataType, *, reads_base64: bool, is_nested: bool) -> Callable[[Any], Any]:
     """The function that turns a JSON value other than null into an item for ``pyarrow.array``. It
     raises Unfit. Dates, times and durations become counts of their unit.
+
+    Args:
+        reads_base64: a binary type decodes strings. Otherwise it holds their UTF-8.
+        is_nested: the value is within a struct or a list. There a date may be a count of its unit,
+            which programs for release 0.3 rely on. Elsewhere 20130701 is more likely a mistake.
 
     Raises:
         TypeError: JSON has no spelling for this type.
@@ -74,11 +79,11 @@ def converter_of(kind: pa.DataType) -> Callable[[Any], Any]:
         (types.is_boolean, _boolean),
         (types.is_decimal, _decimal),
         (types.is_timestamp, _timestamp),
-        (types.is_date, _date),
+        (types.is_date, _date_or_count if is_nested else _date),
         (types.is_time, _time_of_day),
         (types.is_duration, _duration),
         (types.is_interval, _interval),
-        (is_bytes, _bytes),
+        (is_bytes, _from_base64 if reads_base64 else _utf8),
         (is_uuid, _uuid),
         (types.is_null, _nothing),
     ]
@@ -150,6 +155,14 @@ def _date(kind: pa.DataType, value: Any) -> int:
     return _within(count, kind.bit_width)
 
 
+def _date_or_count(kind: pa.DataType, value: Any) -> int:
+    if type(value) is not int:
+        return _date(kind, value)
+    if types.is_date64(kind) and value % (_SECONDS_PER_DAY * 1000):
+        raise Unfit("not the beginning of a day")
+    return _within(value, kind.bit_width)
+
+
 def _time_of_day(kind: pa.DataType, value: Any) -> int:
     digits = _UNIT_DIGITS[kind.unit]
     if type(value) is not int:
@@ -174,7 +187,12 @@ def _timestamp(kind: pa.DataType, value: Any) -> int:
     return _within(midnight_s * 10**digits + _since_midnight(found, digits), 64)
 
 
-def _bytes(kind: pa.DataType, value: Any) -> bytes:
+def _utf8(kind: pa.DataType, value: Any) -> bytes:
+    require(value, str)
+    return _of_right_length(kind, value.encode())
+
+
+def _from_base64(kind: pa.DataType, value: Any) -> bytes:
     require(value, str)
     try:
         data = base64.b64decode(value, validate=True)
@@ -183,6 +201,10 @@ def _bytes(kind: pa.DataType, value: Any) -> bytes:
     # The decoder ignores the spare bits of the last character, which ordinary words have set.
     if base64.b64encode(data).decode() != value:
         raise Unfit("a string that is not Base64")
+    return _of_right_length(kind, data)
+
+
+def _of_right_length(kind: pa.DataType, data: bytes) -> bytes:
     if types.is_fixed_size_binary(kind) and len(data) != kind.byte_width:
         raise Unfit(f"{len(data)} bytes long")
     return data

@@ -53,7 +53,7 @@ class ParquetFieldsOutput(Output):
         self._types = types
         self._notify = notify
         self._frames = _record_frames()
-        self._columns = JsonColumns(types, infers=True)
+        self._columns = JsonColumns(types, infers=True, reads_base64=True)
 
     def add_batch(self, batch: Part) -> None:
         self._spool.add(self._frames.add([batch]))
