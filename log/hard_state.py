@@ -47,7 +47,7 @@ class HardState:
 
 
 def read_hard_state(disk: Disk, path: str) -> tuple[HardState, list[int]]:
-    """The state in the file at ``path``, and the positions of damaged slots. Changes nothing.
+    """The state in the file at ``path``, and the byte positions of damaged slots. Changes nothing.
 
     Raises:
         Corrupt: the file has no valid state.

@@ -198,10 +198,10 @@ class Log(ReadableLog):
                 f"{self.start_index}"
             )
         before = self._view.preceding_header(from_index)
-        position, index = self._view.place_of(from_index)
+        byte_position, index = self._view.place_of(from_index)
         with self._state.lock:
             self._state.check_usable()
-            self._layout.truncate(before, position, index)
+            self._layout.truncate(before, byte_position, index)
             self._flusher.truncated(before.last_index, before.term)
         self._view.forget_hints()
 

@@ -31,9 +31,9 @@ def choose(items: Sequence[T], count: int, wanted: Callable[[T], bool], rng: Rng
     if len(items) > draws:
         drawn: dict[int, T] = {}
         for _ in range(draws):
-            position = rng.randrange(len(items))
-            if position not in drawn and wanted(items[position]):
-                drawn[position] = items[position]
+            index = rng.randrange(len(items))
+            if index not in drawn and wanted(items[index]):
+                drawn[index] = items[index]
                 if len(drawn) == count:
                     return list(drawn.values())
     chosen = [item for item in items if wanted(item)]

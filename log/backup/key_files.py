@@ -65,11 +65,11 @@ class KeyFiles(KeyRing):
             )
         with closing(disk.open(path)) as file:
             # Each batch keeps its size, so the marks and the index remain valid.
-            for position, found in Scan(file, DATA_START, header_before(header)):
-                raw = file.read_at(position, found.size_bytes)
+            for byte_position, found in Scan(file, DATA_START, header_before(header)):
+                raw = file.read_at(byte_position, found.size_bytes)
                 stored = Batch(found, raw[:HEADER_SIZE], raw[HEADER_SIZE:])
-                batch = new.encrypt(old.decrypt(stored, path, position))
-                file.write_at(position, [batch.head, batch.body])
+                batch = new.encrypt(old.decrypt(stored, path, byte_position))
+                file.write_at(byte_position, [batch.head, batch.body])
             file.write_at(0, [stamped.encode()])
             file.sync()
 

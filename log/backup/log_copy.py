@@ -239,7 +239,7 @@ class LogCopy:
             return None
         finally:
             file.close()
-        if mark is None or mark.position != source.size_bytes or mark.is_closed:
+        if mark is None or mark.byte_position != source.size_bytes or mark.is_closed:
             return None
         if mark.term != source.last_term:
             return None
@@ -257,34 +257,41 @@ class LogCopy:
     def _copy_file(self, source: _Source, begun: _Copy | None) -> _Copy:
         """Copy a segment, or what follows ``begun``."""
         header, path = source.header, f"{self._target}/{segment_name(source.header.first_index)}"
-        position, last = DATA_START, header_before(header)
+        byte_position, last = DATA_START, header_before(header)
         index = SparseIndex(LogConfig().index_interval_bytes)
         if begun is not None and begun.index is not None:
-            position, last, index = begun.size_bytes, begun.last, begun.index
+            byte_position, last, index = begun.size_bytes, begun.last, begun.index
         with closing(self._open(source)) as read:
             mark = MarkPages().load(read)
             if mark is None:
                 raise Corrupt(source.path, MARKS_START, "a mark", "two damaged ones")
             with closing(self._disk.open(path, create=True)) as written:
-                end = _copy_bytes(read, written, position)
+                end = _copy_bytes(read, written, byte_position)
                 if begun is not None and not _still_has(read, begun):
                     raise _Changed
-                scan = Scan(written, position, last)
-                for position, last in scan:
-                    index.add(last, position)
-                position = scan.position
-                if position < mark.position or (source.size_bytes and position != end):
+                scan = Scan(written, byte_position, last)
+                for byte_position, last in scan:
+                    index.add(last, byte_position)
+                byte_position = scan.byte_position
+                if byte_position < mark.byte_position or (
+                    source.size_bytes and byte_position != end
+                ):
                     self._check_unchanged(source, mark)
                     raise Corrupt(
-                        source.path, position, f"batch {last.next_index}", scan.damage or "the end"
+                        source.path,
+                        byte_position,
+                        f"batch {last.next_index}",
+                        scan.damage or "the end",
                     )
-                written.truncate(position)
-                mark = _mark_behind(mark, last, position, is_closed=not source.size_bytes)
+                written.truncate(byte_position)
+                mark = _mark_behind(mark, last, byte_position, is_closed=not source.size_bytes)
                 _store_mark(written, mark)
         if len(index):
-            write_index(self._disk, path, index, seal_of(header, last.next_index - 1, position))
+            write_index(
+                self._disk, path, index, seal_of(header, last.next_index - 1, byte_position)
+            )
         can_grow = len(index) and not source.size_bytes
-        return _Copy(source, mark, last, position, False, index if can_grow else None)
+        return _Copy(source, mark, last, byte_position, False, index if can_grow else None)
 
     def _open(self, source: _Source) -> File:
         """Open a segment. Raise _Changed if it was replaced since it was listed."""
@@ -384,10 +391,10 @@ def shorten(disk: Disk, directory: str, last_index: int) -> None:
     with closing(disk.open(path)) as file:
         last = header_before(decode_segment_header(file.read_at(0, HEADER_BYTES), path))
         end = DATA_START
-        for position, header in Scan(file, end, last):
+        for byte_position, header in Scan(file, end, last):
             if header.index > last_index:
                 break
-            last, end = header, position + header.size_bytes
+            last, end = header, byte_position + header.size_bytes
         file.truncate(end)
         newest = replace(newest, commit_floor=min(newest.commit_floor, Index(last_index)))
         _store_mark(file, _mark_behind(newest, last, end, is_closed=True))
@@ -409,20 +416,20 @@ def _still_has(read: File, copied: _Copy) -> bool:
     return read.read_at(copied.size_bytes - copied.last.size_bytes, len(head)) == head
 
 
-def _copy_bytes(read: File, written: File, position: int) -> int:
-    """Copy the header, and all from ``position`` on. Return the size of the file."""
+def _copy_bytes(read: File, written: File, byte_position: int) -> int:
+    """Copy the header, and all from ``byte_position`` on. Return the size of the file."""
     written.write_at(0, [read.read_at(0, MARKS_START)])
-    while chunk := read.read_at(position, _CHUNK_BYTES):
-        written.write_at(position, [chunk])
-        position += len(chunk)
-    return position
+    while chunk := read.read_at(byte_position, _CHUNK_BYTES):
+        written.write_at(byte_position, [chunk])
+        byte_position += len(chunk)
+    return byte_position
 
 
-def _mark_behind(mark: Mark, last: BatchHeader, position: int, *, is_closed: bool) -> Mark:
+def _mark_behind(mark: Mark, last: BatchHeader, byte_position: int, *, is_closed: bool) -> Mark:
     return replace(
         mark,
         index=Index(last.next_index - 1),
-        position=position,
+        byte_position=byte_position,
         next_offset=last.next_offset,
         term=last.term,
         timestamp_ms=last.timestamp_ms,

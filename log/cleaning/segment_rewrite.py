@@ -118,7 +118,7 @@ class SegmentRewriter:
             for batch in with_gaps(kept):
                 term = batch.header.term
                 file.append(batch if cipher is None else cipher.encrypt(batch))
-            file.finish(self._mark(old[-1], term, file.next_position, state()))
+            file.finish(self._mark(old[-1], term, file.next_byte_position, state()))
         except BaseException:
             file.abandon()
             raise
@@ -132,11 +132,11 @@ class SegmentRewriter:
             generation=max(info.generation for info in old) + 1,
         )
 
-    def _mark(self, last: SegmentInfo, term: Term, position: int, state: CleanState) -> Mark:
+    def _mark(self, last: SegmentInfo, term: Term, byte_position: int, state: CleanState) -> Mark:
         last_index = Index(last.next_index - 1)
         return Mark(
             last_index,
-            position,
+            byte_position,
             last.next_offset,
             term,
             last.last_timestamp_ms,

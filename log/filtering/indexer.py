@@ -34,16 +34,16 @@ class Indexer:
         self._view = view
         self._next_index: int = state.layout.next_index
         self._segment = state.layout.segments[-1]
-        self._due_position = self._segment.end + _SAMPLE_BYTES
+        self._due_byte_position = self._segment.end + _SAMPLE_BYTES
         self._to_skip = 0
         self._is_loading = False
 
     def flushed(self) -> None:
         layout = self._state.layout
         segment = layout.segments[-1]
-        if segment.end < self._due_position and segment is self._segment:
+        if segment.end < self._due_byte_position and segment is self._segment:
             return
-        self._segment, self._due_position = segment, segment.end + _SAMPLE_BYTES
+        self._segment, self._due_byte_position = segment, segment.end + _SAMPLE_BYTES
         with self._state.lock:
             last_index = layout.next_index - 1
             sample = layout.tail.get(last_index) if last_index >= layout.tail.first_index else None

@@ -9,7 +9,7 @@ offset  size  field       meaning
 ======  ====  ==========  ======================================================================
 0       4     magic       ``QLT`` and the format version, 1
 4       140   segment     the header of the segment
-144     8     position    of the last batch of the last range
+144     8     last        byte position of the last batch of the last range
 152     80    head        the header of that batch, as stored
 232     48n   ranges      the six fields of :class:`TimeRange`, signed, in the order of offsets
 ======  ====  ==========  ======================================================================
@@ -123,17 +123,19 @@ def load_ranges(disk: Disk, opened: OpenSegment) -> list[TimeRange]:
     with suppress(ProtocolError, Corrupt, struct.error, StopIteration):
         batch = next(iterate_batches(raw))
         body = (batch if opened.cipher is None else opened.cipher.decrypt(batch, path, 0)).body
-        position = _HEAD.unpack_from(body)[2]
-        if position < opened.file.size_bytes() and body[: _HEAD.size] == _head(opened, position):
+        byte_position = _HEAD.unpack_from(body)[2]
+        if byte_position < opened.file.size_bytes() and body[: _HEAD.size] == _head(
+            opened, byte_position
+        ):
             return list(map(TimeRange._make, _RANGE.iter_unpack(body[_HEAD.size :])))
     return []
 
 
 def write_ranges(
-    disk: Disk, opened: OpenSegment, ranges: Sequence[TimeRange], position: int
+    disk: Disk, opened: OpenSegment, ranges: Sequence[TimeRange], byte_position: int
 ) -> None:
-    """Write the file. The last batch of ``ranges`` is at ``position``. Raises OSError."""
-    body = _head(opened, position) + b"".join([_RANGE.pack(*each) for each in ranges])
+    """Write the file. The last batch of ``ranges`` is at ``byte_position``. Raises OSError."""
+    body = _head(opened, byte_position) + b"".join([_RANGE.pack(*each) for each in ranges])
     batch = Draft.of(body, kind=Kind.COMMAND).stamp(0, 0, 0, 0)
     if opened.cipher is not None:
         batch = opened.cipher.encrypt(batch)
@@ -142,6 +144,6 @@ def write_ranges(
         file.truncate(batch.size_bytes)
 
 
-def _head(opened: OpenSegment, position: int) -> bytes:
-    head = opened.file.read_at(position, HEADER_SIZE)
-    return _HEAD.pack(_MAGIC, opened.header.encode(), position, head)
+def _head(opened: OpenSegment, byte_position: int) -> bytes:
+    head = opened.file.read_at(byte_position, HEADER_SIZE)
+    return _HEAD.pack(_MAGIC, opened.header.encode(), byte_position, head)

@@ -40,7 +40,7 @@ class ActiveSegment:
         """Whether the writer may have moved to another file: this one is sealed, closed, or was
         empty."""
         return (
-            self.file.size_bytes() <= self.mark.position
+            self.file.size_bytes() <= self.mark.byte_position
             or self.mark.index < self.segment.first_index
         )
 
@@ -50,14 +50,14 @@ class ActiveSegment:
         return header_in(disk, self.path) == self.header
 
     def headers_until(self, mark: Mark) -> list[tuple[int, BatchHeader]]:
-        """Positions and headers of some batches between the last mark and ``mark``, for
+        """Byte positions and headers of some batches between the last mark and ``mark``, for
         ``extend``."""
         before = self.mark
         return list(
             sample_headers(
                 self.file,
                 self.path,
-                before.position,
+                before.byte_position,
                 before.index + 1,
                 mark.index,
                 mark.term,
@@ -69,13 +69,13 @@ class ActiveSegment:
         """Advance to ``mark``. ``added`` comes from ``headers_until``. The caller locks out
         readers."""
         segment = self.segment
-        for position, header in added:
+        for byte_position, header in added:
             if segment.first_term is None:
                 segment.first_term = header.term
                 segment.first_timestamp_ms = header.timestamp_ms
             if segment.index is not None:
-                segment.index.add(header, position)
-        segment.end = mark.position
+                segment.index.add(header, byte_position)
+        segment.end = mark.byte_position
         self.mark = mark
 
 

@@ -308,12 +308,13 @@ def check_records(
                 raise RecordTooLarge(size_bytes, limit_bytes)
 
 
-def position_of_record(body: bytes, number: int) -> int:
-    """The position of a record in a plain body that :func:`encode_record` made. Counts from 0."""
-    position = 0
+def byte_position_of_record(body: bytes, number: int) -> int:
+    """The byte position of a record in a plain body that :func:`encode_record` made. Counts from
+    0."""
+    byte_position = 0
     for _ in range(number):
-        _, position = cut_field(body, position, len(body))
-    return position
+        _, byte_position = cut_field(body, byte_position, len(body))
+    return byte_position
 
 
 def decode_records(header: BatchHeader, body: Buffer, start: int = 0) -> Iterator[Record]:
@@ -414,7 +415,7 @@ _DELTAS_TAG = 0x12
 
 
 def _deltas_of(header: BatchHeader, data: bytes) -> tuple[Sequence[int], int]:
-    """The offset deltas of the records in ``data``, and the position of the first record."""
+    """The offset deltas of the records in ``data``, and the byte position of the first record."""
     if not header.flags & SPARSE:
         return range(header.record_count), 0
     if not data:

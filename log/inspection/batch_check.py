@@ -58,7 +58,7 @@ class BatchCheck:
 
     Attributes:
         wrong_entry: an entry of the sparse index that does not match its batch, or None.
-        passed_entry: an entry for a position where no visited batch begins, or None.
+        passed_entry: an entry for a byte position where no visited batch begins, or None.
     """
 
     def __init__(
@@ -86,18 +86,18 @@ class BatchCheck:
         self._entry = next(self._entries, None)
         self._open = self._opener(header, ring)
 
-    def visit(self, position: int, fields: Fields, head: Buffer, body: Buffer) -> str | None:
+    def visit(self, byte_position: int, fields: Fields, head: Buffer, body: Buffer) -> str | None:
         """What is wrong with the batch, or None, see :data:`.survey.Visit`."""
         kind, flags = fields[11], fields[13]
         entry = self._entry
-        if entry is not None and position >= entry.position:
-            self._compare(position, fields)
+        if entry is not None and byte_position >= entry.byte_position:
+            self._compare(byte_position, fields)
         is_gap = kind == Kind.GAP
         if not is_gap and self._is_encrypted not in (None, bool(flags & ENCRYPTED)):
             return f"a batch that is {'not ' if self._is_encrypted else ''}encrypted"
         counts = self.counts
         if self._with_records and not is_gap:
-            wrong = self._check_records(position, fields, head, body)
+            wrong = self._check_records(byte_position, fields, head, body)
             if wrong is not None:
                 return wrong
         counts.batches += 1
@@ -108,7 +108,7 @@ class BatchCheck:
         return None
 
     def _check_records(
-        self, position: int, fields: Fields, head: Buffer, body: Buffer
+        self, byte_position: int, fields: Fields, head: Buffer, body: Buffer
     ) -> str | None:
         kind, codec, flags = fields[11:14]
         if kind == Kind.RECORDS and codec == CODEC_NONE and not flags:
@@ -119,7 +119,7 @@ class BatchCheck:
                 if self._open is None:
                     self.counts.unchecked += 1
                     return None
-                batch = self._open(batch, position)
+                batch = self._open(batch, byte_position)
                 check_body(batch.header, batch.body)
             if kind == Kind.RECORDS:
                 parse_records(batch.header, batch.body)
@@ -148,13 +148,13 @@ class BatchCheck:
         if cipher is None:
             return None
         opened = cipher
-        return lambda batch, position: opened.decrypt(batch, self._path, position)
+        return lambda batch, byte_position: opened.decrypt(batch, self._path, byte_position)
 
-    def _compare(self, position: int, fields: Fields) -> None:
+    def _compare(self, byte_position: int, fields: Fields) -> None:
         index, term, base_offset, timestamp_ms = fields[4:8]
-        truth = Entry(index, position, base_offset, timestamp_ms, term)
-        while self._entry is not None and self._entry.position <= position:
-            if self._entry.position < position:
+        truth = Entry(index, byte_position, base_offset, timestamp_ms, term)
+        while self._entry is not None and self._entry.byte_position <= byte_position:
+            if self._entry.byte_position < byte_position:
                 self.passed_entry = self.passed_entry or self._entry
             elif self._entry != truth:
                 self.wrong_entry = self.wrong_entry or self._entry

@@ -75,7 +75,7 @@ class Finding:
 
     Attributes:
         file: path of the file or directory.
-        position: position in the file, in bytes.
+        position: the byte position in the file.
         expected: what should be there.
         found: what is there.
         indexes: the indexes of the affected batches, or None.

@@ -31,7 +31,7 @@ _READ_BYTES = 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class DumpedBatch:
-    """A batch and its position.
+    """A batch and its byte position.
 
     Attributes:
         stored: the batch as it is on disk.
@@ -41,7 +41,7 @@ class DumpedBatch:
     stored: Batch
     plain: Batch | None
     file: str
-    position: int
+    byte_position: int
     hidden: str = ""
 
     def records(self, start: int) -> Iterator[Record]:
@@ -120,7 +120,7 @@ class _Walk:
         return found.segments
 
     def number_in(self, segments: Sequence[SegmentFile]) -> int:
-        """The position in ``segments`` of the one that contains the next batch."""
+        """The index in ``segments`` of the one that contains the next batch."""
         firsts = [each.first_index for each in segments]
         return max(bisect_right(firsts, self.next_index) - 1, 0)
 
@@ -197,13 +197,13 @@ def _in_segment(
         for run in examined.runs:
             while findings and findings[-1].position < run.end:
                 yield findings.pop()
-            for position, stored in batches_of(file, run):
+            for byte_position, stored in batches_of(file, run):
                 header = stored.header
                 is_wanted = header.next_offset > start_offset or (
                     not header.record_count and header.base_offset >= start_offset
                 )
                 if is_wanted:
-                    yield _dumped(stored, path, position, cipher, why)
+                    yield _dumped(stored, path, byte_position, cipher, why)
     finally:
         file.close()
     while findings:
@@ -226,16 +226,16 @@ def _cipher_of(examined: Examined, ring: KeyRing | None) -> tuple[SegmentCipher 
 
 
 def _dumped(
-    stored: Batch, path: str, position: int, cipher: SegmentCipher | None, why: str
+    stored: Batch, path: str, byte_position: int, cipher: SegmentCipher | None, why: str
 ) -> DumpedBatch:
     if not stored.header.flags & ENCRYPTED:
-        return DumpedBatch(stored, stored, path, position)
+        return DumpedBatch(stored, stored, path, byte_position)
     if cipher is None:
-        return DumpedBatch(stored, None, path, position, why)
+        return DumpedBatch(stored, None, path, byte_position, why)
     try:
-        return DumpedBatch(stored, cipher.decrypt(stored, path, position), path, position)
+        return DumpedBatch(stored, cipher.decrypt(stored, path, byte_position), path, byte_position)
     except Corrupt as error:
-        return DumpedBatch(stored, None, path, position, str(error))
+        return DumpedBatch(stored, None, path, byte_position, str(error))
 
 
 def batches_of(file: File, run: Run) -> Iterator[tuple[int, Batch]]:
@@ -245,18 +245,20 @@ def batches_of(file: File, run: Run) -> Iterator[tuple[int, Batch]]:
         ProtocolError: the batches are gone, because the file was changed in the meantime.
         OSError
     """
-    position = run.position
+    byte_position = run.byte_position
     size_bytes = _READ_BYTES
-    while position < run.end:
-        data = memoryview(file.read_at(position, min(size_bytes, run.end - position)))
-        begin = position
+    while byte_position < run.end:
+        data = memoryview(file.read_at(byte_position, min(size_bytes, run.end - byte_position)))
+        begin = byte_position
         for batch in _whole_batches(data):
-            yield position, batch
-            position += batch.size_bytes
-        if position == begin and size_bytes > _READ_BYTES:
-            raise ProtocolError(f"no batch of {run.end - position} bytes at byte {position}")
+            yield byte_position, batch
+            byte_position += batch.size_bytes
+        if byte_position == begin and size_bytes > _READ_BYTES:
+            raise ProtocolError(
+                f"no batch of {run.end - byte_position} bytes at byte {byte_position}"
+            )
         # If not even one batch fits, read more at once.
-        size_bytes = _READ_BYTES if position > begin else 8 * _READ_BYTES
+        size_bytes = _READ_BYTES if byte_position > begin else 8 * _READ_BYTES
 
 
 def _whole_batches(data: memoryview) -> Iterator[Batch]:

@@ -44,28 +44,28 @@ def examine(disk: Disk, task: Task, progress: Progress) -> Examined:
         wrong = check.wrong_entry or (None if result.survey.holes else check.passed_entry)
         if wrong is not None:
             note_wrong_index(task, result, f"a wrong entry: {wrong}")
-        for position, size_bytes, reason in reader.unreadable():
+        for byte_position, size_bytes, reason in reader.unreadable():
             found = f"an error: {reason}"
             expected = f"{size_bytes} readable bytes"
-            result.note(Severity.DAMAGE, Flaw.UNREADABLE, position, expected, found)
+            result.note(Severity.DAMAGE, Flaw.UNREADABLE, byte_position, expected, found)
     finally:
         file.close()
     return result
 
 
 def _required_end(task: Task, result: Examined) -> int:
-    """The position up to which there must be batches, because they were on stable storage."""
+    """The byte position up to which there must be batches, because they were on stable storage."""
     mark, bound = result.mark, task.bound
     end = DATA_START if task.is_last else max(result.size_bytes, DATA_START)
     if mark is not None and (task.is_last or (bound is not None and mark.index < bound.index)):
-        end = max(end, mark.position)
+        end = max(end, mark.byte_position)
     return end
 
 
 def _check_batches(task: Task, reader: SafeReader, result: Examined, check: BatchCheck) -> None:
     bound = task.bound
     mark = result.mark
-    is_complete = mark is not None and mark.position == result.size_bytes
+    is_complete = mark is not None and mark.byte_position == result.size_bytes
     is_beyond = mark is not None and bound is not None and mark.index + 1 >= bound.index
     if task.is_last or is_complete or is_beyond:
         # A segment knows its own end better than the next one, which may belong to another log.
@@ -122,14 +122,18 @@ def _note_hole(result: Examined, hole: Hole) -> None:
     before, after = hole.before, hole.after
     if after is not None and (before.index, before.offset) == (after.index, after.offset):
         result.note(
-            Severity.REPAIRABLE, Flaw.TRAILING, hole.position, "the end of the segment", hole.found
+            Severity.REPAIRABLE,
+            Flaw.TRAILING,
+            hole.byte_position,
+            "the end of the segment",
+            hole.found,
         )
         return
-    is_start_known = result.is_begin_known or hole.position > DATA_START
+    is_start_known = result.is_begin_known or hole.byte_position > DATA_START
     result.note(
         Severity.DAMAGE,
         Flaw.BATCHES,
-        hole.position,
+        hole.byte_position,
         hole.expected,
         hole.found,
         Span(before.index, None if after is None else after.index),
@@ -163,18 +167,18 @@ def _judge_mark(task: Task, result: Examined) -> None:
     if mark is None or found.holes:
         return
     if task.is_last:
-        truth, position = found.after, found.end
+        truth, byte_position = found.after, found.end
     elif task.bound is not None and mark.index + 1 < result.after.index:
         # An interrupted truncation has lowered the mark, and not yet removed the batches.
         return
     else:
-        truth, position = result.after, result.end
-    if (point_at(mark), mark.position) != (truth, position):
+        truth, byte_position = result.after, result.end
+    if (point_at(mark), mark.byte_position) != (truth, byte_position):
         result.is_mark_wrong = True
         result.note(
             Severity.REPAIRABLE,
             Flaw.MARK,
             MARKS_START,
-            f"a mark at byte {position} after {truth}",
-            f"one at byte {mark.position} after {point_at(mark)}",
+            f"a mark at byte {byte_position} after {truth}",
+            f"one at byte {mark.byte_position} after {point_at(mark)}",
         )

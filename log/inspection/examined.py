@@ -49,8 +49,8 @@ class Examined:
         survey: the batches that have to exist.
         tail: valid batches after those, which the mark does not cover.
         after: what a batch after the last one continues.
-        end: the position after the last valid batch, where a torn tail begins.
-        torn_end: the position after the torn tail. Equals ``end`` if there is none.
+        end: the byte position after the last valid batch, where a torn tail begins.
+        torn_end: the byte position after the torn tail. Equals ``end`` if there is none.
     """
 
     source: SegmentFile
@@ -75,20 +75,20 @@ class Examined:
     @property
     def runs(self) -> list[Run]:
         """All valid batches."""
-        is_empty = self.tail is None or self.tail.end == self.tail.position
+        is_empty = self.tail is None or self.tail.end == self.tail.byte_position
         return self.survey.runs if is_empty or self.tail is None else [*self.survey.runs, self.tail]
 
     @property
     def was_closed(self) -> bool:
         """Whether the log was closed cleanly with this segment at its end."""
         mark = self.mark
-        return mark is not None and mark.is_closed and mark.position == self.size_bytes
+        return mark is not None and mark.is_closed and mark.byte_position == self.size_bytes
 
     def note(
         self,
         severity: Severity,
         flaw: Flaw,
-        position: int,
+        byte_position: int,
         expected: str,
         found: str,
         indexes: Span | None = None,
@@ -100,7 +100,7 @@ class Examined:
                 severity,
                 flaw,
                 file or self.source.path,
-                position,
+                byte_position,
                 expected,
                 found,
                 indexes,

@@ -18,8 +18,8 @@ def load_index(disk: Disk, task: Task, result: Examined) -> SparseIndex | None:
         if mark is None or not result.was_closed or mark.index < source.first_index:
             # An index from an earlier close is outdated. Its seal shows that.
             return None
-        seal = seal_of(header, mark.index, mark.position)
-    elif mark is not None and mark.position == result.size_bytes:
+        seal = seal_of(header, mark.index, mark.byte_position)
+    elif mark is not None and mark.byte_position == result.size_bytes:
         seal = seal_of(header, mark.index, result.size_bytes)
     elif task.bound is None or task.bound.index <= source.first_index:
         return None

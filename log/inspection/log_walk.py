@@ -199,7 +199,9 @@ class LogWalk:
         report.next_index, report.end_offset = examined.after.index, examined.after.offset
         report.was_closed = examined.was_closed
         holes = examined.survey.holes
-        is_end_known = not holes or holes[-1].after is not None or examined.end > holes[-1].position
+        is_end_known = (
+            not holes or holes[-1].after is not None or examined.end > holes[-1].byte_position
+        )
         is_foreign = any(each.flaw == Flaw.FOREIGN for each in examined.findings)
         self._before = examined.after if is_end_known and not is_foreign else None
 

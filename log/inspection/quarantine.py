@@ -1,9 +1,9 @@
 """The quarantine of a repair: a directory for data that the repair removes or overwrites.
 
 The directory ``removed-<UTC time>`` is next to the segments. Its ``manifest.jsonl`` has one JSON
-object per line: ``file`` is the name in the directory, ``from``, ``position`` and ``size_bytes``
-say where the bytes were, and ``why`` is the reason. All of it is on stable storage before the
-repair changes anything.
+object per line: ``file`` is the name in the directory, ``from``, ``byte_position`` and
+``size_bytes`` say where the bytes were, and ``why`` is the reason. All of it is on stable storage
+before the repair changes anything.
 """
 
 import json
@@ -43,8 +43,8 @@ class Quarantine:
     def is_used(self) -> bool:
         return bool(self._lines)
 
-    def copy(self, path: str, position: int, end: int | None, why: str) -> None:
-        """Copy the bytes ``[position, end)`` of the file at ``path``, durably.
+    def copy(self, path: str, byte_position: int, end: int | None, why: str) -> None:
+        """Copy the bytes ``[byte_position, end)`` of the file at ``path``, durably.
 
         Unreadable bytes are copied as zeros. A missing file is ignored. If the copy fails, only its
         line in the manifest remains.
@@ -59,14 +59,14 @@ class Quarantine:
         try:
             size_bytes = source.size_bytes()
             end = size_bytes if end is None else min(end, size_bytes)
-            is_whole = position == 0 and end == size_bytes
-            name = _name_of(path) if is_whole else f"{_name_of(path)}.{position}"
+            is_whole = byte_position == 0 and end == size_bytes
+            name = _name_of(path) if is_whole else f"{_name_of(path)}.{byte_position}"
             name = self._free_name(name)
-            self._note(name, path, position, end - position, why)
+            self._note(name, path, byte_position, end - byte_position, why)
             target_path = f"{self.path}/{name}"
             target = self._disk.open(target_path, create=True)
             try:
-                _copy(SafeReader(source, lambda size_bytes: None), target, position, end)
+                _copy(SafeReader(source, lambda size_bytes: None), target, byte_position, end)
                 target.sync()
             except OSError:
                 # The disk is probably full, and a partial copy would only take the space of the
@@ -101,10 +101,12 @@ class Quarantine:
             free = f"{name}-{number}"
         return free
 
-    def _note(self, name: str, path: str, position: int, size_bytes: int | None, why: str) -> None:
+    def _note(
+        self, name: str, path: str, byte_position: int, size_bytes: int | None, why: str
+    ) -> None:
         """Add a line to the manifest before the data is copied or moved. Durable on return."""
         self._disk.make_directory(self.path)
-        line = {"file": name, "from": path, "position": position}
+        line = {"file": name, "from": path, "position": byte_position}
         self._lines.append(json.dumps({**line, "size_bytes": size_bytes, "why": why}) + "\n")
         file = self._disk.open(f"{self.path}/{_MANIFEST}", create=True)
         try:
@@ -119,11 +121,11 @@ def _name_of(path: str) -> str:
     return path.rpartition("/")[2]
 
 
-def _copy(reader: SafeReader, target: File, position: int, end: int) -> None:
-    start = position
-    while position < end:
-        data = reader.read_at(position, min(_COPY_BYTES, end - position))
+def _copy(reader: SafeReader, target: File, byte_position: int, end: int) -> None:
+    start = byte_position
+    while byte_position < end:
+        data = reader.read_at(byte_position, min(_COPY_BYTES, end - byte_position))
         if not data:
             return
-        target.write_at(position - start, [data])
-        position += len(data)
+        target.write_at(byte_position - start, [data])
+        byte_position += len(data)

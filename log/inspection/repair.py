@@ -218,10 +218,10 @@ class _Repair:
         disk.sync_directory(self._directory)
 
     def _cut(self, action: CutTail) -> None:
-        self._quarantine.copy(action.path, action.position, action.end, action.sentence)
+        self._quarantine.copy(action.path, action.byte_position, action.end, action.sentence)
         file = self._disk.open(action.path)
         try:
-            file.truncate(action.position)
+            file.truncate(action.byte_position)
             file.sync()
         finally:
             file.close()
@@ -298,7 +298,7 @@ class _Repair:
         try:
             for batch in self._batches(action):
                 made.append(batch)
-            made.finish(replace(mark, position=made.next_position))
+            made.finish(replace(mark, byte_position=made.next_byte_position))
         except BaseException:
             made.abandon()
             raise

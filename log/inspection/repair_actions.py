@@ -60,9 +60,9 @@ class KeepAside(Action):
 
 @dataclass(frozen=True, slots=True)
 class CutTail(Action):
-    """Remove the bytes from ``position`` to ``end``, which were never synced."""
+    """Remove the bytes from ``byte_position`` to ``end``, which were never synced."""
 
-    position: int = 0
+    byte_position: int = 0
     end: int = 0
 
 
@@ -123,7 +123,7 @@ class Rewrite(Action):
     Attributes:
         header: the header as it is stored, including the key stamp.
         pieces: runs of batches from the file at ``path``, and gaps.
-        mark: the mark of the new file, without its position.
+        mark: the mark of the new file, without its byte position.
     """
 
     header: SegmentHeader | None = None

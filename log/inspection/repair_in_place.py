@@ -59,7 +59,9 @@ class InPlaceRepairs:
         if not (examined.is_mark_wrong or examined.damaged_slots or is_start_low):
             return
         if mark is None or examined.is_mark_wrong:
-            mark = replace(mark_at(mark, examined.after, self._start_offset), position=examined.end)
+            mark = replace(
+                mark_at(mark, examined.after, self._start_offset), byte_position=examined.end
+            )
             sentence = f"rebuild the mark of {part.target} from its batches"
         elif is_start_low:
             sentence = (
@@ -80,7 +82,7 @@ class InPlaceRepairs:
             size_bytes = examined.torn_end - examined.end
             sentence = f"cut {size_bytes} bytes at the end of {part.target} that were never synced"
             self._plan.actions.append(
-                CutTail(sentence, part.target, position=examined.end, end=examined.torn_end)
+                CutTail(sentence, part.target, byte_position=examined.end, end=examined.torn_end)
             )
         elif examined.is_index_wrong and examined.header is not None:
             sentence = f"rebuild the sparse index of {part.target}"

@@ -69,7 +69,7 @@ def end_of(parts: list[Part]) -> Point | None:
     last = parts[-1]
     mark = last.examined.mark
     is_foreign = last.begin is None and not last.runs
-    if mark is None or is_foreign or mark.position < DATA_START:
+    if mark is None or is_foreign or mark.byte_position < DATA_START:
         return None
     end = point_at(mark)
     if last.runs and last.runs[-1].after.index > end.index:
@@ -78,14 +78,14 @@ def end_of(parts: list[Part]) -> Point | None:
 
 
 def mark_at(old: Mark | None, end: Point, start_offset: Offset) -> Mark:
-    """The mark of a segment that ends at ``end``. The position is set when the segment is
+    """The mark of a segment that ends at ``end``. The byte position is set when the segment is
     written."""
     last_index = Index(end.index - 1)
     base = old or Mark(last_index, 0, end.offset, end.term, end.timestamp_ms, Index(0), Offset(0))
     return replace(
         base,
         index=last_index,
-        position=0,
+        byte_position=0,
         next_offset=end.offset,
         term=end.term,
         timestamp_ms=end.timestamp_ms,

@@ -27,16 +27,16 @@ _SECTOR_BYTES: Final = 4096
 _MAGIC_BYTES: Final = MAGIC.to_bytes(4, "little")
 
 Visit = Callable[[int, Fields, Buffer, Buffer], str | None]
-"""Called with position, fields, header and body of each batch that has correct checksums and
+"""Called with byte position, fields, header and body of each batch that has correct checksums and
 continues the one before. Returns what is wrong with the batch, or None. The buffers are valid only
 during the call."""
 
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """Consecutive valid batches: the bytes ``[position, end)`` of the file."""
+    """Consecutive valid batches: the bytes ``[byte_position, end)`` of the file."""
 
-    position: int
+    byte_position: int
     end: int
     begin: Point
     after: Point
@@ -44,16 +44,16 @@ class Run:
 
 @dataclass(frozen=True, slots=True)
 class Hole:
-    """The bytes ``[position, end)`` contain no batch that can be trusted.
+    """The bytes ``[byte_position, end)`` contain no batch that can be trusted.
 
     Attributes:
         before: what the first missing batch had to continue.
         after: what the batch after the hole continues. None: there is no such batch, and the number
             of missing batches is unknown. Its term and timestamp are only lower bounds.
-        expected, found: what should be at ``position``, and what is there.
+        expected, found: what should be at ``byte_position``, and what is there.
     """
 
-    position: int
+    byte_position: int
     end: int
     before: Point
     after: Point | None
@@ -69,7 +69,7 @@ class Survey:
     holes: list[Hole] = field(default_factory=list)
     after: Point = ORIGIN
     end: int = 0
-    """The position after the last valid batch."""
+    """The byte position after the last valid batch."""
 
 
 class SafeReader:
@@ -81,65 +81,66 @@ class SafeReader:
         self._progress = progress
         self._told = 0
         self._unreadable: dict[int, str] = {}
-        """The error of each unreadable sector, by its position."""
+        """The error of each unreadable sector, by its byte position."""
 
-    def read_at(self, position: int, size_bytes: int) -> bytes:
+    def read_at(self, byte_position: int, size_bytes: int) -> bytes:
         """As ``read_at`` of a file.
 
         Raises:
             IsADirectoryError: the path is a directory.
         """
         try:
-            data = self._file.read_at(position, size_bytes)
+            data = self._file.read_at(byte_position, size_bytes)
         except IsADirectoryError:
             raise
         except OSError:
-            data = self._read_by_sectors(position, size_bytes)
-        if position + len(data) > self._told:
-            self._progress(position + len(data) - max(self._told, position))
-            self._told = position + len(data)
+            data = self._read_by_sectors(byte_position, size_bytes)
+        if byte_position + len(data) > self._told:
+            self._progress(byte_position + len(data) - max(self._told, byte_position))
+            self._told = byte_position + len(data)
         return data
 
     def size_bytes(self) -> int:
         return self._file.size_bytes()
 
     def unreadable(self) -> list[tuple[int, int, str]]:
-        """Position, size and error of each unreadable range. Neighbouring sectors are merged."""
+        """Byte position, size and error of each unreadable range. Neighbouring sectors are
+        merged."""
         places: list[tuple[int, int, str]] = []
-        for position in sorted(self._unreadable):
-            reason = self._unreadable[position]
-            size_bytes = min(_SECTOR_BYTES, self.size_bytes() - position)
-            if places and sum(places[-1][:2]) == position and places[-1][2] == reason:
+        for byte_position in sorted(self._unreadable):
+            reason = self._unreadable[byte_position]
+            size_bytes = min(_SECTOR_BYTES, self.size_bytes() - byte_position)
+            if places and sum(places[-1][:2]) == byte_position and places[-1][2] == reason:
                 begin, before, _ = places.pop()
                 places.append((begin, before + size_bytes, reason))
             else:
-                places.append((position, size_bytes, reason))
+                places.append((byte_position, size_bytes, reason))
         return places
 
-    def _read_by_sectors(self, position: int, size_bytes: int) -> bytes:
+    def _read_by_sectors(self, byte_position: int, size_bytes: int) -> bytes:
         parts = []
-        end = min(position + size_bytes, self._file.size_bytes())
-        while position < end:
-            sector = position - position % _SECTOR_BYTES
-            length = min(sector + _SECTOR_BYTES, end) - position
+        end = min(byte_position + size_bytes, self._file.size_bytes())
+        while byte_position < end:
+            sector = byte_position - byte_position % _SECTOR_BYTES
+            length = min(sector + _SECTOR_BYTES, end) - byte_position
             try:
-                parts.append(self._file.read_at(position, length))
+                parts.append(self._file.read_at(byte_position, length))
             except OSError as error:
                 parts.append(bytes(length))
                 self._unreadable[sector] = error.strerror or str(error)
-            position += length
+            byte_position += length
         return b"".join(parts)
 
 
 def survey(
     reader: SafeReader,
-    position: int,
+    byte_position: int,
     begin: Point,
     end: int,
     bound: Point | None,
     visit: Visit,
 ) -> Survey:
-    """Check all of ``[position, end)``, which should contain consecutive batches.
+    """Check all of ``[byte_position, end)``, which should contain consecutive batches.
 
     Args:
         begin: what the first batch continues.
@@ -147,23 +148,24 @@ def survey(
         visit: called for each valid batch in order. After damage, also for some that turn out not
             to belong there.
     """
-    return _Walk(reader, position, end, bound, visit).run(begin)
+    return _Walk(reader, byte_position, end, bound, visit).run(begin)
 
 
 def follow(
-    reader: SafeReader, position: int, begin: Point, end: int, visit: Visit
+    reader: SafeReader, byte_position: int, begin: Point, end: int, visit: Visit
 ) -> tuple[Run, str | None]:
-    """The valid batches from ``position`` to the first invalid one, and what is wrong with that, or
-    None."""
-    run, stop = _Walk(reader, position, end, None, visit).follow(position, begin)
+    """The valid batches from ``byte_position`` to the first invalid one, and what is wrong with
+    that, or None."""
+    run, stop = _Walk(reader, byte_position, end, None, visit).follow(byte_position, begin)
     return run, None if stop is None else stop.found
 
 
 @dataclass(frozen=True, slots=True)
 class _Stop:
-    """Why a run ended. ``behind`` is the position of the next batch, if the header is intact."""
+    """Why a run ended. ``behind`` is the byte position of the next batch, if the header is
+    intact."""
 
-    position: int
+    byte_position: int
     expected: str
     found: str
     behind: int | None = None
@@ -172,53 +174,53 @@ class _Stop:
 
 class _Walk:
     def __init__(
-        self, reader: SafeReader, position: int, end: int, bound: Point | None, visit: Visit
+        self, reader: SafeReader, byte_position: int, end: int, bound: Point | None, visit: Visit
     ) -> None:
         self._reader = reader
-        self._position = position
+        self._byte_position = byte_position
         self._end = end
         self._bound = bound
         self._visit = visit
         self._chunk = memoryview(b"")
-        self._chunk_position = 0
+        self._chunk_byte_position = 0
 
     def run(self, begin: Point) -> Survey:
         runs: list[Run] = []
         stops: list[_Stop] = []
-        position, point = self._position, begin
+        byte_position, point = self._byte_position, begin
         # A batch that was found by searching may turn out not to belong there, so the next search
         # does not rely on it.
         trusted: Point | None = None
-        while position < self._end and len(stops) < MAX_HOLES:
-            run, stop = self.follow(position, point)
-            if run.end > run.position:
+        while byte_position < self._end and len(stops) < MAX_HOLES:
+            run, stop = self.follow(byte_position, point)
+            if run.end > run.byte_position:
                 runs.append(run)
-                point, position = run.after, run.end
+                point, byte_position = run.after, run.end
             if stop is None:
                 break
             stops.append(stop)
             if stop.behind is not None and stop.after is not None:
-                point, position = stop.after, stop.behind
+                point, byte_position = stop.after, stop.behind
                 continue
             trusted = trusted or point
-            found = self._search(position, trusted)
+            found = self._search(byte_position, trusted)
             if found is None:
                 break
-            position, point = found
+            byte_position, point = found
         return self._sum_up(begin, runs, stops)
 
-    def follow(self, position: int, point: Point) -> tuple[Run, _Stop | None]:
-        """The valid batches from ``position``, and why they end. None: the end was reached."""
-        begin, start = point, position
+    def follow(self, byte_position: int, point: Point) -> tuple[Run, _Stop | None]:
+        """The valid batches from ``byte_position``, and why they end. None: the end was reached."""
+        begin, start = point, byte_position
         index, offset = point.index, point.offset
         term, timestamp_ms = point.term, point.timestamp_ms
         stop: _Stop | None = None
-        while position < self._end:
+        while byte_position < self._end:
             expected = f"batch {index} at offset {offset}"
             try:
-                fields = decode_fields(self._view(position, HEADER_SIZE), 0)
+                fields = decode_fields(self._view(byte_position, HEADER_SIZE), 0)
             except ProtocolError as error:
-                stop = _Stop(position, expected, str(error))
+                stop = _Stop(byte_position, expected, str(error))
                 break
             _, body_crc, body_length, count, its_index, its_term, its_offset, its_ms, *rest = fields
             is_next = its_index == index and its_offset == offset
@@ -227,14 +229,14 @@ class _Walk:
                     f"batch {its_index} at offset {its_offset}, term {its_term} after {term}, "
                     f"time {its_ms} after {timestamp_ms}"
                 )
-                stop = _Stop(position, expected, found)
+                stop = _Stop(byte_position, expected, found)
                 break
-            behind = position + HEADER_SIZE + body_length
+            behind = byte_position + HEADER_SIZE + body_length
             after = Point(Index(index + rest[-1]), Offset(offset + count), Term(its_term), its_ms)
             if behind > self._end or not self._is_within(after):
-                stop = _Stop(position, expected, f"a batch that ends at {behind}")
+                stop = _Stop(byte_position, expected, f"a batch that ends at {behind}")
                 break
-            view = self._view(position, behind - position)
+            view = self._view(byte_position, behind - byte_position)
             body = view[HEADER_SIZE:]
             wrong = None
             if len(body) < body_length:
@@ -242,26 +244,26 @@ class _Walk:
             elif body_crc != (computed := crc32c(body)):
                 wrong = f"body checksum {computed:#010x}, not {body_crc:#010x}"
             else:
-                wrong = self._visit(position, fields, view[:HEADER_SIZE], body)
+                wrong = self._visit(byte_position, fields, view[:HEADER_SIZE], body)
             if wrong is not None:
-                stop = _Stop(position, expected, wrong, behind, after)
+                stop = _Stop(byte_position, expected, wrong, behind, after)
                 break
-            position = behind
+            byte_position = behind
             index, offset, term, timestamp_ms = after.index, after.offset, after.term, its_ms
-        return Run(start, position, begin, Point(index, offset, term, timestamp_ms)), stop
+        return Run(start, byte_position, begin, Point(index, offset, term, timestamp_ms)), stop
 
-    def _view(self, position: int, size_bytes: int) -> memoryview:
-        at = position - self._chunk_position
+    def _view(self, byte_position: int, size_bytes: int) -> memoryview:
+        at = byte_position - self._chunk_byte_position
         if at < 0 or at + size_bytes > len(self._chunk):
-            wanted = max(size_bytes, min(_CHUNK_BYTES, self._end - position))
-            self._chunk = memoryview(self._reader.read_at(position, wanted))
-            self._chunk_position = position
+            wanted = max(size_bytes, min(_CHUNK_BYTES, self._end - byte_position))
+            self._chunk = memoryview(self._reader.read_at(byte_position, wanted))
+            self._chunk_byte_position = byte_position
             at = 0
         return self._chunk[at : at + size_bytes]
 
-    def _search(self, position: int, point: Point) -> tuple[int, Point] | None:
+    def _search(self, byte_position: int, point: Point) -> tuple[int, Point] | None:
         """The next batch that may continue the log after a hole."""
-        at = position
+        at = byte_position
         while at < self._end:
             chunk = self._reader.read_at(at, min(_CHUNK_BYTES, self._end - at))
             hit = chunk.find(_MAGIC_BYTES)
@@ -308,10 +310,10 @@ class _Walk:
     def _sum_up(self, begin: Point, runs: list[Run], stops: list[_Stop]) -> Survey:
         """Drop runs that contradict others, and determine the holes between the remaining ones."""
         kept = self._choose(runs)
-        result = Survey(kept, [], begin, self._position)
+        result = Survey(kept, [], begin, self._byte_position)
         for run in kept:
-            if run.position > result.end or not _precedes(run.begin, result.after):
-                hole = self._hole(stops, result.end, run.position, result.after, run.begin)
+            if run.byte_position > result.end or not _precedes(run.begin, result.after):
+                hole = self._hole(stops, result.end, run.byte_position, result.after, run.begin)
                 result.holes.append(hole)
             result.after, result.end = run.after, run.end
         if result.end < self._end:
@@ -335,8 +337,8 @@ class _Walk:
             for earlier in range(number):
                 if best[earlier][0] > weight and _precedes(runs[earlier].after, run.begin):
                     weight, before = best[earlier][0], earlier
-            weight += run.end - run.position
-            weight += sure * ((run.position == self._position) + (run.end == self._end))
+            weight += run.end - run.byte_position
+            weight += sure * ((run.byte_position == self._byte_position) + (run.end == self._end))
             best.append((weight, before))
         kept: list[Run] = []
         number = max(range(len(runs)), key=lambda each: best[each][0], default=-1)
@@ -347,7 +349,7 @@ class _Walk:
         return kept
 
     def _hole(
-        self, stops: list[_Stop], position: int, end: int, before: Point, after: Point | None
+        self, stops: list[_Stop], byte_position: int, end: int, before: Point, after: Point | None
     ) -> Hole:
         if after is not None:
             after = replace(
@@ -357,13 +359,13 @@ class _Walk:
             )
         expected = f"batch {before.index} at offset {before.offset}"
         found = "no batch that fits between its neighbours"
-        if self._reader.size_bytes() <= position:
+        if self._reader.size_bytes() <= byte_position:
             found = "the end of the file"
         else:
             for stop in stops:
-                if stop.position == position:
+                if stop.byte_position == byte_position:
                     expected, found = stop.expected, stop.found
-        return Hole(position, end, before, after, expected, found)
+        return Hole(byte_position, end, before, after, expected, found)
 
 
 def _precedes(after: Point, begin: Point) -> bool:

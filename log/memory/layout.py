@@ -77,7 +77,7 @@ class Layout:
         if self.taken or len(self._work) != 1:
             return 0
         work = self._work[0]
-        if isinstance(work, AppendWork) and work.segment.end - work.position <= _SMALL_BYTES:
+        if isinstance(work, AppendWork) and work.segment.end - work.byte_position <= _SMALL_BYTES:
             return len(work.batches)
         return 0
 
@@ -149,8 +149,8 @@ class Layout:
         and no encryption.
         """
         config, segment = self._config, self.segments[-1]
-        position, index = segment.end, self.next_index
-        end = position + HEADER_SIZE + len(draft.body)
+        byte_position, index = segment.end, self.next_index
+        end = byte_position + HEADER_SIZE + len(draft.body)
         if (
             self._work
             or self.taken
@@ -158,12 +158,12 @@ class Layout:
             or config.segment_age_s is not None
             or config.keys is not None
             or segment.index is None
-            or segment.index.is_due(position)
+            or segment.index.is_due(byte_position)
         ):
             return None
         timestamp_ms = now_ms if now_ms > self.last_timestamp_ms else self.last_timestamp_ms
         batch = draft.stamp(index, self.last_term, self.end_offset, timestamp_ms)
-        work = AppendWork(segment, position, [batch])
+        work = AppendWork(segment, byte_position, [batch])
         next_index, end_offset = Index(index + 1), Offset(self.end_offset + draft.record_count)
         try:
             self.tail.append(batch)
@@ -181,35 +181,35 @@ class Layout:
         self.taken, self.written_index = [], index
         self.tail.evict(index, self._short_tail_bytes)
 
-    def truncate(self, before: BatchHeader, position: int, index: SparseIndex) -> None:
+    def truncate(self, before: BatchHeader, byte_position: int, index: SparseIndex) -> None:
         """Remove all batches after ``before``.
 
         Args:
             before: header of the last remaining batch, or a placeholder for it.
-            position: position of the first removed batch in its segment, which becomes the last
-                one.
+            byte_position: byte position of the first removed batch in its segment, which becomes
+                the last one.
             index: the sparse index of that segment, without the removed batches.
         """
         from_index = before.next_index
-        # Searched now, because the first segments may have been removed since ``position`` was
+        # Searched now, because the first segments may have been removed since ``byte_position`` was
         # found.
         number = self.segment_of_index(from_index)
         unrolled = self._drop_work(from_index)
         if unrolled is not None:
             # The segment that would now be empty was never created. The one before remains the
             # last.
-            number, position, index = number - 1, unrolled.end, unrolled.index
+            number, byte_position, index = number - 1, unrolled.end, unrolled.index
         removed = tuple(self.segments[number + 1 :])
         self.segments = self.segments[: number + 1]
         segment = self.segments[number]
         segment.is_sealed = False
         segment.index = index
-        segment.end = position
-        if position == DATA_START:
+        segment.end = byte_position
+        if byte_position == DATA_START:
             segment.first_term = segment.first_timestamp_ms = None
         physical_next = self._work[-1].next_index if self._work else self._handed_out_next
         if from_index < physical_next:
-            self._work.append(TruncateWork(segment, position, before, removed))
+            self._work.append(TruncateWork(segment, byte_position, before, removed))
         self.tail.cut(from_index)
         self.next_index = from_index
         self.end_offset = before.next_offset
@@ -256,7 +256,7 @@ class Layout:
         self.tail.evict(index, self._config.tail_cache_bytes)
 
     def segment_of_index(self, index: int) -> int:
-        """The position in ``segments`` of the one that contains, or would contain, batch
+        """The index in ``segments`` of the one that contains, or would contain, batch
         ``index``."""
         return bisect_right(self.segments, index, key=_first_index) - 1
 
@@ -293,17 +293,19 @@ class Layout:
 
     def _undo_append(self, before: _End) -> None:
         """Undo an append that was interrupted at any point."""
-        segments, position, next_index, end_offset, last_term, last_timestamp_ms, works = before
+        segments, byte_position, next_index, end_offset, last_term, last_timestamp_ms, works = (
+            before
+        )
         del self._work[works:]
         work = self._work[-1] if self._work else None
         if isinstance(work, AppendWork):
             work.cut(next_index)
         self.segments = segments
         segment = segments[-1]
-        segment.end = position
+        segment.end = byte_position
         if segment.index is not None:
             segment.index = segment.index.until(next_index)
-        if position == DATA_START:
+        if byte_position == DATA_START:
             segment.first_term = segment.first_timestamp_ms = None
         self.tail.cut(next_index)
         self.next_index = next_index

@@ -22,10 +22,10 @@ class Limits:
 
 @fast_dataclass(frozen=False, slots=True)
 class AppendWork:
-    """Write ``batches``, at least one, at ``position`` of ``segment``."""
+    """Write ``batches``, at least one, at ``byte_position`` of ``segment``."""
 
     segment: Segment
-    position: int
+    byte_position: int
     batches: list[Batch] = field(default_factory=list)
 
     @property
@@ -54,13 +54,14 @@ class RollWork:
 
 @fast_dataclass(frozen=True, slots=True)
 class TruncateWork:
-    """Remove the segments ``removed``, and cut ``segment`` at ``position``, after batch ``before``.
+    """Remove the segments ``removed``, and cut ``segment`` at ``byte_position``, after batch
+    ``before``.
 
     ``removed`` follow ``segment`` in the log, in order. Some of them may not be on disk.
     """
 
     segment: Segment
-    position: int
+    byte_position: int
     before: BatchHeader
     removed: tuple[Segment, ...]
 

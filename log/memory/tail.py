@@ -117,7 +117,7 @@ class Tail:
         return self._ends[at - 1] if at else self._start
 
     def _number_of(self, index: int) -> int:
-        """The position in the list of the batch that covers ``index``. At the end of the log, the
+        """The index in the list of the batch that covers ``index``. At the end of the log, the
         length of the list."""
         if self._gaps_end <= self.first_index:
             return index - self.first_index

@@ -166,7 +166,7 @@ def check_segment(disk: Disk, segment: Segment, next_index: int, end_offset: int
             return
         check_compacted(path, mark, end_offset)
         end = end_behind(file, path, mark)
-        is_whole = mark.position == file.size_bytes()
+        is_whole = mark.byte_position == file.size_bytes()
     finally:
         file.close()
     if end < next_index and is_whole:
@@ -175,7 +175,7 @@ def check_segment(disk: Disk, segment: Segment, next_index: int, end_offset: int
     if end < next_index:
         raise IncompleteLog(
             path,
-            mark.position,
+            mark.byte_position,
             f"batches up to {next_index - 1}, which the next segment continues",
             f"an older copy, which ends with batch {end - 1}",
         )
@@ -213,15 +213,15 @@ def end_behind(file: File, path: str, mark: Mark) -> Index:
     power failure the mark may be the one before.
     """
     size_bytes = file.size_bytes()
-    end, position = Index(mark.index + 1), mark.position
-    if size_bytes < position:
+    end, byte_position = Index(mark.index + 1), mark.byte_position
+    if size_bytes < byte_position:
         raise IncompleteLog(
-            path, size_bytes, f"{position} bytes that were on stable storage", f"{size_bytes}"
+            path, size_bytes, f"{byte_position} bytes that were on stable storage", f"{size_bytes}"
         )
     with suppress(Corrupt):
-        while position < size_bytes:
-            for at, header in walk_headers(file, path, position, end, end, _WALK_BYTES):
-                end, position = header.next_index, at + header.size_bytes
+        while byte_position < size_bytes:
+            for at, header in walk_headers(file, path, byte_position, end, end, _WALK_BYTES):
+                end, byte_position = header.next_index, at + header.size_bytes
     return end
 
 

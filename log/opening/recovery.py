@@ -1,6 +1,6 @@
 """Opens a log directory: finds the segments, scans the last one, and cuts a torn tail.
 
-Torn tail or corruption? The position of the first invalid batch in the last segment decides:
+Torn tail or corruption? The byte position of the first invalid batch in the last segment decides:
 
 - At or after the mark (:class:`quorumlog.log.segments.mark.Mark`) it is a *torn tail*, because
   nothing says that it was ever on stable storage. Recovery cuts it.
@@ -254,7 +254,7 @@ def _recover(
         _check_mark(mark, header, last.path)
         if not is_new:
             marks.store_again(file, mark)
-        if mark.is_closed and mark.position == file.size_bytes():
+        if mark.is_closed and mark.byte_position == file.size_bytes():
             end = header_at_mark(mark)
             report = RecoveryReport(was_closed=True)
             index = _index_of_closed(disk, file, last.path, header, mark, config)
@@ -264,7 +264,9 @@ def _recover(
             # A process that ended may have left unsynced data in the page cache, which counts as
             # durable from here on. It is written again before the sync, because after a failed
             # fdatasync the kernel treats such pages as clean, and a sync alone would skip them.
-            _write_again(file, 0 if mark.position == DATA_START else mark.position, last.end)
+            _write_again(
+                file, 0 if mark.byte_position == DATA_START else mark.byte_position, last.end
+            )
             file.sync()
             disk.sync_directory(directory)
         _fill(
@@ -294,18 +296,18 @@ def _fill(segment: Segment, header: SegmentHeader, file: File, last_index: int, 
 
 def _check_mark(mark: Mark, header: SegmentHeader, path: str) -> None:
     """Raise Corrupt if the mark cannot belong to the segment with this header."""
-    if mark.position == DATA_START:
+    if mark.byte_position == DATA_START:
         empty = first_mark(header, mark.commit_floor, mark.start_offset)
         fits = header_at_mark(mark) == header_at_mark(empty)
     else:
-        fits = mark.position > DATA_START and mark.index >= header.first_index
+        fits = mark.byte_position > DATA_START and mark.index >= header.first_index
     if not fits:
         raise Corrupt(path, MARKS_START, "a mark of this segment", f"{mark}")
 
 
-def _mark_at(last: BatchHeader, position: int, floor: Index, start: Offset) -> Mark:
+def _mark_at(last: BatchHeader, byte_position: int, floor: Index, start: Offset) -> Mark:
     index = Index(last.next_index - 1)
-    return Mark(index, position, last.next_offset, last.term, last.timestamp_ms, floor, start)
+    return Mark(index, byte_position, last.next_offset, last.term, last.timestamp_ms, floor, start)
 
 
 def _index_of_closed(
@@ -316,12 +318,12 @@ def _index_of_closed(
     interval_bytes = config.index_interval_bytes
     if mark.index < header.first_index:
         return SparseIndex(interval_bytes)
-    seal = seal_of(header, mark.index, mark.position)
+    seal = seal_of(header, mark.index, mark.byte_position)
     index = load_index(disk, path, seal, interval_bytes)
     if index is None:
         index, end = build_index(file, path, header.first_index, mark.index, interval_bytes)
-        if end != mark.position:
-            raise Corrupt(path, end, f"the last batch to end at {mark.position}", str(end))
+        if end != mark.byte_position:
+            raise Corrupt(path, end, f"the last batch to end at {mark.byte_position}", str(end))
     return index
 
 
@@ -343,11 +345,13 @@ def _check_neighbours(segments: list[Segment], files: SegmentFiles) -> Segment:
 def _check_ends_before(file: File, segment: Segment, next_first_index: int) -> None:
     """Raise Corrupt if there was another segment between ``segment`` and the next one."""
     last = segment.first_index - 1
-    position = DATA_START
-    while position < segment.end:
-        header = header_at(file.read_at(position, HEADER_SIZE), 0, segment.path, position, last + 1)
+    byte_position = DATA_START
+    while byte_position < segment.end:
+        header = header_at(
+            file.read_at(byte_position, HEADER_SIZE), 0, segment.path, byte_position, last + 1
+        )
         last = header.next_index - 1
-        position += header.size_bytes
+        byte_position += header.size_bytes
     if last + 1 != next_first_index:
         raise IncompleteLog(
             segment.path,
@@ -357,15 +361,15 @@ def _check_ends_before(file: File, segment: Segment, next_first_index: int) -> N
         )
 
 
-def _write_again(file: File, position: int, end: int) -> None:
-    """Write the bytes ``[position, end)`` unchanged, so that the next sync includes them."""
-    while position < end:
-        chunk = file.read_at(position, min(_REWRITE_BYTES, end - position))
+def _write_again(file: File, byte_position: int, end: int) -> None:
+    """Write the bytes ``[byte_position, end)`` unchanged, so that the next sync includes them."""
+    while byte_position < end:
+        chunk = file.read_at(byte_position, min(_REWRITE_BYTES, end - byte_position))
         if not chunk:
-            # A file without batches may end before the position of the first batch.
+            # A file without batches may end before the byte position of the first batch.
             return
-        file.write_at(position, [chunk])
-        position += len(chunk)
+        file.write_at(byte_position, [chunk])
+        byte_position += len(chunk)
 
 
 def _load_header(file: File, path: str, first_index: Index) -> SegmentHeader:
@@ -382,26 +386,26 @@ def _scan_last(
     last = header_before(header)
     index = SparseIndex(config.index_interval_bytes)
     scan = Scan(file, DATA_START, last)
-    for position, found in scan:
-        index.add(found, position)
+    for byte_position, found in scan:
+        index.add(found, byte_position)
         last = found
-    segment.end = scan.position
-    if scan.position < mark.position:
+    segment.end = scan.byte_position
+    if scan.byte_position < mark.byte_position:
         raise Corrupt(
             segment.path,
-            scan.position,
+            scan.byte_position,
             f"batch {last.next_index}, which was on stable storage",
             scan.damage or "the end of the file",
         )
-    scanned_bytes = scan.position - DATA_START
-    end = scan.position if scan.damage is None else end_of_data(file, scan.position)
-    if end == scan.position:
+    scanned_bytes = scan.byte_position - DATA_START
+    end = scan.byte_position if scan.damage is None else end_of_data(file, scan.byte_position)
+    if end == scan.byte_position:
         return last, index, RecoveryReport(scanned_bytes=scanned_bytes)
     report = RecoveryReport(
-        cut_bytes=end - scan.position,
-        cut_batches=count_intact_headers(file, scan.position, end),
-        reason=f"{segment.path}: never synced, byte {scan.position}: {scan.damage}",
+        cut_bytes=end - scan.byte_position,
+        cut_batches=count_intact_headers(file, scan.byte_position, end),
+        reason=f"{segment.path}: never synced, byte {scan.byte_position}: {scan.damage}",
         scanned_bytes=scanned_bytes,
     )
-    file.truncate(scan.position)
+    file.truncate(scan.byte_position)
     return last, index, report

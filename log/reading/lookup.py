@@ -1,4 +1,4 @@
-"""Finds the position of a batch on disk: by index, by offset, by time.
+"""Finds the byte position of a batch on disk: by index, by offset, by time.
 
 A lookup uses the list of segments at its start, and holds no lock while it reads. If a file turns
 out to be missing or replaced, the lookup starts again: the list is changed before the files are.
@@ -34,7 +34,7 @@ class Lookup:
         """The result of the last search. Sequential reads find their next segment here."""
 
     def at_index(self, index: int) -> Place:
-        """The position of the batch that covers ``index``, and the range after it.
+        """The byte position of the batch that covers ``index``, and the range after it.
 
         Raises:
             IndexOutOfRange, Closed, LogFenced, Corrupt, StorageError
@@ -61,7 +61,7 @@ class Lookup:
         return opened, Range(entry, entry.index, last_index, end or segment.end)
 
     def at_offset(self, offset: int, *, is_near_enough: bool = False) -> Place:
-        """The position of the batch that contains ``offset``, and the range after it.
+        """The byte position of the batch that contains ``offset``, and the range after it.
 
         With ``is_near_enough``, the range may begin with batches without records. This happens if
         the last read ended before them, and then no search is needed.
@@ -209,7 +209,7 @@ class Lookup:
         sparse: SparseIndex | None,
         offset: int,
     ) -> Entry:
-        """The position of the batch that contains ``offset``."""
+        """The byte position of the batch that contains ``offset``."""
         entry = self._entry(
             opened, segment, last_index, sparse, lambda each: each.at_offset(offset)
         )

@@ -51,7 +51,8 @@ class Range:
     """The range to read: from the batch that covers ``first_index`` to that of ``last_index``.
 
     Both are written, and in the same segment. ``entry`` is a batch of this segment at or before the
-    first one. ``end`` is the position after the last batch of the segment, or 0 while it grows.
+    first one. ``end`` is the byte position after the last batch of the segment, or 0 while it
+    grows.
     """
 
     entry: Entry
@@ -61,25 +62,25 @@ class Range:
 
 
 def read_headers(opened: OpenSegment, where: Range) -> Iterator[tuple[int, BatchHeader]]:
-    """Positions and headers of the batches in ``where``.
+    """Byte positions and headers of the batches in ``where``.
 
     Raises:
         Corrupt: a header is damaged.
     """
-    position, index = _start_of(opened, where)
+    byte_position, index = _start_of(opened, where)
     yield from walk_headers(
-        opened.file, opened.path, position, index, where.last_index, _WALK_BYTES
+        opened.file, opened.path, byte_position, index, where.last_index, _WALK_BYTES
     )
 
 
 def find_offset(opened: OpenSegment, where: Range, offset: int) -> Entry:
-    """The position of the batch in ``where`` that contains ``offset``.
+    """The byte position of the batch in ``where`` that contains ``offset``.
 
     Raises:
         Corrupt: a header before it is damaged.
     """
-    position, header, _ = _walk_to(opened, where.entry, where.last_index, offset)
-    return Entry(header.index, position, header.base_offset, 0, 0)
+    byte_position, header, _ = _walk_to(opened, where.entry, where.last_index, offset)
+    return Entry(header.index, byte_position, header.base_offset, 0, 0)
 
 
 def read_batch_at(opened: OpenSegment, entry: Entry, last_index: int, offset: int) -> Batch:
@@ -88,31 +89,32 @@ def read_batch_at(opened: OpenSegment, entry: Entry, last_index: int, offset: in
     Raises:
         Corrupt: it is damaged, or a header before it.
     """
-    position, header, data = _walk_to(opened, entry, last_index, offset)
+    byte_position, header, data = _walk_to(opened, entry, last_index, offset)
     size_bytes = HEADER_SIZE + header.body_length
-    data = _whole(opened, data, position, size_bytes)
-    opened.remember(Entry(header.next_index, position + size_bytes, header.next_offset, 0, 0))
+    data = _whole(opened, data, byte_position, size_bytes)
+    opened.remember(Entry(header.next_index, byte_position + size_bytes, header.next_offset, 0, 0))
     if (cipher := opened.cipher) is not None:
-        return next(_decrypted(cipher, opened.path, position, data, [header]))
-    return _checked(opened.path, position, header, memoryview(data), 0)
+        return next(_decrypted(cipher, opened.path, byte_position, data, [header]))
+    return _checked(opened.path, byte_position, header, memoryview(data), 0)
 
 
 def _walk_to(
     opened: OpenSegment, entry: Entry, last_index: int, offset: int
 ) -> tuple[int, BatchHeader, bytes]:
-    """The position and the header of the batch with ``offset``, and what was read from there on."""
-    position, index = entry.position, entry.index
+    """The byte position and the header of the batch with ``offset``, and what was read from there
+    on."""
+    byte_position, index = entry.byte_position, entry.index
     data = b""
     while index <= last_index:
         if len(data) < HEADER_SIZE:
-            data = opened.file.read_at(position, _WALK_BYTES)
-        fields = fields_at(data, 0, opened.path, position, index)
+            data = opened.file.read_at(byte_position, _WALK_BYTES)
+        fields = fields_at(data, 0, opened.path, byte_position, index)
         record_count, base_offset = fields[3], fields[6]
         if offset < base_offset + record_count:
-            return position, header_of(fields), data
+            return byte_position, header_of(fields), data
         # Skip all batches that end before it.
-        span = _pass_headers(opened, data, position, index, last_index, offset - base_offset)
-        position, index, data = position + span.end, span.next_index, data[span.end :]
+        span = _pass_headers(opened, data, byte_position, index, last_index, offset - base_offset)
+        byte_position, index, data = byte_position + span.end, span.next_index, data[span.end :]
     raise InvariantViolation(f"{opened.path}: no batch of it contains offset {offset}")
 
 
@@ -146,17 +148,19 @@ def read_batches(opened: OpenSegment, where: Range, max_bytes: int) -> tuple[lis
     return batches, rest
 
 
-def _checked(path: str, position: int, header: BatchHeader, data: memoryview, at: int) -> Batch:
-    """The batch at ``at`` of ``data``, which was read at ``position`` of a segment without
+def _checked(
+    path: str, byte_position: int, header: BatchHeader, data: memoryview, at: int
+) -> Batch:
+    """The batch at ``at`` of ``data``, which was read at ``byte_position`` of a segment without
     encryption. Raises Corrupt."""
     body_at = at + HEADER_SIZE
     body = data[body_at : body_at + header.body_length]
     if header.flags & ENCRYPTED:
-        raise Corrupt(path, position + at, "a plain batch", "an encrypted one")
+        raise Corrupt(path, byte_position + at, "a plain batch", "an encrypted one")
     try:
         check_body(header, body)
     except ProtocolError as error:
-        raise Corrupt(path, position + at, f"batch {header.index}", str(error)) from error
+        raise Corrupt(path, byte_position + at, f"batch {header.index}", str(error)) from error
     return Batch(header, data[at:body_at], body)
 
 
@@ -211,16 +215,20 @@ def _headers_to(data: bytes, end: int) -> Iterator[BatchHeader]:
 
 
 def _decrypted(
-    cipher: SegmentCipher, path: str, position: int, data: bytes, headers: Iterable[BatchHeader]
+    cipher: SegmentCipher,
+    path: str,
+    byte_position: int,
+    data: bytes,
+    headers: Iterable[BatchHeader],
 ) -> Iterator[Batch]:
-    """Decrypt the batches in ``data``, which was read at ``position`` of the segment. Raises
+    """Decrypt the batches in ``data``, which was read at ``byte_position`` of the segment. Raises
     Corrupt."""
     view = memoryview(data)
     at = 0
     for header in headers:
         body_at, next_at = at + HEADER_SIZE, at + header.size_bytes
         stored = Batch(header, view[at:body_at], view[body_at:next_at])
-        yield cipher.decrypt(stored, path, position + at)
+        yield cipher.decrypt(stored, path, byte_position + at)
         at = next_at
 
 
@@ -259,39 +267,42 @@ def _without(data: bytes, end: int, others: Sequence[tuple[int, int]]) -> Buffer
 
 
 def _start_of(opened: OpenSegment, where: Range) -> tuple[int, Index]:
-    """Position and index of the batch that covers ``where.first_index``."""
+    """Byte position and index of the batch that covers ``where.first_index``."""
     first_index = where.first_index
     entry = where.entry
     if first_index == entry.index:
-        return entry.position, Index(first_index)
+        return entry.byte_position, Index(first_index)
     hint = opened.by_index.get(first_index)
     if hint is not None:
-        return hint.position, Index(first_index)
-    position, index = entry.position, entry.index
+        return hint.byte_position, Index(first_index)
+    byte_position, index = entry.byte_position, entry.index
     while index < first_index:
-        data = opened.file.read_at(position, _WALK_BYTES)
-        span = _pass_headers(opened, data, position, index, first_index - 1, _NO_MAX_RECORDS)
+        data = opened.file.read_at(byte_position, _WALK_BYTES)
+        span = _pass_headers(opened, data, byte_position, index, first_index - 1, _NO_MAX_RECORDS)
         if span.next_index > first_index:
             # A gap covers it.
-            walk = walk_headers(opened.file, opened.path, position, index, first_index, _WALK_BYTES)
+            walk = walk_headers(
+                opened.file, opened.path, byte_position, index, first_index, _WALK_BYTES
+            )
             return [(begin, header.index) for begin, header in walk][-1]
-        position, index = position + span.end, span.next_index
-    return position, Index(index)
+        byte_position, index = byte_position + span.end, span.next_index
+    return byte_position, Index(index)
 
 
 def _pass_headers(
     opened: OpenSegment,
     data: bytes,
-    position: int,
+    byte_position: int,
     index: int,
     last_index: int,
     max_records: int,
 ) -> Span:
-    """The batches in ``data``, which was read at ``position`` of the file, up to ``last_index``."""
+    """The batches in ``data``, which was read at ``byte_position`` of the file, up to
+    ``last_index``."""
     return check_headers(
         data,
         opened.path,
-        position,
+        byte_position,
         index,
         last_index,
         len(data),
@@ -302,7 +313,7 @@ def _pass_headers(
 
 
 def _headers_in(
-    data: bytes, path: str, position: int, index: int, last_index: int, max_bytes: int
+    data: bytes, path: str, byte_position: int, index: int, last_index: int, max_bytes: int
 ) -> list[BatchHeader]:
     """The headers of the batches in ``data`` that end before ``max_bytes``.
 
@@ -315,7 +326,7 @@ def _headers_in(
     while index <= last_index:
         if headers and at + HEADER_SIZE > limit:
             break
-        header = header_at(data, at, path, position + at, index)
+        header = header_at(data, at, path, byte_position + at, index)
         at += header.size_bytes
         if headers and at > limit:
             break

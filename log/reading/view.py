@@ -84,8 +84,8 @@ class LogView:
                 return records, tail.bytes_between(index, next_index)
             index = max(index, segments[0].first_index)
             number = layout.segment_of_index(index)
-        # Estimate from the nearest known position at or before ``index``, as if all batches had the
-        # same size.
+        # Estimate from the nearest known byte position at or before ``index``, as if all batches
+        # had the same size.
         known = next(each for each in reversed(segments[: number + 1]) if each.is_loaded)
         place = (known.first_index, known.base_offset)
         if known is segments[number] and known.index is not None and len(known.index):
@@ -285,7 +285,7 @@ class LogView:
             return header
 
     def place_of(self, index: int) -> tuple[int, SparseIndex]:
-        """The position of batch ``index`` in its segment, and the sparse index of the batches
+        """The byte position of batch ``index`` in its segment, and the sparse index of the batches
         before it.
 
         Only for the owner, and above the commit floor, where no segment is removed or replaced.
@@ -313,8 +313,8 @@ class LogView:
             return DATA_START, sparse.until(index)
         opened, where = self._lookup.at_index(index)
         with opened:
-            position, _ = next(read_headers(opened, where))
-        return position, sparse.until(index)
+            byte_position, _ = next(read_headers(opened, where))
+        return byte_position, sparse.until(index)
 
     def _from_tail(self, index: int, last_index: int, max_bytes: int) -> list[Batch]:
         """Batches in memory from ``index`` on. Empty if ``index`` is only in the files."""

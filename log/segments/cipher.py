@@ -160,14 +160,14 @@ class SegmentCipher:
         stored = _with(header, body_crc, body_length, flags)
         return Batch(stored, _finished(head, body_crc), body)
 
-    def decrypt(self, stored: Batch, path: str, position: int) -> Batch:
+    def decrypt(self, stored: Batch, path: str, byte_position: int) -> Batch:
         """Decrypt ``stored``. The result is identical to the batch that was encrypted. A GAP batch
         is returned as it is.
 
         Args:
             stored: the stored batch. The checksum of its body need not have been checked.
             path: path of the segment, for errors.
-            position: position of the batch in the file, for errors.
+            byte_position: byte position of the batch in the file, for errors.
 
         Raises:
             Corrupt: the batch was not encrypted with this key for this place of the log.
@@ -181,14 +181,16 @@ class SegmentCipher:
         expected = f"batch {header.index}, encrypted with key {self.key_id!r}"
         body_length = header.body_length - ENCRYPTION_OVERHEAD_BYTES
         if not header.flags & ENCRYPTED or body_length < 0:
-            raise Corrupt(path, position, expected, "a batch that is not encrypted")
+            raise Corrupt(path, byte_position, expected, "a batch that is not encrypted")
         body = memoryview(stored.body)
         try:
             plain = self._aead.decrypt(
                 body[:NONCE_BYTES], body[NONCE_BYTES:], _associated(stored.head)
             )
         except InvalidTag as error:
-            raise Corrupt(path, position, expected, "bytes that fail authentication") from error
+            raise Corrupt(
+                path, byte_position, expected, "bytes that fail authentication"
+            ) from error
         (body_crc,) = _CRC.unpack_from(plain)
         head = bytearray(stored.head)
         _CRC.pack_into(head, _BODY_LENGTH_AT, body_length)

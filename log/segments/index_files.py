@@ -33,19 +33,19 @@ def load_index(
 def build_index(
     file: File, path: str, first_index: int, last_index: int, interval_bytes: int
 ) -> tuple[SparseIndex, int]:
-    """Build the index of a segment from its batches. Return it with the position after the last
-    batch.
+    """Build the index of a segment from its batches. Return it with the byte position after the
+    last batch.
 
     Raises:
         Corrupt: a header is damaged.
     """
     index = SparseIndex(interval_bytes)
     end = DATA_START
-    for position, header in walk_headers(
+    for byte_position, header in walk_headers(
         file, path, DATA_START, first_index, last_index, _REBUILD_CHUNK_BYTES
     ):
-        index.add(header, position)
-        end = position + header.size_bytes
+        index.add(header, byte_position)
+        end = byte_position + header.size_bytes
     return index, end
 
 

@@ -7,7 +7,7 @@ bytes 4096 and 8192 of the segment file, little-endian:
 offset  size  field            meaning
 ======  ====  ===============  =================================================================
 0       8     index            every batch through this one was on stable storage
-8       8     position         position after that batch
+8       8     byte_position    byte position after that batch
 16      8     next_offset      offset after its records
 24      8     term             its term
 32      8     timestamp_ms     its timestamp
@@ -37,10 +37,10 @@ _MAGIC = b"QLM\x01"
 _MARK = struct.Struct("<11Q")
 
 MARKS_START: Final = 4096
-"""The position of the first slot."""
+"""The byte position of the first slot."""
 
 MARKS_END: Final = SlotPair(_MAGIC, MARKS_START, _MARK.size).end
-"""The position after the pages of the mark."""
+"""The byte position after the pages of the mark."""
 
 
 @fast_dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class Mark:
     """
 
     index: Index
-    position: int
+    byte_position: int
     next_offset: Offset
     term: Term
     timestamp_ms: int
@@ -85,7 +85,7 @@ class MarkPages:
         return self._slots.slot_bytes
 
     def damaged(self, file: Readable) -> list[int]:
-        """The positions of slots that were written and are invalid."""
+        """The byte positions of slots that were written and are invalid."""
         return self._slots.damaged(file)
 
     def store(self, file: File, mark: Mark) -> None:
@@ -102,11 +102,13 @@ class MarkPages:
 
 
 def _mark_of(payload: bytes) -> Mark:
-    index, position, next_offset, term, timestamp_ms, floor, start, *rest = _MARK.unpack(payload)
+    index, byte_position, next_offset, term, timestamp_ms, floor, start, *rest = _MARK.unpack(
+        payload
+    )
     cleaned_to, horizon_offset, horizon_ms, is_closed = rest
     return Mark(
         Index(index),
-        position,
+        byte_position,
         Offset(next_offset),
         Term(term),
         timestamp_ms,

@@ -36,10 +36,10 @@ _ZERO_PAGE: Final = bytes(4096)
 
 
 def walk_headers(
-    file: File, path: str, position: int, index: int, last_index: int, chunk_bytes: int
+    file: File, path: str, byte_position: int, index: int, last_index: int, chunk_bytes: int
 ) -> Iterator[tuple[int, BatchHeader]]:
-    """Positions and headers of the batches ``index`` to ``last_index``. The first is at
-    ``position``.
+    """Byte positions and headers of the batches ``index`` to ``last_index``. The first is at
+    ``byte_position``.
 
     The last one may be a gap that extends beyond ``last_index``. Reads about ``chunk_bytes`` at a
     time, and less if batches are large, because bodies are skipped.
@@ -48,27 +48,27 @@ def walk_headers(
         Corrupt: a header is damaged, or has another index.
     """
     chunk = b""
-    chunk_position = position
+    chunk_byte_position = byte_position
     size_bytes = 0
     while index <= last_index:
-        at = position - chunk_position
+        at = byte_position - chunk_byte_position
         if at + HEADER_SIZE > len(chunk):
             chunk = file.read_at(
-                position, HEADER_SIZE if size_bytes > _BIG_BATCH_BYTES else chunk_bytes
+                byte_position, HEADER_SIZE if size_bytes > _BIG_BATCH_BYTES else chunk_bytes
             )
-            chunk_position = position
+            chunk_byte_position = byte_position
             at = 0
-        header = header_at(chunk, at, path, position, index)
-        yield position, header
+        header = header_at(chunk, at, path, byte_position, index)
+        yield byte_position, header
         size_bytes = header.size_bytes
-        position += size_bytes
+        byte_position += size_bytes
         index = header.next_index
 
 
 def sample_headers(
     file: File,
     path: str,
-    position: int,
+    byte_position: int,
     index: int,
     last_index: int,
     last_term: int,
@@ -80,27 +80,35 @@ def sample_headers(
     ``last_term`` is the term of batch ``last_index``. All headers are checked, but most of them
     without creating an object. With small batches, this takes a tenth of the time.
     """
-    due = position
+    due = byte_position
     while index <= last_index:
-        chunk = file.read_at(position, interval_bytes)
-        header = header_at(chunk, 0, path, position, index)
-        yield position, header
-        if position >= due:
-            due = position + interval_bytes
-        limit = min(due - position, len(chunk))
+        chunk = file.read_at(byte_position, interval_bytes)
+        header = header_at(chunk, 0, path, byte_position, index)
+        yield byte_position, header
+        if byte_position >= due:
+            due = byte_position + interval_bytes
+        limit = min(due - byte_position, len(chunk))
         span = check_headers(
-            chunk, path, position, index, last_index, limit, _NO_END, _NO_END, is_encrypted=True
+            chunk,
+            path,
+            byte_position,
+            index,
+            last_index,
+            limit,
+            _NO_END,
+            _NO_END,
+            is_encrypted=True,
         )
-        behind = position + span.end
+        behind = byte_position + span.end
         term = last_term
         if span.next_index <= last_index:
             head = file.read_at(behind, HEADER_SIZE)
             term = header_at(head, 0, path, behind, span.next_index).term
         if term != header.term:
             yield from walk_headers(
-                file, path, position, index, span.next_index - 1, interval_bytes
+                file, path, byte_position, index, span.next_index - 1, interval_bytes
             )
-        position, index = behind, span.next_index
+        byte_position, index = behind, span.next_index
 
 
 class Span(NamedTuple):
@@ -121,7 +129,7 @@ class Span(NamedTuple):
 def check_headers(
     data: bytes,
     path: str,
-    position: int,
+    byte_position: int,
     index: int,
     last_index: int,
     limit: int,
@@ -130,7 +138,7 @@ def check_headers(
     *,
     is_encrypted: bool,
 ) -> Span:
-    """The batches from ``index`` on in ``data``, which was read at ``position`` of the file.
+    """The batches from ``index`` on in ``data``, which was read at ``byte_position`` of the file.
 
     Returns batches up to ``last_index`` that end before ``limit`` of ``data``, begin before
     ``end_offset``, and have at most ``max_records`` in total. But always at least one. Takes 0.3
@@ -140,7 +148,7 @@ def check_headers(
         Corrupt: a header is damaged, has another index, or is encrypted without ``is_encrypted``.
     """
     if len(data) < HEADER_SIZE:
-        fields_at(data, 0, path, position, index)
+        fields_at(data, 0, path, byte_position, index)
     unpack, checksum = _PLACE.unpack, crc32c
     others: list[tuple[int, int]] = []
     at = end = 0
@@ -162,9 +170,9 @@ def check_headers(
             or not record_count
             or record_count > MAX_RECORDS_PER_BATCH
         ):
-            fields_at(data, at, path, position + at, index)
+            fields_at(data, at, path, byte_position + at, index)
             if flags & ENCRYPTED and not is_encrypted:
-                raise Corrupt(path, position + at, "a plain batch", "an encrypted one")
+                raise Corrupt(path, byte_position + at, "a plain batch", "an encrypted one")
         next_at = body_at + length
         behind = base_offset + record_count
         if next_at > limit or behind > sure_offset:
@@ -184,51 +192,51 @@ def check_headers(
     return Span(end, index, next_offset, others)
 
 
-def header_at(chunk: bytes, at: int, path: str, position: int, index: int) -> BatchHeader:
-    """The header of batch ``index``, which is at ``position`` of the file and at ``at`` of
+def header_at(chunk: bytes, at: int, path: str, byte_position: int, index: int) -> BatchHeader:
+    """The header of batch ``index``, which is at ``byte_position`` of the file and at ``at`` of
     ``chunk``.
 
     Raises:
         Corrupt: the header is damaged, or has another index.
     """
-    return header_of(fields_at(chunk, at, path, position, index))
+    return header_of(fields_at(chunk, at, path, byte_position, index))
 
 
-def fields_at(chunk: bytes, at: int, path: str, position: int, index: int) -> Fields:
+def fields_at(chunk: bytes, at: int, path: str, byte_position: int, index: int) -> Fields:
     """As :func:`header_at`, without creating a BatchHeader."""
     try:
         fields = decode_fields(chunk, at)
     except ProtocolError as error:
-        raise Corrupt(path, position, f"the header of batch {index}", str(error)) from error
+        raise Corrupt(path, byte_position, f"the header of batch {index}", str(error)) from error
     found = fields[4]
     if found != index:
-        raise Corrupt(path, position, f"batch {index}", f"batch {found}")
+        raise Corrupt(path, byte_position, f"batch {index}", f"batch {found}")
     return fields
 
 
 class Scan:
-    """Reads and checks all batches of a segment from ``position`` on.
+    """Reads and checks all batches of a segment from ``byte_position`` on.
 
-    Iterate over it to get the position and header of each valid batch. Afterwards, ``position`` is
-    the end of the last one, and ``damage`` tells what is wrong there. It is None at the end of the
-    file.
+    Iterate over it to get the byte position and header of each valid batch. Afterwards,
+    ``byte_position`` is the end of the last one, and ``damage`` tells what is wrong there. It is
+    None at the end of the file.
     """
 
-    def __init__(self, file: File, position: int, before: BatchHeader) -> None:
+    def __init__(self, file: File, byte_position: int, before: BatchHeader) -> None:
         """The first batch has to continue ``before``."""
         self._file = file
         self._before = before
-        self.position = position
+        self.byte_position = byte_position
         self.damage: str | None = None
 
     def __iter__(self) -> Iterator[tuple[int, BatchHeader]]:
         chunk = memoryview(b"")
-        chunk_position = self.position
+        chunk_byte_position = self.byte_position
         while True:
-            at = self.position - chunk_position
+            at = self.byte_position - chunk_byte_position
             if at + HEADER_SIZE > len(chunk):
-                chunk = memoryview(self._file.read_at(self.position, _SCAN_BYTES))
-                chunk_position = self.position
+                chunk = memoryview(self._file.read_at(self.byte_position, _SCAN_BYTES))
+                chunk_byte_position = self.byte_position
                 at = 0
             if not chunk:
                 return
@@ -236,17 +244,17 @@ class Scan:
                 header = decode_header(chunk, at)
                 if at + header.size_bytes > len(chunk):
                     size_bytes = max(_SCAN_BYTES, header.size_bytes)
-                    chunk = memoryview(self._file.read_at(self.position, size_bytes))
-                    chunk_position = self.position
+                    chunk = memoryview(self._file.read_at(self.byte_position, size_bytes))
+                    chunk_byte_position = self.byte_position
                     at = 0
                 check_body(header, chunk[at + HEADER_SIZE : at + header.size_bytes])
                 self._check_order(header)
             except ProtocolError as error:
                 self.damage = str(error)
                 return
-            yield self.position, header
+            yield self.byte_position, header
             self._before = header
-            self.position += header.size_bytes
+            self.byte_position += header.size_bytes
 
     def _check_order(self, header: BatchHeader) -> None:
         before = self._before
@@ -262,14 +270,14 @@ class Scan:
             raise ProtocolError("the timestamp is earlier than that of the batch before")
 
 
-def end_of_data(file: Readable, position: int) -> int:
-    """The position after the last byte from ``position`` on that is not zero."""
-    end = position
-    while chunk := file.read_at(position, _SCAN_BYTES):
+def end_of_data(file: Readable, byte_position: int) -> int:
+    """The byte position after the last byte from ``byte_position`` on that is not zero."""
+    end = byte_position
+    while chunk := file.read_at(byte_position, _SCAN_BYTES):
         used = _size_without_zeros(chunk)
         if used:
-            end = position + used
-        position += len(chunk)
+            end = byte_position + used
+        byte_position += len(chunk)
     return end
 
 
@@ -283,11 +291,12 @@ def _size_without_zeros(chunk: bytes) -> int:
     return 0
 
 
-def count_intact_headers(file: File, position: int, end: int) -> int:
-    """The number of valid batch headers between ``position`` and ``end``, at any position."""
+def count_intact_headers(file: File, byte_position: int, end: int) -> int:
+    """The number of valid batch headers between ``byte_position`` and ``end``, at any byte
+    position."""
     count = 0
-    while position < end:
-        chunk = file.read_at(position, min(_SCAN_BYTES, end - position))
+    while byte_position < end:
+        chunk = file.read_at(byte_position, min(_SCAN_BYTES, end - byte_position))
         at = chunk.find(b"QLB\x01")
         while at >= 0 and at + HEADER_SIZE <= len(chunk):
             try:
@@ -298,5 +307,5 @@ def count_intact_headers(file: File, position: int, end: int) -> int:
             at = chunk.find(b"QLB\x01", at + 1)
         if len(chunk) < _SCAN_BYTES:
             break
-        position += len(chunk) - HEADER_SIZE + 1
+        byte_position += len(chunk) - HEADER_SIZE + 1
     return count

@@ -25,7 +25,7 @@ from quorumlog.ports import Disk, File
 from quorumlog.types import Index, Offset, Term
 
 DATA_START: Final = MARKS_END
-"""The position of the first batch."""
+"""The byte position of the first batch."""
 
 PREALLOCATION_STEP_BYTES: Final = 64 * 1024
 """Space for batches in a new segment file. The file grows in larger steps."""
@@ -44,7 +44,7 @@ class Segment:
         path: path of its file.
         first_index: index of its first batch, as in the file name.
         mark: the mark when the segment was loaded or sealed. None: there is no valid one.
-        end: position after the last batch. 0 until the segment is loaded.
+        end: byte position after the last batch. 0 until the segment is loaded.
         first_term: term of its first batch, or None.
         first_timestamp_ms: timestamp of its first batch, or None.
         key_id: name of the key with which it is encrypted, or None.

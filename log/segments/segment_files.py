@@ -1,7 +1,8 @@
 """Open segment files for reading, and the indexes of sealed segments. Both caches are limited.
 
 An index needs a thousand times the memory of a file descriptor. So the cache of open files is
-large, and only the files that were read last keep their index and the positions where reads ended.
+large, and only the files that were read last keep their index and the byte positions where reads
+ended.
 """
 
 from contextlib import suppress
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
 
 _MAX_WARM: Final = 32
-"""Number of segments that keep their index, and the positions where reads ended, in memory."""
+"""Number of segments that keep their index, and the byte positions where reads ended, in memory."""
 
 _MAX_HINTS: Final = 256
 
@@ -44,8 +45,8 @@ class OpenSegment:
     Attributes:
         file: the open file.
         header: the header in the file.
-        by_index, by_offset: the positions where reads ended, by the next index and the next offset.
-            A sequential read needs no search. They are cleared when the log is truncated.
+        by_index, by_offset: the byte positions where reads ended, by the next index and the next
+            offset. A sequential read needs no search. They are cleared when the log is truncated.
         index: the sparse index while it is in memory. It is dropped, together with the hints, after
             other segments were used.
     """
@@ -91,8 +92,8 @@ class OpenSegment:
         return self._cipher
 
     def remember(self, entry: Entry) -> None:
-        """Store that the next batch may be at ``entry``. Only its index, offset and position are
-        used."""
+        """Store that the next batch may be at ``entry``. Only its index, offset and byte position
+        are used."""
         if not self.by_index:
             self._files.keep_warm(self)
         elif len(self.by_index) >= _MAX_HINTS:

@@ -36,19 +36,21 @@ _CRC = struct.Struct("<I")
 
 
 class SlotPair:
-    """A pair of slots at ``position`` of a file, for payloads of ``payload_bytes``.
+    """A pair of slots at ``byte_position`` of a file, for payloads of ``payload_bytes``.
 
     With ``copies`` above 1 there are as many pairs after each other, and each slot is in all of
     them.
     """
 
-    def __init__(self, magic: bytes, position: int, payload_bytes: int, copies: int = 1) -> None:
+    def __init__(
+        self, magic: bytes, byte_position: int, payload_bytes: int, copies: int = 1
+    ) -> None:
         self._magic = magic
         self._payload_bytes = payload_bytes
-        self.end = position + 2 * copies * SLOT_STRIDE
-        """The position after all pages."""
-        self._places = range(position, self.end, SLOT_STRIDE)
-        """The positions of all slots. Even and odd numbers alternate."""
+        self.end = byte_position + 2 * copies * SLOT_STRIDE
+        """The byte position after all pages."""
+        self._places = range(byte_position, self.end, SLOT_STRIDE)
+        """The byte positions of all slots. Even and odd numbers alternate."""
         self._copies = tuple(self._places[::2]), tuple(self._places[1::2])
         self._number = 0
 
@@ -67,7 +69,7 @@ class SlotPair:
         return newest
 
     def damaged(self, file: Readable) -> list[int]:
-        """Positions of slots that were written and are invalid: torn by a power failure, or
+        """Byte positions of slots that were written and are invalid: torn by a power failure, or
         corrupt."""
         raws = [(place, file.read_at(place, self.slot_bytes)) for place in self._places]
         return [place for place, raw in raws if raw.strip(b"\0") and self._decode(raw) is None]

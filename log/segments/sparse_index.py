@@ -1,4 +1,4 @@
-"""The sparse index of a segment: the positions of some of its batches.
+"""The sparse index of a segment: the byte positions of some of its batches.
 
 There is an entry for the first batch, for the first batch of each term, and for one batch about
 every ``interval_bytes``. So the entry at or before an index also has the exact term of that index.
@@ -19,7 +19,7 @@ offset  size  field        meaning
 40      8     end          bytes of the segment file
 48      8     count        entries
 56      40n   entries      five columns of ``count`` numbers of 8 bytes, one column after the
-                           other: index, position, base_offset, timestamp_ms, term
+                           other: index, byte_position, base_offset, timestamp_ms, term
 ======  ====  ===========  =====================================================================
 """
 
@@ -56,10 +56,10 @@ class Seal:
 
 @fast_dataclass(frozen=True, slots=True)
 class Entry:
-    """The position of a batch, with its index, base offset, timestamp and term."""
+    """The byte position of a batch, with its index, base offset, timestamp and term."""
 
     index: int
-    position: int
+    byte_position: int
     base_offset: int
     timestamp_ms: int
     term: int
@@ -82,20 +82,21 @@ class SparseIndex:
         """All entries, in order."""
         return map(Entry, *self._columns)
 
-    def add(self, header: BatchHeader, position: int) -> None:
-        """Add the next batch of the segment, which is at ``position``, if it needs an entry."""
+    def add(self, header: BatchHeader, byte_position: int) -> None:
+        """Add the next batch of the segment, which is at ``byte_position``, if it needs an
+        entry."""
         terms = self._columns[4]
-        if position < self._due and terms[-1] == header.term:
+        if byte_position < self._due and terms[-1] == header.term:
             return
-        entry = (header.index, position, header.base_offset, header.timestamp_ms, header.term)
+        entry = (header.index, byte_position, header.base_offset, header.timestamp_ms, header.term)
         for column, number in zip(self._columns, entry, strict=True):
             column.append(number)
-        self._due = position + self._interval_bytes
+        self._due = byte_position + self._interval_bytes
 
-    def is_due(self, position: int) -> bool:
-        """Whether a batch at ``position`` needs an entry, even if it has the term of the last
+    def is_due(self, byte_position: int) -> bool:
+        """Whether a batch at ``byte_position`` needs an entry, even if it has the term of the last
         one."""
-        return position >= self._due
+        return byte_position >= self._due
 
     def until(self, index: int) -> "SparseIndex":
         """A copy without the entries from ``index`` on."""
@@ -120,12 +121,12 @@ class SparseIndex:
 
     def up_to_index(self, index: int, max_bytes: int) -> tuple[Entry, int]:
         """The range for reading about ``max_bytes`` that end with batch ``index``: the first entry,
-        and the position after the range, or 0 if that is unknown."""
-        indexes, positions = self._columns[:2]
+        and the byte position after the range, or 0 if that is unknown."""
+        indexes, byte_positions = self._columns[:2]
         near = max(bisect_right(indexes, index) - 1, 0)
-        end = positions[near + 1] if near + 1 < len(positions) else 0
-        begin = (end or positions[near] + self._interval_bytes) - max_bytes
-        return self._entry(min(bisect_left(positions, begin), near)), end
+        end = byte_positions[near + 1] if near + 1 < len(byte_positions) else 0
+        begin = (end or byte_positions[near] + self._interval_bytes) - max_bytes
+        return self._entry(min(bisect_left(byte_positions, begin), near)), end
 
     def encode(self, seal: Seal) -> bytes:
         parts: list[Buffer] = [

@@ -26,7 +26,7 @@ class CompactedFile:
 
     Attributes:
         path: path of the file.
-        end: position after the last written batch.
+        end: byte position after the last written batch.
     """
 
     def __init__(
@@ -51,8 +51,8 @@ class CompactedFile:
             raise
 
     @property
-    def next_position(self) -> int:
-        """The position of the next batch."""
+    def next_byte_position(self) -> int:
+        """The byte position of the next batch."""
         return self.end + len(self._buffer)
 
     def append(self, batch: Batch) -> None:

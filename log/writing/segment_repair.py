@@ -152,7 +152,7 @@ class SegmentRepair:
         header = self._damaged.header
         mark = Mark(
             last_index,
-            self._file.next_position,
+            self._file.next_byte_position,
             last.next_offset,
             last.term,
             last.timestamp_ms,

@@ -76,7 +76,7 @@ class SegmentWriter:
         self._segment = segment
         self._file = found.file
         self._marks = found.marks
-        self._position = segment.end
+        self._byte_position = segment.end
         self._allocated_bytes = found.file.size_bytes()
         self._fills_ahead = config.fsync == FSYNC_ALWAYS
         self._filled_bytes = segment.end
@@ -139,10 +139,10 @@ class SegmentWriter:
             self.sync(limits)
             self._sync(self._file)
             self._store_mark(is_closed=True)
-            self._file.truncate(self._position)
+            self._file.truncate(self._byte_position)
             self._sync(self._file)
             if index is not None and len(index):
-                self._write_index(self._segment, index, self._position)
+                self._write_index(self._segment, index, self._byte_position)
         finally:
             self._file.close()
 
@@ -152,13 +152,13 @@ class SegmentWriter:
 
     def append(self, work: AppendWork) -> None:
         """As ``perform``. This work stores no mark, so it needs no limits."""
-        if work.segment is not self._segment or work.position != self._position:
+        if work.segment is not self._segment or work.byte_position != self._byte_position:
             raise InvariantViolation(
-                f"{work.segment.path}: cannot write at {work.position}, because "
-                f"{self._segment.path} ends at {self._position}"
+                f"{work.segment.path}: cannot write at {work.byte_position}, because "
+                f"{self._segment.path} ends at {self._byte_position}"
             )
         buffers: list[Buffer] = []
-        end = work.position
+        end = work.byte_position
         for batch in work.batches if work.segment.key_id is None else self._encrypted(work):
             buffers += batch.head, batch.body
             end += HEADER_SIZE + len(batch.body)
@@ -167,22 +167,22 @@ class SegmentWriter:
         filled_bytes = self._filled_bytes
         if end >= filled_bytes:
             filled_bytes = end
-            if self._fills_ahead and end - work.position <= _SMALL_WRITE_BYTES:
+            if self._fills_ahead and end - work.byte_position <= _SMALL_WRITE_BYTES:
                 zeros = _ZEROS[: max(self._allocated_bytes - end, 0)]
                 buffers.append(zeros)
                 filled_bytes += len(zeros)
         self.is_synced = False
         try:
-            self._file.write_at(work.position, buffers)
+            self._file.write_at(work.byte_position, buffers)
         except OSError:
             # The file may contain complete batches of this write, which may never be written again.
-            self._file.truncate(work.position)
-            self._allocated_bytes = self._filled_bytes = work.position
+            self._file.truncate(work.byte_position)
+            self._allocated_bytes = self._filled_bytes = work.byte_position
             raise
         self._filled_bytes = filled_bytes
         last = work.batches[-1].header
         next_index = Index(last.index + last.index_count)
-        self._position, self._last, self.next_index, self.done = end, last, next_index, work
+        self._byte_position, self._last, self.next_index, self.done = end, last, next_index, work
 
     def _encrypted(self, work: AppendWork) -> Iterable[Batch]:
         """The batches in their stored form.
@@ -199,7 +199,7 @@ class SegmentWriter:
 
     def _allocate(self, file: File, needed_bytes: int) -> None:
         """Reserve space in growing steps. If the disk is full, reserve only what is needed."""
-        step_bytes = min(max(self._position, PREALLOCATION_STEP_BYTES), _MAX_STEP_BYTES)
+        step_bytes = min(max(self._byte_position, PREALLOCATION_STEP_BYTES), _MAX_STEP_BYTES)
         wanted_bytes = min(needed_bytes + step_bytes, max(needed_bytes, self._preallocation_limit))
         try:
             file.allocate(wanted_bytes)
@@ -276,11 +276,11 @@ class SegmentWriter:
             if file is not self._file:
                 file.close()
             raise
-        self._adopt(work, work.before, file, marks, work.position)
+        self._adopt(work, work.before, file, marks, work.byte_position)
 
     def _cut(self, work: TruncateWork, file: File, marks: MarkPages) -> None:
         self._sync(file)
-        marks.store(file, self._mark_behind(work.before, work.position))
+        marks.store(file, self._mark_behind(work.before, work.byte_position))
         self._sync(file)
         for number in reversed(range(len(work.removed))):
             path = work.removed[number].path
@@ -293,7 +293,7 @@ class SegmentWriter:
         had_times = remove_time_index(self._disk, work.segment.path)
         if self._remove(index_path_of(work.segment.path)) or had_times:
             self._sync_directory()
-        file.truncate(work.position)
+        file.truncate(work.byte_position)
         self._sync(file)
 
     def _update_limits(self, path: str) -> None:
@@ -326,7 +326,7 @@ class SegmentWriter:
         last: BatchHeader,
         file: File,
         marks: MarkPages,
-        position: int,
+        byte_position: int,
     ) -> None:
         """Continue after batch ``last`` in the segment of ``work``. This completes the work."""
         before = self._file
@@ -336,11 +336,11 @@ class SegmentWriter:
         allocated_bytes = file.size_bytes()
         (
             (self._segment, self._file, self._marks, self._last, self.done),
-            (self._position, self._filled_bytes, self._allocated_bytes, self.is_synced),
+            (self._byte_position, self._filled_bytes, self._allocated_bytes, self.is_synced),
             (self.next_index, self.synced_index, self.durable_start),
         ) = (
             (work.segment, file, marks, last, work),
-            (position, position, allocated_bytes, True),
+            (byte_position, byte_position, allocated_bytes, True),
             (next_index, synced_index, start_offset),
         )
         if before is not file:
@@ -357,17 +357,19 @@ class SegmentWriter:
 
     def _mark(self) -> Mark:
         """The mark of the written batches, which are synced."""
-        return self._mark_behind(self._last, self._position)
+        return self._mark_behind(self._last, self._byte_position)
 
     def _first_mark(self, header: SegmentHeader) -> Mark:
         return first_mark(header, self._floor(header.first_index), self._start(header.base_offset))
 
-    def _mark_behind(self, last: BatchHeader, position: int, *, is_closed: bool = False) -> Mark:
+    def _mark_behind(
+        self, last: BatchHeader, byte_position: int, *, is_closed: bool = False
+    ) -> Mark:
         next_index = last.index + last.index_count
         next_offset = Offset(last.base_offset + last.record_count)
         return Mark(
             Index(next_index - 1),
-            position,
+            byte_position,
             next_offset,
             last.term,
             last.timestamp_ms,
@@ -377,7 +379,7 @@ class SegmentWriter:
         )
 
     def _store_mark(self, *, is_closed: bool = False) -> None:
-        mark = self._mark_behind(self._last, self._position, is_closed=is_closed)
+        mark = self._mark_behind(self._last, self._byte_position, is_closed=is_closed)
         self._marks.store(self._file, mark)
 
     def _remove(self, path: str) -> bool:

@@ -7,8 +7,8 @@ replicas may exchange them. Types from 70 on are in :mod:`.clean_points`.
 ====  ============  =============================================================================
 type  message       fields
 ====  ============  =============================================================================
-64    StateChunk    term u64, index u64, size_bytes u32, crc u32, position u32, then the bytes
-65    ChunkAnswer   term u64, index u64, size_bytes u32, crc u32, position u32
+64    StateChunk    term u64, index u64, size_bytes u32, crc u32, byte_position u32, then the bytes
+65    ChunkAnswer   term u64, index u64, size_bytes u32, crc u32, byte_position u32
 66    EndQuestion   term u64, nonce u64
 67    EndAnswer     term u64, nonce u64, last_index u64
 68    BatchQuestion nonce u64, first_index u64, through_index u64
@@ -53,22 +53,22 @@ class StateId:
 
 @dataclass(frozen=True, slots=True)
 class StateChunk:
-    """The bytes of a state's file from ``position`` on. ``term`` is that of the leader."""
+    """The bytes of a state's file from ``byte_position`` on. ``term`` is that of the leader."""
 
     term: Term
     state: StateId
-    position: int
+    byte_position: int
     data: Buffer
 
 
 @dataclass(frozen=True, slots=True)
 class ChunkAnswer:
-    """The sender needs the bytes from ``position`` on next. At ``size_bytes`` it has all of
+    """The sender needs the bytes from ``byte_position`` on next. At ``size_bytes`` it has all of
     them."""
 
     term: Term
     state: StateId
-    position: int
+    byte_position: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,10 +147,10 @@ def is_repair_message(payload: Buffer) -> bool:
 
 def encode(message: CatchUpMessage) -> bytes:
     match message:
-        case StateChunk(term, state, position, data):
-            return _pack_chunk(_STATE_CHUNK, term, state, position) + bytes(data)
-        case ChunkAnswer(term, state, position):
-            return _pack_chunk(_CHUNK_ANSWER, term, state, position)
+        case StateChunk(term, state, byte_position, data):
+            return _pack_chunk(_STATE_CHUNK, term, state, byte_position) + bytes(data)
+        case ChunkAnswer(term, state, byte_position):
+            return _pack_chunk(_CHUNK_ANSWER, term, state, byte_position)
         case EndQuestion(term, nonce):
             return _QUESTION_FIELDS.pack(_END_QUESTION, term, nonce)
         case EndAnswer(term, nonce, last_index):
@@ -178,21 +178,23 @@ def decode(payload: Buffer) -> CatchUpMessage:
     raise ProtocolError(f"unknown message type {kind}")
 
 
-def _pack_chunk(kind: int, term: Term, state: StateId, position: int) -> bytes:
-    return _CHUNK_FIELDS.pack(kind, term, state.index, state.size_bytes, state.crc, position)
+def _pack_chunk(kind: int, term: Term, state: StateId, byte_position: int) -> bytes:
+    return _CHUNK_FIELDS.pack(kind, term, state.index, state.size_bytes, state.crc, byte_position)
 
 
 def _decode_chunk(kind: int, payload: memoryview) -> StateChunk | ChunkAnswer:
-    _, term, index, size_bytes, crc, position = _CHUNK_FIELDS.unpack_from(payload)
+    _, term, index, size_bytes, crc, byte_position = _CHUNK_FIELDS.unpack_from(payload)
     state = StateId(Index(index), size_bytes, crc)
     data = payload[_CHUNK_FIELDS.size :]
-    end = position + len(data)
+    end = byte_position + len(data)
     if not (0 < size_bytes <= MAX_SNAPSHOT_BYTES and end <= size_bytes):
-        raise ProtocolError(f"bytes {position} to {end} are not within a state of {size_bytes}")
+        raise ProtocolError(
+            f"bytes {byte_position} to {end} are not within a state of {size_bytes}"
+        )
     if kind == _CHUNK_ANSWER:
         if len(data):
             raise ProtocolError(f"{len(data)} bytes follow an answer")
-        return ChunkAnswer(Term(term), state, position)
+        return ChunkAnswer(Term(term), state, byte_position)
     if not 0 < len(data) <= MAX_CHUNK_BYTES:
         raise ProtocolError(f"a chunk must have 1 to {MAX_CHUNK_BYTES} bytes, not {len(data)}")
-    return StateChunk(Term(term), state, position, data)
+    return StateChunk(Term(term), state, byte_position, data)

@@ -67,7 +67,7 @@ class StateReceiver:
             return
         if chunk.state != self._state:
             self._state, self._received_bytes = chunk.state, 0
-        if chunk.position != self._received_bytes:
+        if chunk.byte_position != self._received_bytes:
             self._answer(leader, chunk)
             return
         self._busy = asyncio.create_task(self._write(leader, chunk))
@@ -88,8 +88,8 @@ class StateReceiver:
     async def _write(self, leader: NodeId, chunk: StateChunk) -> None:
         data = bytes(chunk.data)
         try:
-            await self._executor.run(partial(self._write_draft, chunk.position, data))
-            self._received_bytes = chunk.position + len(data)
+            await self._executor.run(partial(self._write_draft, chunk.byte_position, data))
+            self._received_bytes = chunk.byte_position + len(data)
             snapshot = None
             if self._received_bytes == chunk.state.size_bytes:
                 snapshot = await self._executor.run(partial(read_snapshot, self._disk, self._draft))
@@ -106,11 +106,11 @@ class StateReceiver:
             self._state = None
             self._complete(snapshot)
 
-    def _write_draft(self, position: int, data: bytes) -> None:
+    def _write_draft(self, byte_position: int, data: bytes) -> None:
         file = self._disk.open(self._draft, create=True)
         try:
-            if position == 0:
+            if byte_position == 0:
                 file.truncate(0)
-            file.write_at(position, [data])
+            file.write_at(byte_position, [data])
         finally:
             file.close()

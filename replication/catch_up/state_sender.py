@@ -34,16 +34,16 @@ class _Copy:
 
 @dataclass(slots=True)
 class _Transfer:
-    """``position`` is the start of the chunk in flight. At the end of the state, the follower has
-    all of it."""
+    """``byte_position`` is the start of the chunk in flight. At the end of the state, the follower
+    has all of it."""
 
     copy: _Copy
-    position: int
+    byte_position: int
     sent_at_s: float
 
     @property
     def is_all_there(self) -> bool:
-        return self.position == len(self.copy.encoded)
+        return self.byte_position == len(self.copy.encoded)
 
 
 class StateSender:
@@ -101,9 +101,9 @@ class StateSender:
         transfer = self._transfers.get(peer)
         if transfer is None or answer.state != transfer.copy.state:
             return
-        if answer.position == transfer.position:
+        if answer.byte_position == transfer.byte_position:
             return
-        transfer.position = answer.position
+        transfer.byte_position = answer.byte_position
         if transfer.is_all_there:
             transfer.sent_at_s = now_s
         else:
@@ -135,7 +135,7 @@ class StateSender:
         return _Copy(StateId(snapshot.index, len(encoded), crc32c(encoded)), encoded)
 
     def _send_next(self, peer: NodeId, transfer: _Transfer, term: Term, now_s: float) -> None:
-        copy, position = transfer.copy, transfer.position
-        data = memoryview(copy.encoded)[position : position + MAX_CHUNK_BYTES]
-        delay_s = self._send(peer, StateChunk(term, copy.state, position, data))
+        copy, byte_position = transfer.copy, transfer.byte_position
+        data = memoryview(copy.encoded)[byte_position : byte_position + MAX_CHUNK_BYTES]
+        delay_s = self._send(peer, StateChunk(term, copy.state, byte_position, data))
         transfer.sent_at_s = now_s + delay_s

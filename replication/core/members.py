@@ -126,7 +126,7 @@ class Members:
 
 
 def _unpack_counts(raw: bytes) -> tuple[int, int, int, int]:
-    """The numbers of voters, learners and outgoing voters, and the position of the ids."""
+    """The numbers of voters, learners and outgoing voters, and the byte position of the ids."""
     version = raw[0]
     if version == _FINAL:
         _, voter_count, learner_count = _COUNTS.unpack_from(raw)

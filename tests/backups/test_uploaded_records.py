@@ -294,7 +294,7 @@ def test_a_repair_that_drops_the_list_of_objects_names_their_records(site):
     for each in list(dump(SystemDisk(), directory)):
         if each.stored.header.kind is Kind.COMMAND:
             with open(each.file, "r+b") as file:
-                file.seek(each.position + HEADER_SIZE)
+                file.seek(each.byte_position + HEADER_SIZE)
                 file.write(b"damage")
     for flags in ((), ("--yes",)):
         done = command("log", "repair", directory, *flags)

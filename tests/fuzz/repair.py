@@ -56,9 +56,9 @@ def repair_state(data: bytes) -> bytes:
     return _repair_rest(data, b"QLP\x01")
 
 
-def repair_slots(data: bytes, magic: bytes, position: int, slot_bytes: int) -> bytes:
-    """Repair both slots of the pair at ``position``, unless ``data`` is shorter."""
-    for at in (position, position + SLOT_STRIDE):
+def repair_slots(data: bytes, magic: bytes, byte_position: int, slot_bytes: int) -> bytes:
+    """Repair both slots of the pair at ``byte_position``, unless ``data`` is shorter."""
+    for at in (byte_position, byte_position + SLOT_STRIDE):
         data = _repair_block(data, at, slot_bytes, magic)
     return data
 

@@ -303,8 +303,8 @@ def _check_hard_state(data: bytes) -> None:
 
 
 def _repair_hard_state(data: bytes) -> bytes:
-    for position in (0, 2 * SLOT_STRIDE):
-        data = repair_slots(data, b"QLH\x01", position, _HARD_STATE_SLOT_BYTES)
+    for byte_position in (0, 2 * SLOT_STRIDE):
+        data = repair_slots(data, b"QLH\x01", byte_position, _HARD_STATE_SLOT_BYTES)
     return data
 
 

@@ -69,15 +69,15 @@ def test_each_flipped_bit_is_detected_or_harmless(closed: bool) -> None:
     rng = Random(5)
     found = tried = 0
     for path in files:
-        for position in used_positions(original, path):
+        for byte_position in used_positions(original, path):
             for bit in range(8) if closed else (rng.randrange(8),):
-                original.flip_bit(path, position, bit)
+                original.flip_bit(path, byte_position, bit)
                 disk = original.copy()
-                original.flip_bit(path, position, bit)
+                original.flip_bit(path, byte_position, bit)
                 batches = read_all(disk)
                 tried += 1
                 found += batches is None
-                assert batches is None or batches == expected, (path, position, bit)
+                assert batches is None or batches == expected, (path, byte_position, bit)
     assert tried > (6_000 if closed else 800)
     assert found > tried * 0.65
 
@@ -145,11 +145,11 @@ def test_a_valid_batch_after_a_torn_one_does_not_make_it_corruption() -> None:
     log = open_log(disk)
     first = append(log, 3)
     log.flush()
-    position = DATA_START + log.slice(1, 1)[0].size_bytes
+    byte_position = DATA_START + log.slice(1, 1)[0].size_bytes
     raw = bytearray(disk.content(FIRST))
-    raw[position : position + 20] = bytes(20)
+    raw[byte_position : byte_position + 20] = bytes(20)
     file = disk_copy.open(FIRST)
-    file.write_at(position, [raw[position : position + 1000]])
+    file.write_at(byte_position, [raw[byte_position : byte_position + 1000]])
     file.close()
     log = open_log(disk_copy)
     assert log.last_index == 1

@@ -86,8 +86,8 @@ def nonces_in(disk: SimDisk, path: str = FIRST) -> list[bytes]:
     file = disk.open_readonly(path)
     header = decode_segment_header(file.read_at(0, HEADER_BYTES), path)
     return [
-        file.read_at(position + HEADER_SIZE, 12)
-        for position, _ in Scan(file, DATA_START, header_before(header))
+        file.read_at(byte_position + HEADER_SIZE, 12)
+        for byte_position, _ in Scan(file, DATA_START, header_before(header))
     ]
 
 
@@ -408,11 +408,11 @@ def test_every_flipped_bit_is_found_or_harmless() -> None:
     tried = found = 0
     for name, raw in files_of(original).items():
         used = [at for at in range(len(raw)) if raw[at] or at < HEADER_BYTES]
-        for position in used:
-            bit = 8 * position + position % 8
-            original.flip_bit(f"{DIRECTORY}/{name}", position, bit % 8)
+        for byte_position in used:
+            bit = 8 * byte_position + byte_position % 8
+            original.flip_bit(f"{DIRECTORY}/{name}", byte_position, bit % 8)
             disk = original.copy()
-            original.flip_bit(f"{DIRECTORY}/{name}", position, bit % 8)
+            original.flip_bit(f"{DIRECTORY}/{name}", byte_position, bit % 8)
             tried += 1
             try:
                 log = open_log(disk, WITH_OLD)

@@ -167,8 +167,8 @@ def test_a_damaged_index_is_rebuilt_and_a_failed_write_is_harmless(disk):
         disk.fail_at(1)
         assert times(log, 4, 6) == [4, 5]
     intact = disk.content(TIMES)
-    for position in range(0, len(intact), 11):
-        disk.flip_bit(TIMES, position, 3)
+    for byte_position in range(0, len(intact), 11):
+        disk.flip_bit(TIMES, byte_position, 3)
         with closing(open_log(disk)) as log:
             assert times(log, 4, 6) == [4, 5]
         assert disk.content(TIMES) == intact

@@ -121,12 +121,12 @@ def test_an_installed_state_of_format_v2_is_used() -> None:
     log.close()
 
 
-@pytest.mark.parametrize(("position", "digit"), [(3, 2), (3, 255)])
-def test_a_segment_of_a_later_format_is_refused(position: int, digit: int) -> None:
+@pytest.mark.parametrize(("byte_position", "digit"), [(3, 2), (3, 255)])
+def test_a_segment_of_a_later_format_is_refused(byte_position: int, digit: int) -> None:
     files = stored_files("plain")
     last = max(name for name in files if name.endswith(".log"))
     raw = bytearray(files[last])
-    raw[position] = digit
+    raw[byte_position] = digit
     files[last] = bytes(raw)
     with pytest.raises(Corrupt, match="magic"):
         open_log(disk_with(files), CONFIG)

@@ -121,10 +121,10 @@ def test_a_flipped_bit_loses_no_saved_state() -> None:
     file = HardStateFile(disk, PATH)
     for saved in (state(1), state(2, "x"), state(2**64 - 1, "n" * 64)):
         file.save(saved)
-        for position in written(disk):
+        for byte_position in written(disk):
             for bit in range(8):
                 twin = disk.copy()
-                twin.flip_bit(PATH, position, bit)
+                twin.flip_bit(PATH, byte_position, bit)
                 assert HardStateFile(twin, PATH).load() == saved
                 assert HardStateFile(twin, PATH).load() == saved, "and is repaired"
 
@@ -148,9 +148,9 @@ def test_a_power_cut_and_a_flipped_bit_lose_no_saved_state() -> None:
             if not disk.exists(PATH):
                 assert saved == HardState()
                 continue
-            for position in written(disk)[seed::4]:
+            for byte_position in written(disk)[seed::4]:
                 twin = disk.copy()
-                twin.flip_bit(PATH, position, position % 8)
+                twin.flip_bit(PATH, byte_position, byte_position % 8)
                 assert HardStateFile(twin, PATH).load() in (saved, under_way)
 
 

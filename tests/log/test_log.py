@@ -363,7 +363,7 @@ def test_a_disk_that_cannot_be_read_is_a_typed_error_and_fences_nothing(
     log.close()
     log = open_log(disk)
 
-    def unreadable(file: SimFile, position: int, size_bytes: int) -> bytes:
+    def unreadable(file: SimFile, byte_position: int, size_bytes: int) -> bytes:
         raise OSError(errno.EIO, "Input/output error")
 
     with monkeypatch.context() as broken:

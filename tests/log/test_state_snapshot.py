@@ -128,15 +128,15 @@ def test_other_files_are_not_changed() -> None:
 def test_each_flipped_bit_is_detected_and_the_earlier_snapshot_used() -> None:
     disk = disk_with(5)
     save_snapshot(disk, DIRECTORY, snapshot_of(8, b"s"))
-    for position in range(len(disk.content(path_of(8)))):
+    for byte_position in range(len(disk.content(path_of(8)))):
         for bit in range(8):
-            disk.flip_bit(path_of(8), position, bit)
+            disk.flip_bit(path_of(8), byte_position, bit)
             found = load_newest(disk, DIRECTORY, END)
             assert found.snapshot == snapshot_of(5)
             assert [str(error).split(" (")[0] for error in found.damage] == [
                 f"{path_of(8)} is damaged"
             ]
-            disk.flip_bit(path_of(8), position, bit)
+            disk.flip_bit(path_of(8), byte_position, bit)
 
 
 def test_a_truncated_or_extended_file_is_detected() -> None:

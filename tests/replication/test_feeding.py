@@ -39,12 +39,12 @@ def _watched(disk: WatchedDisk, file: SimFile) -> SimFile:
         def __getattr__(self, name: str) -> Any:
             return getattr(file, name)
 
-        def read_at(self, position: int, size_bytes: int) -> bytes:
+        def read_at(self, byte_position: int, size_bytes: int) -> bytes:
             if disk.watched and disk.in_executor:
                 disk.executor_bytes += size_bytes
             elif disk.watched:
                 disk.loop_bytes += size_bytes
-            return file.read_at(position, size_bytes)
+            return file.read_at(byte_position, size_bytes)
 
     return Watched()
 

@@ -96,12 +96,12 @@ def test_a_list_is_decoded_as_it_was_encoded(
 
 def test_a_list_with_any_bit_flipped_or_cut_anywhere_is_refused() -> None:
     raw = GOLDEN.read_bytes()
-    for position in range(len(raw)):
+    for byte_position in range(len(raw)):
         with pytest.raises(ProtocolError):
-            decode_list(raw[:position])
+            decode_list(raw[:byte_position])
         for bit in range(8):
             flipped = bytearray(raw)
-            flipped[position] ^= 1 << bit
+            flipped[byte_position] ^= 1 << bit
             with pytest.raises(ProtocolError):
                 decode_list(bytes(flipped))
 

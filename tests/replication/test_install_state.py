@@ -201,15 +201,15 @@ async def test_an_interrupted_transfer_continues_where_the_receiver_is() -> None
     cluster.wire.cut.add(lost)
     await produce(leader, 12, 200_000)
     trim(leader)
-    positions = tap_chunks(cluster, lost)
+    byte_positions = tap_chunks(cluster, lost)
     cluster.wire.cut.clear()
-    await until(lambda: len(positions) >= 3)
+    await until(lambda: len(byte_positions) >= 3)
     cluster.wire.cut.add(lost)
     await asyncio.sleep(0.2)
     cluster.wire.cut.clear()
     await until(lambda: is_level(cluster, lost, leader), 60)
-    assert max(positions) >= 4 * messages.MAX_CHUNK_BYTES
-    assert positions.count(0) == 1, "the transfer began anew"
+    assert max(byte_positions) >= 4 * messages.MAX_CHUNK_BYTES
+    assert byte_positions.count(0) == 1, "the transfer began anew"
     await cluster.close()
 
 
@@ -260,7 +260,7 @@ async def test_a_leader_without_a_saved_state_sends_its_present_state() -> None:
 
 def tap_chunks(cluster: Cluster, node: NodeId) -> list[int]:
     """The positions of the chunks that are sent to ``node`` from now on."""
-    positions: list[int] = []
+    byte_positions: list[int] = []
     deliver = cluster.wire.handlers[node]
 
     def tap(sender: NodeId, group: RaftGroupId, payload: memoryview) -> None:
@@ -268,11 +268,11 @@ def tap_chunks(cluster: Cluster, node: NodeId) -> list[int]:
             message = decode(payload)
             assert isinstance(message, StateChunk)
             assert len(message.data) <= messages.MAX_CHUNK_BYTES
-            positions.append(message.position)
+            byte_positions.append(message.byte_position)
         deliver(sender, group, payload)
 
     cluster.wire.handlers[node] = tap
-    return positions
+    return byte_positions
 
 
 @simulated
@@ -338,10 +338,10 @@ async def test_a_state_that_changed_nothing_is_sent_again_after_a_while() -> Non
     cluster = cluster_of_three()
     leader, lost = await left_behind(cluster)
     cluster.replicas[lost]._catch_up._receiver._complete = lambda state: None
-    positions = tap_chunks(cluster, lost)
+    byte_positions = tap_chunks(cluster, lost)
     cluster.wire.cut.clear()
     await asyncio.sleep(5 * state_sender.RETRY_S)
-    assert 3 <= positions.count(0) <= 6
+    assert 3 <= byte_positions.count(0) <= 6
     assert leader.serving
     await cluster.close()
 
@@ -374,7 +374,7 @@ def test_a_follower_still_behind_gets_a_newer_state_while_others_get_the_old_one
         other, ChunkAnswer(Term(1), first, messages.MAX_CHUNK_BYTES), Term(1), now_s
     )
     peer, chunk = sent[-1]
-    assert (peer, chunk.state, chunk.position) == (other, first, messages.MAX_CHUNK_BYTES)
+    assert (peer, chunk.state, chunk.byte_position) == (other, first, messages.MAX_CHUNK_BYTES)
 
 
 def state_of(index: Index, size_bytes: int) -> StateSnapshot:
@@ -414,9 +414,9 @@ def test_messages_are_decoded_as_they_were_encoded(
 @pytest.mark.parametrize(
     "message",
     [
-        replace(CHUNK, position=97),
+        replace(CHUNK, byte_position=97),
         replace(CHUNK, data=b""),
-        replace(CHUNK, state=StateId(Index(9), 0, 7), position=0),
+        replace(CHUNK, state=StateId(Index(9), 0, 7), byte_position=0),
         replace(CHUNK, state=StateId(Index(9), (1 << 32) - 1, 7)),
         replace(
             CHUNK,

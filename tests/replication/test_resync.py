@@ -125,8 +125,8 @@ def test_an_interrupted_call_can_be_repeated() -> None:
 
 def test_without_term_and_vote_no_resync_starts() -> None:
     disk = damaged_disk()
-    for position in (20, 4116, 8212, 12308):
-        disk.flip_bit(f"{DIRECTORY}/hard-state", position, 1)
+    for byte_position in (20, 4116, 8212, 12308):
+        disk.flip_bit(f"{DIRECTORY}/hard-state", byte_position, 1)
     with pytest.raises(Corrupt, match="term and vote"):
         start_resync(disk, DIRECTORY, "rot", 5_000)
     assert disk.list_directory("groups") == ["7"]
@@ -150,11 +150,11 @@ def test_a_damaged_resync_marker_still_counts() -> None:
     whole = disk.content(f"{DIRECTORY}/recovering")
     head = "8813000000000000" + "01000000" + "03000000" + "0000000000000000"
     assert whole.hex() == "514c5201" + "ae0dc9f6" + head + "726f74"
-    for position in range(len(whole)):
-        disk.flip_bit(f"{DIRECTORY}/recovering", position, 2)
+    for byte_position in range(len(whole)):
+        disk.flip_bit(f"{DIRECTORY}/recovering", byte_position, 2)
         assert is_recovering(disk, DIRECTORY)
         assert read_marker(disk, DIRECTORY) is None
-        disk.flip_bit(f"{DIRECTORY}/recovering", position, 2)
+        disk.flip_bit(f"{DIRECTORY}/recovering", byte_position, 2)
     disk.open(f"{DIRECTORY}/recovering").truncate(0)
     assert is_recovering(disk, DIRECTORY)
     assert read_marker(disk, DIRECTORY) is None

@@ -76,10 +76,10 @@ def content_of(cluster: Cluster, node: NodeId) -> list[tuple[int, int, bytes]]:
     return batches
 
 
-def rot(cluster: Cluster, node: NodeId, number: int, position: int = DATA_START + 90) -> str:
+def rot(cluster: Cluster, node: NodeId, number: int, byte_position: int = DATA_START + 90) -> str:
     """Flip a bit in a segment; its path."""
     path = segments_on(cluster, node)[number]
-    cluster.disks[node].flip_bit(path, position, 3)
+    cluster.disks[node].flip_bit(path, byte_position, 3)
     return path
 
 
@@ -212,9 +212,9 @@ async def started_over(cluster: Cluster, node: NodeId, leader: Replica, path: st
 
 @simulated
 async def test_a_replica_with_a_damaged_header_or_last_segment_resyncs() -> None:
-    for number, position in ((1, 20), (-1, DATA_START + 90)):
+    for number, byte_position in ((1, 20), (-1, DATA_START + 90)):
         cluster, leader, node = await cluster_with()
-        await started_over(cluster, node, leader, rot(cluster, node, number, position))
+        await started_over(cluster, node, leader, rot(cluster, node, number, byte_position))
         await cluster.close()
 
 

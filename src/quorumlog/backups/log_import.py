@@ -347,6 +347,6 @@ def _is_closed(disk: Disk, source: str) -> bool:
     file = disk.open_readonly(f"{source}/{segment_name(last)}")
     try:
         mark = MarkPages().load(file)
-        return mark is not None and mark.is_closed and mark.position == file.size_bytes()
+        return mark is not None and mark.is_closed and mark.byte_position == file.size_bytes()
     finally:
         file.close()

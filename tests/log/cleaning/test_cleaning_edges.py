@@ -363,7 +363,7 @@ def test_the_mark_of_a_compacted_segment_is_at_its_last_batch() -> None:
     assert any(info.generation for info in infos)
     for info, mark in zip(infos, marks_of(keyed), strict=True):
         last = [each.header for each in keyed.stored() if each.header.index < info.next_index][-1]
-        assert (mark.index, mark.position) == (info.next_index - 1, info.size_bytes)
+        assert (mark.index, mark.byte_position) == (info.next_index - 1, info.size_bytes)
         assert mark.next_offset == last.next_offset
         assert (mark.term, mark.timestamp_ms) == (last.term, last.timestamp_ms)
 
@@ -384,7 +384,7 @@ def test_a_rewritten_segment_gets_a_new_generation() -> None:
 # -- damage --------------------------------------------------------------------------------------
 
 
-def with_damaged_header(position: int) -> KeyedLog:
+def with_damaged_header(byte_position: int) -> KeyedLog:
     """Nine segments of seven records; the header page, or the first batch, of the fifth is corrupt.
 
     Nothing of it is known yet.
@@ -398,18 +398,20 @@ def with_damaged_header(position: int) -> KeyedLog:
     keyed.log.close()
     disk = keyed.disk
     assert isinstance(disk, SimDisk)
-    disk.flip_bit(path, position, 3)
+    disk.flip_bit(path, byte_position, 3)
     keyed.open()
     keyed.flush()
     return keyed
 
 
-@pytest.mark.parametrize("position", [20, DATA_START + 20])
+@pytest.mark.parametrize("byte_position", [20, DATA_START + 20])
 @pytest.mark.parametrize(
     "limits", [Retention(records=10), Retention(bytes=45_000), Retention(age_s=15)]
 )
-def test_segments_before_an_unreadable_one_are_deleted(position: int, limits: Retention) -> None:
-    keyed = with_damaged_header(position)
+def test_segments_before_an_unreadable_one_are_deleted(
+    byte_position: int, limits: Retention
+) -> None:
+    keyed = with_damaged_header(byte_position)
     report = MaintenanceTask(keyed.log, limits, None, keyed.clock).run_once()
     assert (report.segments_removed, report.start_offset) == (3, 21)
     assert {type(error) for error in report.errors} == {Corrupt}

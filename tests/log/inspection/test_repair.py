@@ -112,18 +112,18 @@ def _is_encrypted(segment: Examined) -> bool:
     return segment.header is not None and segment.header.key is not None
 
 
-def positions(disk: SimDisk, path: str) -> list[int]:
+def byte_positions(disk: SimDisk, path: str) -> list[int]:
     """Where the batches of an undamaged segment begin."""
     return [
-        item.position
+        item.byte_position
         for item in dump(disk, DIRECTORY, 0, RING)
         if isinstance(item, DumpedBatch) and item.file == path
     ]
 
 
-def overwrite(disk: SimDisk, path: str, position: int, data: bytes) -> None:
+def overwrite(disk: SimDisk, path: str, byte_position: int, data: bytes) -> None:
     file = disk.open(path)
-    file.write_at(position, [data])
+    file.write_at(byte_position, [data])
     file.sync()
     file.close()
 
@@ -166,9 +166,9 @@ def test_after_any_flipped_bit_the_repaired_log_has_all_other_records(shape: Sha
     for path in paths:
         raw = original.content(path)
         used = [at for at in range(len(raw)) if raw[at]]
-        for position in sorted(rng.sample(used, min(len(used), times(6, 60)))):
+        for byte_position in sorted(rng.sample(used, min(len(used), times(6, 60)))):
             disk = original.copy()
-            disk.flip_bit(path, position, rng.randrange(8))
+            disk.flip_bit(path, byte_position, rng.randrange(8))
             was_clean = verify_log(disk, DIRECTORY, ring=RING).report.is_clean
             readable = batches_on(disk)
             report = run(disk)
@@ -178,7 +178,7 @@ def test_after_any_flipped_bit_the_repaired_log_has_all_other_records(shape: Sha
             assert bool(report.actions) != was_clean
             check_repaired(disk, original)
             after = batches_on(disk)
-            is_keyless = shape is encrypted and position < 140
+            is_keyless = shape is encrypted and byte_position < 140
             if not is_keyless:
                 assert after == readable
                 assert len(known) - len(after) <= 1
@@ -187,7 +187,7 @@ def test_after_any_flipped_bit_the_repaired_log_has_all_other_records(shape: Sha
 def test_a_bad_batch_becomes_a_gap_of_exactly_its_offsets() -> None:
     original = plain_log()
     disk = original.copy()
-    disk.flip_bit(SECOND, positions(original, SECOND)[1] + HEADER_SIZE + 3, 1)
+    disk.flip_bit(SECOND, byte_positions(original, SECOND)[1] + HEADER_SIZE + 3, 1)
     made = planned(disk)
     assert [action.lost for action in made.actions] == [(Span(10, 12),)]
     assert "offsets [10, 12) cannot be read and become gaps" in made.actions[0].sentence
@@ -220,7 +220,7 @@ def test_a_lost_segment_becomes_a_gap(path: str, damage: str) -> None:
     elif damage == "empty":
         resize(disk, path, 0)
     elif damage == "half":
-        resize(disk, path, positions(original, path)[2] + 11)
+        resize(disk, path, byte_positions(original, path)[2] + 11)
     elif damage == "garbage":
         overwrite(disk, path, 0, Random(1).randbytes(size_bytes))
     else:
@@ -278,7 +278,7 @@ def test_an_unknown_first_offset_moves_the_start_of_the_log() -> None:
 def test_offsets_that_the_mark_covers_are_not_used_again() -> None:
     original = plain_log()
     disk = original.copy()
-    at = positions(original, LAST)[2]
+    at = byte_positions(original, LAST)[2]
     overwrite(disk, LAST, at, bytes(len(disk.content(LAST)) - at))
     made = planned(disk)
     assert made.lost == [Span(28, 32)]
@@ -308,7 +308,7 @@ def test_a_damaged_end_without_a_mark_is_refused(header_is_lost: bool, is_replic
     if is_replica:
         HardStateFile(disk, f"{DIRECTORY}/hard-state").save(HardState(Term(1), NodeId("n1")))
     overwrite(disk, LAST, 4096, bytes(8192))
-    disk.flip_bit(LAST, positions(plain_log(), LAST)[2] + 90, 1)
+    disk.flip_bit(LAST, byte_positions(plain_log(), LAST)[2] + 90, 1)
     if header_is_lost:
         disk.flip_bit(LAST, 9, 1)
     before = disk.content(LAST)
@@ -353,7 +353,7 @@ def test_damage_outside_of_batches_loses_no_record(
 
 def test_removed_and_overwritten_data_is_quarantined_with_its_position() -> None:
     disk = plain_log()
-    disk.flip_bit(SECOND, positions(disk, SECOND)[1] + 90, 1)
+    disk.flip_bit(SECOND, byte_positions(disk, SECOND)[1] + 90, 1)
     disk.flip_bit(THIRD, 20, 1)
     damaged = {path: disk.content(path) for path in (SECOND, THIRD)}
     report = run(disk)
@@ -395,7 +395,7 @@ def test_a_replica_gets_no_gaps_and_small_damage_is_repaired() -> None:
     state.save(HardState(Term(2), NodeId("n2")))
     state.close()
     disk.flip_bit(f"{DIRECTORY}/hard-state", 4096 + 3, 1)
-    disk.flip_bit(SECOND, positions(disk, SECOND)[1] + 90, 1)
+    disk.flip_bit(SECOND, byte_positions(disk, SECOND)[1] + 90, 1)
     disk.flip_bit(THIRD.replace(".log", ".index"), 9, 1)
     damaged = disk.content(SECOND)
     report = run(disk)
@@ -793,9 +793,9 @@ def test_a_foreign_segment_loses_no_record_of_the_one_before() -> None:
 
 
 def refuse_to_read(
-    monkeypatch: pytest.MonkeyPatch, disk: SimDisk, path: str, position: int
+    monkeypatch: pytest.MonkeyPatch, disk: SimDisk, path: str, byte_position: int
 ) -> None:
-    """The byte at ``position`` of the file that is at ``path`` now, whatever its name later."""
+    """The byte at ``byte_position`` of the file that is now at ``path``, under any later name."""
     # From now on it matters not only what stands on a disk.
     monkeypatch.setitem(globals(), "READ", {})
     monkeypatch.setitem(globals(), "REPAIRED", set())
@@ -803,7 +803,7 @@ def refuse_to_read(
     read_at = SimFile.read_at
 
     def failing(file: SimFile, begin: int, size_bytes: int) -> bytes:
-        if file._inode is bad and begin <= position < begin + size_bytes:
+        if file._inode is bad and begin <= byte_position < begin + size_bytes:
             raise OSError(errno.EIO, os.strerror(errno.EIO))
         return read_at(file, begin, size_bytes)
 

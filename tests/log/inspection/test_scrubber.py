@@ -96,9 +96,9 @@ def test_corruption_is_reported_once_with_file_position_and_offsets(setting: Set
     assert finding.offsets == Span(first, first + 1)
 
 
-@pytest.mark.parametrize("position", [9, 4096 + 8, 8192 + 8])
-def test_headers_and_marks_are_checked_too(setting: Setting, position: int) -> None:
-    setting.disk.flip_bit(setting.paths[2], position, 1)
+@pytest.mark.parametrize("byte_position", [9, 4096 + 8, 8192 + 8])
+def test_headers_and_marks_are_checked_too(setting: Setting, byte_position: int) -> None:
+    setting.disk.flip_bit(setting.paths[2], byte_position, 1)
     setting.round()
     assert [finding.file for finding in setting.found] == [setting.paths[2]]
 

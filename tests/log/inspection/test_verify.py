@@ -59,9 +59,9 @@ def only(report: LogReport) -> Finding:
     return finding
 
 
-def overwrite(disk: SimDisk, path: str, position: int, data: bytes) -> None:
+def overwrite(disk: SimDisk, path: str, byte_position: int, data: bytes) -> None:
     file = disk.open(path)
-    file.write_at(position, [data])
+    file.write_at(byte_position, [data])
     file.sync()
     file.close()
 
@@ -77,12 +77,14 @@ def sizes(disk: SimDisk, path: str) -> list[int]:
     """Of the batches of an undamaged segment."""
     found = [each for each in verify_log(disk, DIRECTORY).segments if each.source.path == path]
     run = found[0].survey.runs[0]
-    result, position = [], run.position
+    result, byte_position = [], run.byte_position
     raw = disk.content(path)
-    while position < run.end:
-        size_bytes = HEADER_SIZE + int.from_bytes(raw[position + 8 : position + 12], "little")
+    while byte_position < run.end:
+        size_bytes = HEADER_SIZE + int.from_bytes(
+            raw[byte_position + 8 : byte_position + 12], "little"
+        )
         result.append(size_bytes)
-        position += size_bytes
+        byte_position += size_bytes
     return result
 
 
@@ -116,29 +118,29 @@ def test_every_flipped_bit_is_reported(shape: Shape) -> None:
             places |= set(range(DATA_START, min(DATA_START + HEADER_SIZE, len(raw))))
         if is_looked_through and name.endswith(".index") and shape is not SHAPES["never closed"]:
             places |= set(range(min(56, len(raw))))
-        for position in sorted(places):
+        for byte_position in sorted(places):
             bit = rng.randrange(8)
-            original.flip_bit(path, position, bit)
+            original.flip_bit(path, byte_position, bit)
             report = verify_log(original, DIRECTORY, ring=RING).report
-            original.flip_bit(path, position, bit)
+            original.flip_bit(path, byte_position, bit)
             found += 1
-            assert report.findings, (path, position, bit)
+            assert report.findings, (path, byte_position, bit)
             # Damage of unused bytes may be only a note. With any other damage the log is not clean.
             flaws = {finding.flaw for finding in report.findings}
             if flaws == {Flaw.PADDING}:
-                assert is_padding(position, path)
+                assert is_padding(byte_position, path)
             elif flaws == {Flaw.UNFINISHED}:
                 # The header of an empty log: the next open makes a new one.
                 assert shape is SHAPES["empty"]
             else:
-                assert not report.is_clean, (path, position, bit)
+                assert not report.is_clean, (path, byte_position, bit)
     assert found > 150
 
 
-def is_padding(position: int, path: str) -> bool:
+def is_padding(byte_position: int, path: str) -> bool:
     """Whether the byte is in the first three pages of a segment, after their contents."""
     used = (140, 104, 104)
-    page, at = divmod(position, 4096)
+    page, at = divmod(byte_position, 4096)
     return path.endswith(".log") and page < 3 and at >= used[page]
 
 
@@ -192,8 +194,8 @@ def test_a_record_that_contains_a_batch_is_not_mistaken_for_one(
     batches += [carrying(make, trap), *(make.records(1) for _ in range(12))]
     disk = store([batches, [make.records(1)]])
     assert report_of(disk).is_clean
-    position = DATA_START + batches[0].size_bytes + batches[1].size_bytes
-    disk.flip_bit(FIRST, position + 20, 2)
+    byte_position = DATA_START + batches[0].size_bytes + batches[1].size_bytes
+    disk.flip_bit(FIRST, byte_position + 20, 2)
     report = report_of(disk)
     assert (only(report).indexes, only(report).offsets) == (Span(3, 4), Span(2, 3))
 
@@ -202,13 +204,13 @@ def test_an_index_with_wrong_entries_is_reported() -> None:
     disk = plain_log()
     path = FIRST.replace(".log", ".index")
     raw = bytearray(disk.content(path))
-    # The position of the second entry: the second column, behind a head of 56 bytes.
+    # The byte position of the second entry: the second column, behind a head of 56 bytes.
     count = int.from_bytes(raw[48:56], "little")
     at = 56 + 8 * count + 8
     for change in (1, -1):
         wrong = raw.copy()
-        position = int.from_bytes(raw[at : at + 8], "little") + change
-        wrong[at : at + 8] = position.to_bytes(8, "little")
+        byte_position = int.from_bytes(raw[at : at + 8], "little") + change
+        wrong[at : at + 8] = byte_position.to_bytes(8, "little")
         wrong[4:8] = crc32c(bytes(wrong[8:])).to_bytes(4, "little")
         overwrite(disk, path, 0, bytes(wrong))
         assert (only(report_of(disk)).flaw, only(report_of(disk)).file) == (Flaw.INDEX, path)
@@ -551,11 +553,11 @@ def test_an_unreadable_sector_is_one_finding_and_the_rest_is_verified(
     bad = DATA_START + sizes(disk, FIRST)[0]
     read_at: Callable[[SimFile, int, int], bytes] = SimFile.read_at
 
-    def failing(file: SimFile, position: int, size_bytes: int) -> bytes:
-        is_hit = position <= bad < position + size_bytes
+    def failing(file: SimFile, byte_position: int, size_bytes: int) -> bytes:
+        is_hit = byte_position <= bad < byte_position + size_bytes
         if is_hit and file._path == FIRST:
             raise OSError(errno.EIO, os.strerror(errno.EIO))
-        return read_at(file, position, size_bytes)
+        return read_at(file, byte_position, size_bytes)
 
     monkeypatch.setattr(SimFile, "read_at", failing)
     report = verify_log(disk, DIRECTORY).report
@@ -583,12 +585,12 @@ def test_an_unreadable_sector_outside_of_batches_hides_no_other_damage(
     bad.add(last.size_bytes - 10_000)
     read_at: Callable[[SimFile, int, int], bytes] = SimFile.read_at
 
-    def failing(file: SimFile, position: int, size_bytes: int) -> bytes:
+    def failing(file: SimFile, byte_position: int, size_bytes: int) -> bytes:
         if file._path == last.source.path and any(
-            position <= each < position + size_bytes for each in bad
+            byte_position <= each < byte_position + size_bytes for each in bad
         ):
             raise OSError(errno.EIO, os.strerror(errno.EIO))
-        return read_at(file, position, size_bytes)
+        return read_at(file, byte_position, size_bytes)
 
     clean = verify_log(disk, DIRECTORY).report
     monkeypatch.setattr(SimFile, "read_at", failing)
@@ -608,10 +610,10 @@ def test_neighbouring_unreadable_sectors_are_one_finding(monkeypatch: pytest.Mon
     path = verify_log(disk, DIRECTORY).segments[-1].source.path
     read_at: Callable[[SimFile, int, int], bytes] = SimFile.read_at
 
-    def failing(file: SimFile, position: int, size_bytes: int) -> bytes:
-        if file._path == path and position < 65_536 and position + size_bytes > 24_576:
+    def failing(file: SimFile, byte_position: int, size_bytes: int) -> bytes:
+        if file._path == path and byte_position < 65_536 and byte_position + size_bytes > 24_576:
             raise OSError(errno.EIO, os.strerror(errno.EIO))
-        return read_at(file, position, size_bytes)
+        return read_at(file, byte_position, size_bytes)
 
     monkeypatch.setattr(SimFile, "read_at", failing)
     [finding] = verify_log(disk, DIRECTORY).report.findings
@@ -718,13 +720,13 @@ def test_a_hard_state_that_is_being_written_is_read_again(
     read_at = SimFile.read_at
     reads = 0
 
-    def written(file: SimFile, position: int, size_bytes: int) -> bytes:
+    def written(file: SimFile, byte_position: int, size_bytes: int) -> bytes:
         nonlocal reads
         reads += file._path == path
         if reads == 5:
             reads = 100
             disk.flip_bit(path, 5, 1)
-        return read_at(file, position, size_bytes)
+        return read_at(file, byte_position, size_bytes)
 
     monkeypatch.setattr(SimFile, "read_at", written)
     assert verify_log(disk, DIRECTORY).report.is_clean

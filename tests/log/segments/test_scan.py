@@ -224,14 +224,14 @@ def test_a_sampled_index_is_near_each_batch_and_has_its_term(
     file = disk.open("segment", create=True)
     file.write_at(_POSITION, [join_batches(batches)])
     index = SparseIndex(interval_bytes)
-    for position, header in sample_headers(
+    for byte_position, header in sample_headers(
         file, "segment", _POSITION, 1, len(batches), term, interval_bytes
     ):
-        index.add(header, position)
-    position = _POSITION
+        index.add(header, byte_position)
+    byte_position = _POSITION
     for batch in batches:
         entry = index.at_index(batch.header.index)
         assert entry.term == batch.header.term
-        assert 0 <= position - entry.position <= 2 * interval_bytes + 480
-        assert decode_header(disk.content("segment"), entry.position).index == entry.index
-        position += batch.size_bytes
+        assert 0 <= byte_position - entry.byte_position <= 2 * interval_bytes + 480
+        assert decode_header(disk.content("segment"), entry.byte_position).index == entry.index
+        byte_position += batch.size_bytes

@@ -399,7 +399,7 @@ def test_deletion_on_a_full_disk_does_not_count_as_a_loss(
     log.flush()
     assert LIST_NAME in disk.list_directory(DIRECTORY)
 
-    def refuse(file: SimFile, position: int, buffers: object) -> None:
+    def refuse(file: SimFile, byte_position: int, buffers: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     with monkeypatch.context() as full:

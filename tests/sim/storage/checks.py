@@ -64,13 +64,15 @@ def corruption() -> None:
     for name in disk.list_directory("data"):
         path = f"data/{name}"
         raw = disk.content(path)
-        for position in [at for at in range(len(raw)) if raw[at]][::10]:
-            disk.flip_bit(path, position, position % 8)
+        for byte_position in [at for at in range(len(raw)) if raw[at]][::10]:
+            disk.flip_bit(path, byte_position, byte_position % 8)
             copy = disk.copy()
-            disk.flip_bit(path, position, position % 8)
+            disk.flip_bit(path, byte_position, byte_position % 8)
             with suppress(Corrupt):
                 found = content(open_log(copy))
-                assert found == expected, f"bit {position % 8} of byte {position} of {path}"
+                assert found == expected, (
+                    f"bit {byte_position % 8} of byte {byte_position} of {path}"
+                )
 
 
 def torn_marks() -> None:

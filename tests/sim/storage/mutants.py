@@ -107,9 +107,9 @@ def _mark_not_lowered(cut: Any) -> Any:
             self._remove(index_path_of(segment.path))
             self._remove(segment.path)
             self._sync_directory()
-        file.truncate(work.position)
+        file.truncate(work.byte_position)
         self._sync(file)
-        marks.store(file, self._mark_behind(work.before, work.position))
+        marks.store(file, self._mark_behind(work.before, work.byte_position))
 
     return mutant
 
@@ -147,7 +147,7 @@ def _later_batch_means_corruption(scan_last: Any) -> Any:
 
 def _mark_not_asked(scan_last: Any) -> Any:
     def mutant(file: Any, segment: Any, header: Any, mark: Any, config: Any) -> Any:
-        return scan_last(file, segment, header, replace(mark, position=DATA_START), config)
+        return scan_last(file, segment, header, replace(mark, byte_position=DATA_START), config)
 
     return mutant
 
@@ -161,7 +161,7 @@ def _closed_flag_trusted(load: Any) -> Any:
 
     def mutant(file: Any, segment: Any, header: Any, mark: Any, config: Any) -> Any:
         if mark is not None and mark.is_closed:
-            file.truncate(mark.position)
+            file.truncate(mark.byte_position)
         return load(file, segment, header, mark, config)
 
     return mutant

@@ -87,11 +87,11 @@ def store(
             cipher, header = SegmentCipher.create(ring, header)
             stored = [cipher.encrypt(batch) for batch in batches]
         last = batches[-1].header
-        position = DATA_START + sum(batch.size_bytes for batch in stored)
+        byte_position = DATA_START + sum(batch.size_bytes for batch in stored)
         is_last = number == len(segments) - 1
         mark = Mark(
             Index(last.next_index - 1),
-            position,
+            byte_position,
             last.next_offset,
             last.term,
             last.timestamp_ms,
@@ -113,7 +113,7 @@ def _write(
     file.write_at(DATA_START, [part for each in batches for part in (each.head, each.body)])
     file.sync()
     index, _ = build_index(file, path, header.first_index, mark.index, INTERVAL_BYTES)
-    write_index(disk, path, index, seal_of(header, mark.index, mark.position))
+    write_index(disk, path, index, seal_of(header, mark.index, mark.byte_position))
     disk.sync_directory(path.rpartition("/")[0])
 
 

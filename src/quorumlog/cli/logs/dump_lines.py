@@ -88,7 +88,7 @@ def _print_batch(item: DumpedBatch, as_json: bool) -> None:
                 "sequence": header.sequence,
                 "body_bytes": header.body_length,
                 "file": item.file,
-                "position": item.position,
+                "position": item.byte_position,
             }
         )
         return
@@ -107,7 +107,7 @@ def _print_batch(item: DumpedBatch, as_json: bool) -> None:
             codec,
             header.body_length,
             " ".join(flags) or "-",
-            f"{item.file}:{item.position}",
+            f"{item.file}:{item.byte_position}",
         )
     )
 

@@ -14,7 +14,7 @@ from quorumlog.client.producing.callbacks import Calls, OnDelivery
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import CODEC_NONE, MAX_RECORDS_PER_BATCH
 from quorumlog.log.format.compression import decompress, shrink
-from quorumlog.log.format.records import position_of_record
+from quorumlog.log.format.records import byte_position_of_record
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 
 Receiver: TypeAlias = "asyncio.Future[RecordMetadata] | OnDelivery"
@@ -149,7 +149,7 @@ class SealedBatch:
             return [self]
         cut = later[len(later) // 2]
         body = bytes(decompress(self.body, self.codec))
-        position = position_of_record(body, cut)
+        position = byte_position_of_record(body, cut)
         halves = []
         for part, first, count in (
             (body[:position], 0, cut),
