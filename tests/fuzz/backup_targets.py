@@ -4,13 +4,13 @@ import gzip
 from typing import Final
 
 from fuzz.target import Target, expect
-from quorumlog.backups.cluster.manifest import (
+from quorumlog.backups.cluster.stored.manifest import (
+    Boundary,
     LogEntry,
     Manifest,
     ObjectCopy,
     ObjectList,
     Offsets,
-    Position,
     Stored,
     Uploaded,
     backup_of,
@@ -21,8 +21,8 @@ from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.types import RaftGroupId
 
 _ID: Final = "20260131T120000Z-77cefc"
-_OBJECT: Final = Stored(f"logs/{_ID}/1-0", 500, 7, Position(5, 3, 0, 1000))
-_PART: Final = Stored(f"logs/{_ID}/pack-1", 100, 8, Position(9, 4, 1, 2000), 64)
+_OBJECT: Final = Stored(f"logs/{_ID}/1-0", 500, 7, Boundary(5, 3, 0, 1000))
+_PART: Final = Stored(f"logs/{_ID}/pack-1", 100, 8, Boundary(9, 4, 1, 2000), 64)
 _COPIES: Final = (ObjectCopy(_OBJECT, 0, 216, 11, 0, 12), ObjectCopy(_OBJECT, 3, 216, 13, 1, 14))
 _UPLOADED: Final = Uploaded(0, 1, (ObjectList(_PART, 1000),), (Offsets(1, 2),))
 _LOGS: Final = {RaftGroupId(1): LogEntry(_OBJECT.end, (_PART,), _PART, uploaded=_UPLOADED)}

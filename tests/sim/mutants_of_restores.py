@@ -5,10 +5,10 @@ from dataclasses import replace
 from typing import Any, Final
 
 from quorumlog.backups import repair, restore
-from quorumlog.backups.cluster.archive import Archive
-from quorumlog.backups.cluster.log_copy import LogCopy
-from quorumlog.backups.cluster.object_copy import ObjectCopies
-from quorumlog.backups.cluster.point import LogAtPoint
+from quorumlog.backups.cluster.restoring.point import LogAtPoint
+from quorumlog.backups.cluster.stored.archive import Archive
+from quorumlog.backups.cluster.taking.log_copy import LogCopy
+from quorumlog.backups.cluster.taking.object_copy import ObjectCopies
 from quorumlog.backups.history import History
 from quorumlog.backups.repair import Repair
 from quorumlog.broker.backups.staging import Staging

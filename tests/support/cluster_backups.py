@@ -6,13 +6,13 @@ import inspect
 import random
 from dataclasses import replace
 
-from quorumlog.backups.cluster.archive import Archive
 from quorumlog.backups.cluster.calls import ClusterCalls
-from quorumlog.backups.cluster.plan import Plan
-from quorumlog.backups.cluster.point import LogAtPoint, Point
-from quorumlog.backups.cluster.restoring import restore_cluster
-from quorumlog.backups.cluster.taking import Options, back_up_cluster
-from quorumlog.backups.cluster.topic import restore_topic
+from quorumlog.backups.cluster.restoring.node import restore_cluster
+from quorumlog.backups.cluster.restoring.plan import Plan
+from quorumlog.backups.cluster.restoring.point import LogAtPoint, Point
+from quorumlog.backups.cluster.restoring.topic import restore_topic
+from quorumlog.backups.cluster.stored.archive import Archive
+from quorumlog.backups.cluster.taking.backup import Options, back_up_cluster
 from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.config import LogConfig

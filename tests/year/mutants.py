@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorumlog.backups.cluster import restoring
+from quorumlog.backups.cluster.restoring import node as restoring
 from quorumlog.broker.reconcilers.buckets import erasure
 from quorumlog.broker.reconcilers.purge import PurgeReconciler
 from quorumlog.replication.space_reserve import SpaceReserve

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from backups.cluster.test_golden import save
-from quorumlog.backups.cluster.taking import Options
+from quorumlog.backups.cluster.taking.backup import Options
 from quorumlog.cli.backups import cluster_backup
 from quorumlog.cli.connect import CliContext
 from quorumlog.cli.main import run

@@ -4,8 +4,9 @@ from collections import Counter
 
 import pytest
 
-from quorumlog.backups.cluster import damage, taking
-from quorumlog.backups.cluster.damage import DamageSearch
+from quorumlog.backups.cluster.stored import damage
+from quorumlog.backups.cluster.stored.damage import DamageSearch
+from quorumlog.backups.cluster.taking import backup as taking
 from quorumlog.errors import Corrupt, Unavailable
 from sim.restore.over_the_network import damage_of
 from support.cluster_backups import at_a_site, stored_values

@@ -7,7 +7,7 @@
 import gzip
 from pathlib import Path
 
-from quorumlog.backups.cluster.manifest import Manifest, encode_list
+from quorumlog.backups.cluster.stored.manifest import Manifest, encode_list
 from quorumlog.log.backup.key_files import KeyFiles
 from quorumlog.log.segments.key_ring import KeyRing
 from support.cluster_backups import at_a_site, restore_node, stored_values

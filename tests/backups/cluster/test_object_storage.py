@@ -11,11 +11,12 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from quorumlog.backups.cluster import new_objects, object_copy
-from quorumlog.backups.cluster.lacking import LackingSearch
-from quorumlog.backups.cluster.manifest import Offsets, object_name
-from quorumlog.backups.cluster.object_copy import Copying, ObjectCopies
-from quorumlog.backups.cluster.plan import Plan
+from quorumlog.backups.cluster.restoring import new_objects
+from quorumlog.backups.cluster.restoring.lacking import LackingSearch
+from quorumlog.backups.cluster.restoring.plan import Plan
+from quorumlog.backups.cluster.stored.manifest import Offsets, object_name
+from quorumlog.backups.cluster.taking import object_copy
+from quorumlog.backups.cluster.taking.object_copy import Copying, ObjectCopies
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.tiering.objects import encode_extents
 from quorumlog.broker.tiering.reader import BucketReader

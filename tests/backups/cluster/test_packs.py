@@ -5,11 +5,11 @@ from collections import Counter
 
 import pytest
 
-from quorumlog.backups.cluster import packs
-from quorumlog.backups.cluster.archive import Archive
-from quorumlog.backups.cluster.damage import DamageSearch
-from quorumlog.backups.cluster.manifest import Position
-from quorumlog.backups.cluster.packs import Packer
+from quorumlog.backups.cluster.stored.archive import Archive
+from quorumlog.backups.cluster.stored.damage import DamageSearch
+from quorumlog.backups.cluster.stored.manifest import Boundary
+from quorumlog.backups.cluster.taking import packs
+from quorumlog.backups.cluster.taking.packs import Packer
 from quorumlog.errors import Unavailable
 from support.cluster_backups import at_a_site, restore_node, stored_values
 
@@ -83,11 +83,11 @@ async def test_a_backup_that_fails_continues_after_its_last_pack(site):
 async def test_a_pack_whose_request_has_failed_is_written_later(site):
     archive = Archive(site.bucket, "bucket", timeout_s=0)
     packer = Packer(archive, iter(["first", "second"]).__next__)
-    first = await packer.add(b"one", Position())
+    first = await packer.add(b"one", Boundary())
     site.bucket.failure_chance = 1.0
     with pytest.raises(Unavailable):
         await packer.flush()
     site.bucket.failure_chance = 0.0
-    second = await packer.add(b"two", Position())
+    second = await packer.add(b"two", Boundary())
     await packer.flush()
     assert [await archive.get(each) for each in (first, second)] == [b"one", b"two"]

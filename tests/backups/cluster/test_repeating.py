@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorumlog.backups.cluster.repeating import repeated
+from quorumlog.backups.cluster.stored.repeating import repeated
 from quorumlog.errors import Unavailable
 from quorumlog.ports import BucketRefused
 from support.cluster_backups import at_a_site

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from quorumlog.backups.cluster.fencing import TokenLimit
-from quorumlog.backups.cluster.plan import Plan
+from quorumlog.backups.cluster.restoring.fencing import TokenLimit
+from quorumlog.backups.cluster.restoring.plan import Plan
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state_commands import RaiseFence, client_state_draft

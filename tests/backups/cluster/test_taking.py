@@ -6,8 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from quorumlog.backups.cluster import log_copy, taking
-from quorumlog.backups.cluster.manifest import Manifest, new_id
+from quorumlog.backups.cluster.stored.manifest import Manifest, new_id
+from quorumlog.backups.cluster.taking import backup as taking
+from quorumlog.backups.cluster.taking import log_copy
 from quorumlog.broker.metadata.model import LastBackup
 from quorumlog.errors import (
     ConfigError,

@@ -10,17 +10,19 @@ from dataclasses import replace
 from typing import Any, Final
 from unittest.mock import patch
 
-from quorumlog.backups.cluster import log_copy, new_objects, object_copy, packs, taking
-from quorumlog.backups.cluster.archive import Archive
 from quorumlog.backups.cluster.calls import ClusterCalls, is_transient
 from quorumlog.backups.cluster.catalogs import batch_without_catalog
-from quorumlog.backups.cluster.damage import DamageSearch
-from quorumlog.backups.cluster.manifest import Manifest
-from quorumlog.backups.cluster.partition import PartitionAtPoint
-from quorumlog.backups.cluster.plan import Plan
-from quorumlog.backups.cluster.point import Point
-from quorumlog.backups.cluster.restoring import restore_cluster
-from quorumlog.backups.cluster.topic import _without_producer, restore_topic
+from quorumlog.backups.cluster.restoring import new_objects
+from quorumlog.backups.cluster.restoring.node import restore_cluster
+from quorumlog.backups.cluster.restoring.partition import PartitionAtPoint
+from quorumlog.backups.cluster.restoring.plan import Plan
+from quorumlog.backups.cluster.restoring.point import Point
+from quorumlog.backups.cluster.restoring.topic import _without_producer, restore_topic
+from quorumlog.backups.cluster.stored.archive import Archive
+from quorumlog.backups.cluster.stored.damage import DamageSearch
+from quorumlog.backups.cluster.stored.manifest import Manifest
+from quorumlog.backups.cluster.taking import backup as taking
+from quorumlog.backups.cluster.taking import log_copy, object_copy, packs
 from quorumlog.backups.restore import RestoredNode
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import Corrupt, QuorumlogError, TopicExists, Unavailable

@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 
 from quorumlog.backups.cluster.calls import Read
-from quorumlog.backups.cluster.manifest import LogEntry, Stored
-from quorumlog.backups.cluster.objects import state_in
+from quorumlog.backups.cluster.stored.manifest import LogEntry, Stored
+from quorumlog.backups.cluster.stored.objects import state_in
 from quorumlog.broker.partition.client_state_commands import is_client_state_command
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.start_command import StartCommand

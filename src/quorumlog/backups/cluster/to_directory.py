@@ -12,12 +12,12 @@ from functools import partial
 from random import SystemRandom
 from typing import Final
 
-from quorumlog.backups.cluster.archive import Archive
 from quorumlog.backups.cluster.calls import ClusterCalls
-from quorumlog.backups.cluster.plan import Plan
-from quorumlog.backups.cluster.point import Point
-from quorumlog.backups.cluster.restoring import restore_cluster
-from quorumlog.backups.cluster.taking import Options, copy_cluster
+from quorumlog.backups.cluster.restoring.node import restore_cluster
+from quorumlog.backups.cluster.restoring.plan import Plan
+from quorumlog.backups.cluster.restoring.point import Point
+from quorumlog.backups.cluster.stored.archive import Archive
+from quorumlog.backups.cluster.taking.backup import Options, copy_cluster
 from quorumlog.backups.restore import RestoredNode
 from quorumlog.client.client import AsyncClient
 from quorumlog.embedded.directory import typed_errors

@@ -46,11 +46,11 @@ from quorumlog.errors import (
 from quorumlog.ports import BucketRefused
 
 if TYPE_CHECKING:
-    from quorumlog.backups.cluster.archive import Archive
-    from quorumlog.backups.cluster.manifest import Manifest
-    from quorumlog.backups.cluster.plan import Plan
-    from quorumlog.backups.cluster.point import Point
-    from quorumlog.backups.cluster.taking import Options
+    from quorumlog.backups.cluster.restoring.plan import Plan
+    from quorumlog.backups.cluster.restoring.point import Point
+    from quorumlog.backups.cluster.stored.archive import Archive
+    from quorumlog.backups.cluster.stored.manifest import Manifest
+    from quorumlog.backups.cluster.taking.backup import Options
     from quorumlog.log.segments.key_ring import KeyRing
     from quorumlog.ports import Bucket
 
@@ -125,7 +125,7 @@ def _buckets() -> "Iterator[Callable[[str], Bucket]]":
 
 @contextmanager
 def _given_bucket(location: str | None, timeout_s: float) -> "Iterator[Bucket | None]":
-    from quorumlog.backups.cluster.repeating import RepeatingBucket
+    from quorumlog.backups.cluster.stored.repeating import RepeatingBucket
 
     with _buckets() as open_bucket:
         yield RepeatingBucket(open_bucket(location), timeout_s) if location else None
@@ -145,7 +145,7 @@ def _resolved_bucket(location: str | None) -> str | None:
 
 @contextmanager
 def _opened(location: str, timeout_s: float, *, creates: bool = False) -> "Iterator[Archive]":
-    from quorumlog.backups.cluster.archive import Archive
+    from quorumlog.backups.cluster.stored.archive import Archive
     from quorumlog.net.buckets.locations import is_cloud, open_bucket, resolved_location
     from quorumlog.runtime.system import SystemDisk, ThreadExecutor
 
@@ -160,7 +160,7 @@ def _opened(location: str, timeout_s: float, *, creates: bool = False) -> "Itera
 
 
 def _document(manifest: "Manifest") -> dict[str, Any]:
-    from quorumlog.backups.cluster.objects import key_of
+    from quorumlog.backups.cluster.stored.objects import key_of
 
     return {
         "backup": manifest.id,
@@ -228,7 +228,7 @@ def cluster_backup(
     LOCATION, and not the backup. If no node can read some records in object storage, the backup has
     all others, and the command exits with 1.
     """
-    from quorumlog.backups.cluster.taking import Options
+    from quorumlog.backups.cluster.taking.backup import Options
 
     if max_age_s is None:
         max_age_s = 3 * every_s if every_s else _DEFAULT_MAX_AGE_S
@@ -276,7 +276,7 @@ async def _back_up_every(
 async def _back_up(context: CliContext, archive: "Archive", options: "Options") -> bool:
     """Return whether the backup counts as a success."""
     from quorumlog.backups.cluster.calls import ClusterCalls
-    from quorumlog.backups.cluster.taking import back_up_cluster
+    from quorumlog.backups.cluster.taking.backup import back_up_cluster
 
     # A new client each time reads the files of tokens and certificates again.
     async with new_client(context) as client:
@@ -352,8 +352,8 @@ async def _examine(
     context: CliContext, archive: "Archive", keys: "KeyRing | None", verify: bool
 ) -> list[dict[str, Any]]:
     """A document for each backup, the oldest first."""
-    from quorumlog.backups.cluster.damage import DamageSearch
-    from quorumlog.backups.cluster.lacking import LackingSearch
+    from quorumlog.backups.cluster.restoring.lacking import LackingSearch
+    from quorumlog.backups.cluster.stored.damage import DamageSearch
 
     found: list[dict[str, Any]] = []
     damage_search, lacking_search = await DamageSearch.begin(archive), LackingSearch(archive, keys)
@@ -437,9 +437,9 @@ def cluster_restore(
     key file and the bucket if there are any. It exits with 1 if the result is not consistent, or
     may lack records.
     """
-    from quorumlog.backups.cluster.plan import Plan
-    from quorumlog.backups.cluster.point import Point
-    from quorumlog.backups.cluster.restoring import restore_cluster
+    from quorumlog.backups.cluster.restoring.node import restore_cluster
+    from quorumlog.backups.cluster.restoring.plan import Plan
+    from quorumlog.backups.cluster.restoring.point import Point
     from quorumlog.embedded.directory import typed_errors
     from quorumlog.embedded.options import key_files
     from quorumlog.log.backup.destination import Destination
@@ -577,8 +577,8 @@ def topic_restore(
     records.
     """
     from quorumlog.backups.cluster.calls import ClusterCalls
-    from quorumlog.backups.cluster.point import Point
-    from quorumlog.backups.cluster.topic import restore_topic
+    from quorumlog.backups.cluster.restoring.point import Point
+    from quorumlog.backups.cluster.restoring.topic import restore_topic
     from quorumlog.embedded.options import key_files
 
     context.creates_directory = True

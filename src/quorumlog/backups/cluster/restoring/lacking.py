@@ -8,12 +8,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.backups.cluster.archive import Archive
 from quorumlog.backups.cluster.calls import name_of
 from quorumlog.backups.cluster.catalogs import catalog_in_backup
-from quorumlog.backups.cluster.manifest import Manifest, Offsets, lacking_text
-from quorumlog.backups.cluster.objects import can_decrypt, key_of
-from quorumlog.backups.cluster.point import Point
+from quorumlog.backups.cluster.restoring.point import Point
+from quorumlog.backups.cluster.stored.archive import Archive
+from quorumlog.backups.cluster.stored.manifest import Manifest, Offsets, lacking_text
+from quorumlog.backups.cluster.stored.objects import can_decrypt, key_of
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import NotFound, StorageError
 from quorumlog.log.segments.key_ring import KeyRing

@@ -15,23 +15,28 @@ from typing import Final
 
 import quorumlog
 from quorumlog._dataclasses import dataclass
-from quorumlog.backups.cluster.archive import COMPLETE, UNFINISHED, Archive
 from quorumlog.backups.cluster.calls import ClusterCalls, Read, is_transient, name_of
-from quorumlog.backups.cluster.damage import DamageSearch
-from quorumlog.backups.cluster.log_copy import SMALL_BYTES, LogCopy
-from quorumlog.backups.cluster.manifest import (
+from quorumlog.backups.cluster.stored.archive import COMPLETE, UNFINISHED, Archive
+from quorumlog.backups.cluster.stored.damage import DamageSearch
+from quorumlog.backups.cluster.stored.manifest import (
+    Boundary,
     LogEntry,
     Manifest,
-    Position,
     Stored,
     lacking_text,
     new_id,
     object_name,
     pack_name,
 )
-from quorumlog.backups.cluster.object_copy import Copying, ObjectCopies, OpenBucket
-from quorumlog.backups.cluster.objects import can_decrypt, encode_object, key_of, new_key_check
-from quorumlog.backups.cluster.packs import Packer, repack
+from quorumlog.backups.cluster.stored.objects import (
+    can_decrypt,
+    encode_object,
+    key_of,
+    new_key_check,
+)
+from quorumlog.backups.cluster.taking.log_copy import SMALL_BYTES, LogCopy
+from quorumlog.backups.cluster.taking.object_copy import Copying, ObjectCopies, OpenBucket
+from quorumlog.backups.cluster.taking.packs import Packer, repack
 from quorumlog.backups.copying import MAX_PASSES, SHORT_PASS_S
 from quorumlog.broker.metadata.deleted import is_staged
 from quorumlog.broker.metadata.levels import LEVEL_0_3, LEVEL_0_4
@@ -395,12 +400,12 @@ class _Backup:
         return ends
 
     async def _store(
-        self, group: RaftGroupId, start: Position, batches: Sequence[Batch], end: Position
+        self, group: RaftGroupId, start: Boundary, batches: Sequence[Batch], end: Boundary
     ) -> Stored:
         self._check_encryption()
         return await self._store_part(group, encode_object(start, batches, self._keys), end)
 
-    async def _store_part(self, group: RaftGroupId, data: bytes, end: Position) -> Stored:
+    async def _store_part(self, group: RaftGroupId, data: bytes, end: Boundary) -> Stored:
         # A cluster that can still go back to release 0.3 gets backups which that release reads.
         if len(data) < SMALL_BYTES and self._calls.metadata.has_level(LEVEL_0_4):
             stored = await self._packer.add(data, end)

@@ -14,9 +14,9 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.api.backup_service import origin_message
 from quorumlog.backups.cluster.calls import ClusterCalls
 from quorumlog.backups.cluster.catalogs import last_command, start_command_in, with_command
-from quorumlog.backups.cluster.fencing import TokenLimit
-from quorumlog.backups.cluster.partition import PartitionAtPoint, check_complete
-from quorumlog.backups.cluster.point import Point, time_text
+from quorumlog.backups.cluster.restoring.fencing import TokenLimit
+from quorumlog.backups.cluster.restoring.partition import PartitionAtPoint, check_complete
+from quorumlog.backups.cluster.restoring.point import Point, time_text
 from quorumlog.broker.metadata.growth import count_machines, with_target
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState

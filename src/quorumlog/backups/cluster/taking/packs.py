@@ -9,8 +9,8 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from quorumlog.backups.cluster.archive import Archive
-from quorumlog.backups.cluster.manifest import Position, Stored, backup_of, time_of
+from quorumlog.backups.cluster.stored.archive import Archive
+from quorumlog.backups.cluster.stored.manifest import Boundary, Stored, backup_of, time_of
 from quorumlog.errors import Corrupt, QuorumlogError
 
 PACK_BYTES: Final = 8 * 1024 * 1024
@@ -34,7 +34,7 @@ class Packer:
         logs refer to it, and the backup may continue."""
         self._writing = asyncio.Lock()
 
-    async def add(self, data: bytes, end: Position) -> Stored:
+    async def add(self, data: bytes, end: Boundary) -> Stored:
         if not self._pack:
             self._name = self._new_name()
         stored = Stored.of(self._name, data, end, position=len(self._pack))

@@ -13,10 +13,10 @@ from typing import Any, Final
 from quorumlog._dataclasses import dataclass
 from quorumlog.backups.cluster.calls import name_of
 from quorumlog.backups.cluster.catalogs import last_command
-from quorumlog.backups.cluster.new_objects import fingerprint_of, write_objects
-from quorumlog.backups.cluster.partition import PartitionAtPoint, check_complete
-from quorumlog.backups.cluster.plan import Plan
-from quorumlog.backups.cluster.point import LogAtPoint, Point
+from quorumlog.backups.cluster.restoring.new_objects import fingerprint_of, write_objects
+from quorumlog.backups.cluster.restoring.partition import PartitionAtPoint, check_complete
+from quorumlog.backups.cluster.restoring.plan import Plan
+from quorumlog.backups.cluster.restoring.point import LogAtPoint, Point
 from quorumlog.backups.new_cluster import GROUPS, NewCluster
 from quorumlog.backups.restore import RestoredNode, restore_copies
 from quorumlog.backups.selection import Backups

@@ -14,14 +14,15 @@ from quorumlog.backups.cluster.catalogs import (
     batch_without_catalog,
     catalog_in_backup,
 )
-from quorumlog.backups.cluster.manifest import (
+from quorumlog.backups.cluster.restoring.point import LogAtPoint, Point
+from quorumlog.backups.cluster.stored.manifest import (
+    Boundary,
     LogEntry,
     Offsets,
-    Position,
     holes_in,
     lacking_text,
 )
-from quorumlog.backups.cluster.pieces import (
+from quorumlog.backups.cluster.stored.pieces import (
     WITHOUT_THEM,
     Piece,
     UploadedPart,
@@ -29,7 +30,6 @@ from quorumlog.backups.cluster.pieces import (
     piece_of,
     unreadable,
 )
-from quorumlog.backups.cluster.point import LogAtPoint, Point
 from quorumlog.broker.partition.snapshot import PartitionState
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.objects import Block, Extent
@@ -205,7 +205,7 @@ class PartitionAtPoint:
         self,
         uploads: Mapping[LogEntry, UploadedPart],
         rewritten: Sequence[LogEntry],
-        origins: list[Position],
+        origins: list[Boundary],
     ) -> None:
         """Choose the start of the local log among ``origins``, and the pieces before it. The
         pieces of the ``rewritten`` copies may lack records that the partition had at the point."""
@@ -245,7 +245,7 @@ class PartitionAtPoint:
         first, end = self.first_offset, self.log.start.next_offset
         return {each for each in lacking if each.is_empty and first < each.end <= end}
 
-    def _holes_before(self, origin: Position, offered: Sequence[Piece]) -> list[Offsets]:
+    def _holes_before(self, origin: Boundary, offered: Sequence[Piece]) -> list[Offsets]:
         chosen = _covering(offered, self.first_offset, origin)
         wanted = Offsets(self.first_offset, origin.next_offset)
         return holes_in(wanted, (each.offsets for each in chosen))
@@ -273,12 +273,12 @@ def check_complete(point: Point, partitions: Iterable[PartitionAtPoint]) -> None
     )
 
 
-async def _scan(log: LogAtPoint) -> tuple[Starts, list[Position]]:
+async def _scan(log: LogAtPoint) -> tuple[Starts, list[Boundary]]:
     """Read ``log`` from its state on. Return its starts, and the places at which it could begin."""
     state = await log.first_state()
     starts = Starts(state)
     if state is not None and state.index >= log.start.next_index:
-        log.begin_at(Position(state.index + 1, state.next_offset, state.term, state.timestamp_ms))
+        log.begin_at(Boundary(state.index + 1, state.next_offset, state.term, state.timestamp_ms))
     ends = []
     async for batches in log.parts():
         starts.add(batches)
@@ -296,7 +296,7 @@ def _pieces_in(parts: Iterable[UploadedPart]) -> list[Piece]:
     return sorted((piece for part in parts for piece in part.pieces), key=lambda each: each.end)
 
 
-def _covering(offered: Sequence[Piece], first_offset: int, origin: Position) -> list[Piece]:
+def _covering(offered: Sequence[Piece], first_offset: int, origin: Boundary) -> list[Piece]:
     """Pieces that do not overlap, for the batches from ``first_offset`` up to ``origin``."""
     chosen: list[Piece] = []
     for piece in offered if first_offset < origin.next_offset else ():
@@ -314,7 +314,7 @@ def _covering(offered: Sequence[Piece], first_offset: int, origin: Position) -> 
     return chosen
 
 
-def _before(end: Position, batches: Iterable[Batch]) -> Iterator[Batch]:
+def _before(end: Boundary, batches: Iterable[Batch]) -> Iterator[Batch]:
     """The batches before ``end``. Erasure may have joined those on both sides of it into a gap."""
     for batch in batches:
         header = batch.header
@@ -326,7 +326,7 @@ def _before(end: Position, batches: Iterable[Batch]) -> Iterator[Batch]:
             yield gap_batch(*place, header.term, end.timestamp_ms)
 
 
-def _gap_block(start: Position, next_offset: int) -> Block:
+def _gap_block(start: Boundary, next_offset: int) -> Block:
     index, offset, time_ms = Index(start.next_index), Offset(start.next_offset), start.timestamp_ms
     gap = gap_batch(index, 1, offset, next_offset - offset, Term(0), time_ms)
     place = offset, Offset(next_offset), gap.header.next_index, time_ms

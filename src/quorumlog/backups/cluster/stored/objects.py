@@ -5,7 +5,7 @@ So an object is encrypted as a segment is. A state is stored as the bodies of CO
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from quorumlog.backups.cluster.manifest import Position
+from quorumlog.backups.cluster.stored.manifest import Boundary
 from quorumlog.broker.tiering.objects import decode_head
 from quorumlog.errors import KeyMissing, ProtocolError, WrongKey
 from quorumlog.log.format.batch import (
@@ -25,7 +25,7 @@ from quorumlog.log.state_snapshot import StateSnapshot, decode_snapshot
 from quorumlog.types import Index, Offset, Term
 
 
-def encode_object(start: Position, batches: Sequence[Batch], keys: KeyRing | None) -> bytes:
+def encode_object(start: Boundary, batches: Sequence[Batch], keys: KeyRing | None) -> bytes:
     index, offset, term, timestamp_ms = start
     plain = SegmentHeader(Index(index), Offset(offset), Term(term), timestamp_ms, 0)
     cipher, header = SegmentCipher.create(keys, plain)
@@ -64,7 +64,7 @@ def has_active_key(head: bytes, keys: KeyRing | None) -> bool:
 
 
 def new_key_check(keys: KeyRing | None) -> str:
-    return encode_object(Position(), [], keys).hex()
+    return encode_object(Boundary(), [], keys).hex()
 
 
 def key_of(key_check: str) -> str:
@@ -85,7 +85,7 @@ def is_compacted(batch: Batch) -> bool:
     return batch.header.kind is Kind.GAP or bool(batch.header.flags & SPARSE)
 
 
-def continuing(start: Position, batches: Iterable[Batch]) -> Iterator[Batch]:
+def continuing(start: Boundary, batches: Iterable[Batch]) -> Iterator[Batch]:
     """The ``batches`` from ``start`` on. Replicas have different gaps, so one may be shortened.
 
     Raises:

@@ -11,8 +11,8 @@ from itertools import takewhile
 from typing import Final
 
 from quorumlog.backups.cluster.calls import Read
-from quorumlog.backups.cluster.manifest import LogEntry, Position, Stored
-from quorumlog.backups.cluster.objects import batches_of_state, continuing, is_compacted
+from quorumlog.backups.cluster.stored.manifest import Boundary, LogEntry, Stored
+from quorumlog.backups.cluster.stored.objects import batches_of_state, continuing, is_compacted
 from quorumlog.errors import Unavailable
 from quorumlog.log.format.batch import Batch, iterate_batches
 from quorumlog.log.state_snapshot import decode_snapshot
@@ -27,7 +27,7 @@ MAX_SMALL_CHUNKS: Final = 16
 
 _MAX_ATTEMPTS: Final = 20
 
-Store = Callable[[Position, Sequence[Batch], Position], Awaitable[Stored]]
+Store = Callable[[Boundary, Sequence[Batch], Boundary], Awaitable[Stored]]
 """Writes an object with the batches between two positions."""
 
 
@@ -65,7 +65,7 @@ class LogCopy:
         old = self.entry and _without_small_chunks(self.entry)
         found = await read(old.end.next_index if old else 0, True)
         origin = found.origin
-        start = Position(
+        start = Boundary(
             origin.start_index, origin.base_offset, origin.prev_term, origin.prev_timestamp_ms
         )
         if old is None or not _continues(old, old.end, found) or _is_bloated(old, found):
@@ -81,7 +81,7 @@ class LogCopy:
         if not encoded:
             return None
         state = decode_snapshot(encoded, "the state from the node")
-        end = Position(state.index + 1, state.next_offset, state.term, state.timestamp_ms)
+        end = Boundary(state.index + 1, state.next_offset, state.term, state.timestamp_ms)
         if previous is not None and previous.end == end:
             return previous
         return await self._store(end, batches_of_state(encoded), end)
@@ -107,7 +107,7 @@ class LogCopy:
                 entry = replace(entry, exact_ms=found.last_timestamp_ms)
             batches += new
             size_bytes += len(found.batches)
-            end = Position.after(new[-1].header) if new else end
+            end = Boundary.after(new[-1].header) if new else end
             if batches and (size_bytes >= CHUNK_BYTES or end.next_index > last_index):
                 chunk = await self._store(entry.end, batches, end)
                 entry = self.entry = replace(entry, chunks=(*entry.chunks, chunk))
@@ -115,7 +115,7 @@ class LogCopy:
         return True
 
 
-def _continues(entry: LogEntry, end: Position, found: ReadLogResponse) -> bool:
+def _continues(entry: LogEntry, end: Boundary, found: ReadLogResponse) -> bool:
     """Whether the log has the same batch before ``end``, and all tombstones that the copy needs."""
     is_same = found.HasField("prev_term") and found.prev_term == end.term
     return is_same and found.tombstones_before <= max(end.next_offset, entry.horizon_offset)

@@ -52,7 +52,7 @@ ANOTHER_BACKUP: Final = (
 )
 
 
-class Position(NamedTuple):
+class Boundary(NamedTuple):
     """The place between two batches: the next index and offset, and the term and time before."""
 
     next_index: int = 1
@@ -61,8 +61,8 @@ class Position(NamedTuple):
     timestamp_ms: int = 0
 
     @staticmethod
-    def after(header: BatchHeader) -> "Position":
-        return Position(header.next_index, header.next_offset, header.term, header.timestamp_ms)
+    def after(header: BatchHeader) -> "Boundary":
+        return Boundary(header.next_index, header.next_offset, header.term, header.timestamp_ms)
 
     @property
     def origin(self) -> LogOrigin:
@@ -82,11 +82,11 @@ class Stored(NamedTuple):
     name: str
     size_bytes: int
     crc: int
-    end: Position
+    end: Boundary
     position: int | None = None
 
     @staticmethod
-    def of(name: str, data: bytes, end: Position, position: int | None = None) -> "Stored":
+    def of(name: str, data: bytes, end: Boundary, position: int | None = None) -> "Stored":
         return Stored(name, len(data), crc32c(data), end, position)
 
     @property
@@ -208,7 +208,7 @@ class LogEntry:
             written the backup.
     """
 
-    start: Position
+    start: Boundary
     chunks: tuple[Stored, ...] = ()
     state: Stored | None = None
     horizon_offset: int = 0
@@ -218,7 +218,7 @@ class LogEntry:
     uploaded: Uploaded | None = None
 
     @property
-    def end(self) -> Position:
+    def end(self) -> Boundary:
         return self.chunks[-1].end if self.chunks else self.start
 
     @property
@@ -364,7 +364,7 @@ def _entry(tree: dict[str, Any]) -> LogEntry:
     start, chunks, state = tree.pop("start"), tree.pop("chunks"), tree.pop("state")
     if "uploaded" in tree:
         tree["uploaded"] = _uploaded(tree["uploaded"])
-    return LogEntry(Position(*start), tuple(map(_stored, chunks)), state and _stored(state), **tree)
+    return LogEntry(Boundary(*start), tuple(map(_stored, chunks)), state and _stored(state), **tree)
 
 
 def _uploaded(tree: dict[str, Any]) -> Uploaded:
@@ -378,7 +378,7 @@ def _stored(fields: list[Any]) -> Stored:
     if not backup_of(name):
         raise ValueError(f"{name!r} is not the name of an object")
     _numbers([size_bytes, crc, *end, *position])
-    return Stored(name, size_bytes, crc, Position(*end), *position)
+    return Stored(name, size_bytes, crc, Boundary(*end), *position)
 
 
 def _numbers(values: list[Any]) -> list[int]:

@@ -17,13 +17,13 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
-from quorumlog.backups.cluster.manifest import (
+from quorumlog.backups.cluster.stored.manifest import (
     ANOTHER_BACKUP,
     DAMAGED,
+    Boundary,
     Manifest,
     ObjectCopy,
     ObjectList,
-    Position,
     Stored,
     backup_of,
     decode_list,
@@ -31,7 +31,7 @@ from quorumlog.backups.cluster.manifest import (
     marked_by,
     time_of,
 )
-from quorumlog.backups.cluster.repeating import repeated
+from quorumlog.backups.cluster.stored.repeating import repeated
 from quorumlog.errors import Conflict, Corrupt, NotFound
 from quorumlog.ports import Bucket
 from quorumlog.runtime.tasks import for_each
@@ -136,7 +136,7 @@ class Archive:
     async def write(self, name: str, data: bytes) -> None:
         await self._retry(partial(self._bucket.put, name, data))
 
-    async def put(self, name: str, data: bytes, end: Position) -> Stored:
+    async def put(self, name: str, data: bytes, end: Boundary) -> Stored:
         await self.write(name, data)
         return Stored.of(name, data, end)
 

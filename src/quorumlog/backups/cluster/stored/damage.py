@@ -9,8 +9,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from quorumlog.backups.cluster.archive import Archive
-from quorumlog.backups.cluster.manifest import Manifest, Stored
+from quorumlog.backups.cluster.stored.archive import Archive
+from quorumlog.backups.cluster.stored.manifest import Manifest, Stored
 from quorumlog.errors import Corrupt, QuorumlogError
 from quorumlog.runtime.tasks import for_each
 

@@ -11,8 +11,8 @@ from functools import partial
 from typing import Final
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.backups.cluster.archive import Archive
-from quorumlog.backups.cluster.manifest import ObjectCopy, Offsets, Position, holes_in
+from quorumlog.backups.cluster.stored.archive import Archive
+from quorumlog.backups.cluster.stored.manifest import Boundary, ObjectCopy, Offsets, holes_in
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.objects import Block, decode_blocks, decode_head
 from quorumlog.broker.tiering.reader import BucketReader, ListedObject
@@ -30,7 +30,7 @@ class Piece:
     """An object in the format of the bucket. ``get`` returns its bytes, and ``keys`` decrypt it."""
 
     base_offset: int
-    end: Position
+    end: Boundary
     head_bytes: int
     head_crc: int
     name: str = field(repr=False)
@@ -106,7 +106,7 @@ async def find_originals(
             failures.append(str(error))
             return
         name, extent = located.name, located.extent
-        end = Position(extent.next_index, extent.next_offset, 0, extent.last_timestamp_ms)
+        end = Boundary(extent.next_index, extent.next_offset, 0, extent.last_timestamp_ms)
         get = partial(storage.get, name)
         found.append(Piece(extent.base_offset, end, extent.head_bytes, extent.crc, name, get, keys))
 

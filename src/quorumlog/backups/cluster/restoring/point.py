@@ -11,10 +11,10 @@ from datetime import UTC, datetime
 from itertools import takewhile
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.backups.cluster.archive import Archive
-from quorumlog.backups.cluster.damage import DamageSearch
-from quorumlog.backups.cluster.manifest import LogEntry, Manifest, Position, Stored, time_of
-from quorumlog.backups.cluster.objects import (
+from quorumlog.backups.cluster.stored.archive import Archive
+from quorumlog.backups.cluster.stored.damage import DamageSearch
+from quorumlog.backups.cluster.stored.manifest import Boundary, LogEntry, Manifest, Stored, time_of
+from quorumlog.backups.cluster.stored.objects import (
     can_decrypt,
     continuing,
     decode_object,
@@ -22,7 +22,7 @@ from quorumlog.backups.cluster.objects import (
     key_of,
     state_in,
 )
-from quorumlog.backups.cluster.pieces import UploadedPart
+from quorumlog.backups.cluster.stored.pieces import UploadedPart
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig
@@ -175,7 +175,7 @@ class LogAtPoint:
                 self.base, self.is_base_later, self._rest = entry, True, []
             else:
                 self._rest.append(entry)
-        self.start = self.end = self.base.start if self.base else Position()
+        self.start = self.end = self.base.start if self.base else Boundary()
         self.reached_ms = point.time_ms
         self.notes: list[str] = []
         self.lacking: list[str] = []
@@ -186,7 +186,7 @@ class LogAtPoint:
         """The copies that it uses, the oldest first."""
         return [each for each in (self.base, *self._rest) if each is not None]
 
-    def begin_at(self, start: Position) -> None:
+    def begin_at(self, start: Boundary) -> None:
         """Leave out the batches before ``start``, which is a place in the log."""
         self.start = self.end = start
 
@@ -242,7 +242,7 @@ class LogAtPoint:
         """The state, if it is known to be from before the point while the parts are unread."""
         base = self.base
         # Only a copy that has the first batch is used although its state may be after the point.
-        if base is None or base.state is None or (self.is_base_later and base.start == Position()):
+        if base is None or base.state is None or (self.is_base_later and base.start == Boundary()):
             return None
         return state_in(await self._point.read(base.state), base.state.name)
 
@@ -260,7 +260,7 @@ class LogAtPoint:
                 if chunk.end.next_index > self.end.next_index:
                     yield await self._point.read(chunk), bool(pieces)
 
-    def _after_lost_commands(self, batches: Sequence[Batch]) -> Position:
+    def _after_lost_commands(self, batches: Sequence[Batch]) -> Boundary:
         """Where ``batches`` continue the log. Objects have all records, but they may lack commands
         before and between them. The next command that moves the start repeats their effect."""
         first = batches[0].header
@@ -285,7 +285,7 @@ class LogAtPoint:
 
     def _passed(self, batches: list[Batch]) -> list[Batch]:
         if batches:
-            self.end = Position.after(batches[-1].header)
+            self.end = Boundary.after(batches[-1].header)
         return batches
 
     def _fall_short(self) -> None:

@@ -15,21 +15,21 @@ from itertools import groupby
 from typing import Final, NamedTuple
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.backups.cluster.archive import Archive
 from quorumlog.backups.cluster.calls import ClusterCalls, Read
 from quorumlog.backups.cluster.catalogs import catalog_at_node
-from quorumlog.backups.cluster.manifest import (
+from quorumlog.backups.cluster.stored.archive import Archive
+from quorumlog.backups.cluster.stored.manifest import (
+    Boundary,
     ObjectCopy,
     ObjectList,
     Offsets,
-    Position,
     Stored,
     Uploaded,
     encode_list,
     holes_in,
 )
-from quorumlog.backups.cluster.objects import has_active_key
-from quorumlog.backups.cluster.pieces import piece_of
+from quorumlog.backups.cluster.stored.objects import has_active_key
+from quorumlog.backups.cluster.stored.pieces import piece_of
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.objects import (
     Block,
@@ -69,7 +69,7 @@ class Copying:
     archive: Archive
     keys: KeyRing | None
     new_name: Callable[[RaftGroupId], str]
-    store: Callable[[RaftGroupId, bytes, Position], Awaitable[Stored]]
+    store: Callable[[RaftGroupId, bytes, Boundary], Awaitable[Stored]]
     open_bucket: OpenBucket | None
     copied_bytes: int = 0
     slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_OBJECTS_AT_ONCE))
@@ -279,7 +279,7 @@ class ObjectCopies:
     ) -> ObjectCopy:
         name = self._copying.new_name(self._group)
         data, extent = encode_blocks(blocks, self._copying.keys)
-        stored = await self._copying.archive.put(name, data, Position())
+        stored = await self._copying.archive.put(name, data, Boundary())
         return _copy_of(name, stored.crc, extent, original_number, original_crc)
 
     async def _copy_in_store(
@@ -335,7 +335,7 @@ def _copy_of(
     name: str, crc: int, extent: Extent, original_number: int, original_crc: int
 ) -> ObjectCopy:
     """``name``, ``crc`` and ``extent`` are those of the copy."""
-    end = Position(extent.next_index, extent.next_offset, 0, extent.last_timestamp_ms)
+    end = Boundary(extent.next_index, extent.next_offset, 0, extent.last_timestamp_ms)
     return ObjectCopy(
         Stored(name, extent.size_bytes, crc, end),
         base_offset=extent.base_offset,

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from itertools import count
 from typing import Final
 
-from quorumlog.backups.cluster.objects import has_active_key
-from quorumlog.backups.cluster.partition import PartitionAtPoint
-from quorumlog.backups.cluster.pieces import Piece
+from quorumlog.backups.cluster.restoring.partition import PartitionAtPoint
+from quorumlog.backups.cluster.stored.objects import has_active_key
+from quorumlog.backups.cluster.stored.pieces import Piece
 from quorumlog.broker.tiering.catalog import Catalog, partition_folder
 from quorumlog.broker.tiering.objects import (
     Block,
