@@ -21,5 +21,5 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture(autouse=True)
 def _without_delays(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorumlog.projections.worker._FIRST_DELAY_S", 0.0)
-    monkeypatch.setattr("quorumlog.projections.worker._POLL_S", 0.01)
+    monkeypatch.setattr("quorumlog.projections.projection_loop._FIRST_DELAY_S", 0.0)
+    monkeypatch.setattr("quorumlog.projections.projection_loop._POLL_S", 0.01)

@@ -200,7 +200,7 @@ def test_a_failure_of_the_database_is_no_attempt_however_it_is_raised(
 def test_only_catch_up_gives_up_a_database_that_keeps_failing(
     store: EventStore, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorumlog.projections.worker._FAILURES_OF_JOB", 3)
+    monkeypatch.setattr("quorumlog.projections.projection_loop._FAILURES_OF_JOB", 3)
     failures = [write_read_only] * 20
     projection = counting_orders(before=lambda _, db: failures and failures.pop()(db))
     appended = place_orders(store, "Ada")

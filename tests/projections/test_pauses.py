@@ -7,7 +7,7 @@ import pytest
 from quorumlog.eventstore import EventStore, NewEvent
 from quorumlog.projections import Projection
 from quorumlog.projections.database_source import database_source
-from quorumlog.projections.worker import Options, Worker
+from quorumlog.projections.projection_loop import Options, ProjectionLoop
 
 
 @pytest.mark.parametrize(("reading_s", "sleeps_s"), [(0, [0.008]), (0.005, [0.003]), (0.01, [])])
@@ -22,10 +22,12 @@ def test_reading_the_next_events_is_part_of_the_pause(
         clock.now_s += 0.08
 
     session = SimpleNamespace(apply=apply, position=0, blocks_writers=True)
-    worker = Worker(Projection("orders"), database_source(":memory:"), Options(), clock)
+    projection_loop = ProjectionLoop(
+        Projection("orders"), database_source(":memory:"), Options(), clock
+    )
     slept: list[float] = []
-    worker.wakeup.sleep = slept.append
-    worker.apply(session, events)
+    projection_loop.wakeup.sleep = slept.append
+    projection_loop.apply(session, events)
     clock.now_s += reading_s
-    worker.apply(session, events)
+    projection_loop.apply(session, events)
     assert slept == pytest.approx(sleeps_s)

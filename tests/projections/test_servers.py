@@ -249,7 +249,7 @@ def test_a_runner_that_applies_nothing_renews_its_lease(
     between_attempts: bool,
 ) -> None:
     monkeypatch.setattr("quorumlog.projections.running_lock._RENEWALS", 1000)
-    monkeypatch.setattr("quorumlog.projections.worker._FIRST_DELAY_S", 30.0)
+    monkeypatch.setattr("quorumlog.projections.projection_loop._FIRST_DELAY_S", 30.0)
     projection = counting_orders(after=lambda *_: 1 / 0)
     with ProjectionRunner(projection, store, server.connect) as runner:
         if between_attempts:
@@ -415,7 +415,7 @@ def test_a_serialization_failure_is_no_attempt(store: EventStore, server: Databa
 def test_a_runner_continues_after_a_restart_of_the_server(
     store: EventStore, server: DatabaseServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorumlog.projections.worker._FIRST_DELAY_S", 0.01)
+    monkeypatch.setattr("quorumlog.projections.projection_loop._FIRST_DELAY_S", 0.01)
     projection = counting_orders(after=at_eve(lambda _: server.stop()))
     with (
         database_as("Session", server) as database,
@@ -577,7 +577,7 @@ def test_a_runner_that_starts_waits_for_its_setup_that_the_server_still_runs(
 ) -> None:
     if not server.is_postgresql:
         pytest.skip(not_applicable("MySQL has committed before it calls `setup`"))
-    monkeypatch.setattr("quorumlog.projections.worker._MAX_DATABASE_DELAY_S", 0.01)
+    monkeypatch.setattr("quorumlog.projections.projection_loop._MAX_DATABASE_DELAY_S", 0.01)
     statements = ["SELECT pg_sleep(2)"]
     projection = counting_orders()
     projection.setup(lambda db: run(db, statements.pop() if statements else "SELECT 1"))
@@ -591,7 +591,7 @@ def test_a_runner_with_only_a_connection_gives_a_slow_handler_more_time(
     store: EventStore, server: DatabaseServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It could not try again."""
-    monkeypatch.setattr("quorumlog.projections.worker._TIMEOUT_S", 0.1)
+    monkeypatch.setattr("quorumlog.projections.projection_loop._TIMEOUT_S", 0.1)
     statement = "SELECT pg_sleep(0.5)" if server.is_postgresql else "DO SLEEP(0.5)"
     projection = counting_orders(after=lambda _, db: run(db, statement))
     place_orders(store, "Ada")

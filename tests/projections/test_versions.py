@@ -11,8 +11,8 @@ from projections.read_models import counting_orders, orders_in, place_orders
 from quorumlog import NotFound, ProjectionFailed, ProjectionReplaced, open_event_store
 from quorumlog.eventstore import Event, EventStore
 from quorumlog.projections import Projection, ProjectionRunner, ReadModel
+from quorumlog.projections.projection_loop import ProjectionLoop
 from quorumlog.projections.session import Session
-from quorumlog.projections.worker import Worker
 from support.waiting import wait_for
 
 
@@ -49,22 +49,24 @@ def test_readers_see_the_earlier_version_until_the_new_one_has_caught_up(
 def test_the_new_version_never_takes_readers_back(
     store: EventStore, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    take_over, seen = Worker.take_over, []
+    take_over, seen = ProjectionLoop.take_over, []
 
-    def take_over_later(worker: Worker, session: Session, **options: Any) -> int | None:
+    def take_over_later(
+        projection_loop: ProjectionLoop, session: Session, **options: Any
+    ) -> int | None:
         """The earlier version applies another event after the new one has caught up."""
         if session.status == "live":
             return None
         if len(seen) < 3:
             place_orders(store, "Ada")
             ProjectionRunner(counting_orders(), store, path).catch_up()
-        ahead = take_over(worker, session, **options)
+        ahead = take_over(projection_loop, session, **options)
         seen.append((orders_in(path)["Ada"], ahead))
         return ahead
 
     place_orders(store, "Ada")
     ProjectionRunner(counting_orders(), store, path).catch_up()
-    monkeypatch.setattr(Worker, "take_over", take_over_later)
+    monkeypatch.setattr(ProjectionLoop, "take_over", take_over_later)
     ProjectionRunner(counting_orders(2), store, path).catch_up()
     assert seen == [(2, 2), (3, 3), (4, 4), (4, None)]
 

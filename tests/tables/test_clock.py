@@ -83,7 +83,7 @@ async def seat_of_a_static_member(cluster, client):
     return take_over
 
 
-async def session_of_a_dead_worker(cluster, client):
+async def session_of_a_dead_consumer(cluster, client):
     async def work(other):
         queue = other.queue("held", "w", ttl_s=TIME_S * 1.1)
         await queue.open()
@@ -106,7 +106,7 @@ TIMERS = (
     window_of_an_id,
     delay_of_a_job,
     seat_of_a_static_member,
-    session_of_a_dead_worker,
+    session_of_a_dead_consumer,
 )
 
 

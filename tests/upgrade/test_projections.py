@@ -70,7 +70,7 @@ def place_orders(store: EventStore, *numbers: int) -> None:
 
 @pytest.fixture
 def store(monkeypatch: pytest.MonkeyPatch) -> Iterator[EventStore]:
-    monkeypatch.setattr("quorumlog.projections.worker._POLL_S", 0.01)
+    monkeypatch.setattr("quorumlog.projections.projection_loop._POLL_S", 0.01)
     with open_event_store(None) as opened:
         place_orders(opened, 1, 2, 3)
         yield opened

@@ -9,9 +9,9 @@ from typing import TypeVar
 
 from quorumlog.errors import Closed, OffsetOutOfRange
 from quorumlog.eventstore.aio import AsyncEventStore
+from quorumlog.projections.projection_loop import Reopen
 from quorumlog.projections.runner_base import Applied, RunnerBase
 from quorumlog.projections.session import Session
-from quorumlog.projections.worker import Reopen
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.system import ThreadExecutor
 from quorumlog.runtime.tasks import shielded
@@ -38,7 +38,7 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
         self._task = asyncio.create_task(self._run(follow=True), name="quorumlog-projection")
         self._task.add_done_callback(self._ended)
         try:
-            await shielded(asyncio.wrap_future(self._worker.opened))
+            await shielded(asyncio.wrap_future(self._projection_loop.opened))
         except BaseException:
             await self.stop()
             raise
@@ -63,7 +63,7 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
     async def stop(self) -> None:
         """End the runner after its present transaction, and wait for that. Can be called again."""
         self._is_stopping = True
-        self._worker.wakeup.stop()
+        self._projection_loop.wakeup.stop()
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
@@ -91,12 +91,12 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
             self._report(error)
 
     async def _run(self, *, follow: bool) -> None:
-        worker, thread = self._worker, ThreadExecutor(1)
+        projection_loop, thread = self._projection_loop, ThreadExecutor(1)
         reason: Exception = Closed("this projection runner was stopped: create a new one")
         try:
-            while (session := await self._call(thread, worker.open)) is not None:
+            while (session := await self._call(thread, projection_loop.open)) is not None:
                 await self._check_origin(session)
-                worker.start(session)
+                projection_loop.start(session)
                 with suppress(Reopen):
                     await self._apply_events(thread, session, follow)
                     return
@@ -108,7 +108,7 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
             raise
         finally:
             try:
-                await finish(thread.run(partial(worker.close, reason)))
+                await finish(thread.run(partial(projection_loop.close, reason)))
             finally:
                 thread.close()
 
@@ -119,7 +119,7 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
         try:
             return await shielded(running)
         except asyncio.CancelledError:
-            self._worker.wakeup.stop()
+            self._projection_loop.wakeup.stop()
             with suppress(Exception):
                 await finish(running)
             raise
@@ -144,29 +144,31 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
     async def _apply_events(self, thread: ThreadExecutor, session: Session, follow: bool) -> None:
         """Return when the runner is stopped or the store is closed. Without ``follow``, also when
         all events are applied."""
-        worker = self._worker
+        projection_loop = self._projection_loop
         async with self._store.subscribe(session.position or "earliest") as subscription:
-            while not worker.wakeup.is_stopped:
+            while not projection_loop.wakeup.is_stopped:
                 try:
-                    items = await subscription.next_batch(worker.poll_s)
+                    items = await subscription.next_batch(projection_loop.poll_s)
                 except TimeoutError:
-                    worker.passed(session, subscription.position)
-                    await self._call(thread, partial(worker.check_version, session))
+                    projection_loop.passed(session, subscription.position)
+                    await self._call(thread, partial(projection_loop.check_version, session))
                     continue
                 if not items:
                     return
-                if worker.needs_end():
-                    worker.set_end(await self._end())
-                is_caught_up = await self._call(thread, partial(worker.apply, session, items))
-                worker.passed(session, subscription.position)
+                if projection_loop.needs_end():
+                    projection_loop.set_end(await self._end())
+                is_caught_up = await self._call(
+                    thread, partial(projection_loop.apply, session, items)
+                )
+                projection_loop.passed(session, subscription.position)
                 if is_caught_up and await self._takes_over(thread, session) and not follow:
                     return
 
     async def _takes_over(self, thread: ThreadExecutor, session: Session) -> bool:
         """Replace an earlier version. False: that has applied more events of the store."""
-        ahead = await self._call(thread, partial(self._worker.take_over, session))
+        ahead = await self._call(thread, partial(self._projection_loop.take_over, session))
         if ahead is not None and not self.progress.position < ahead <= await self._end():
-            replace = partial(self._worker.take_over, session, always=True)
+            replace = partial(self._projection_loop.take_over, session, always=True)
             ahead = await self._call(thread, replace)
         return ahead is None
 

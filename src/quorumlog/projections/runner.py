@@ -7,9 +7,9 @@ from types import TracebackType
 from quorumlog.errors import Closed, OffsetOutOfRange
 from quorumlog.eventstore.store import EventStore
 from quorumlog.eventstore.subscription import Subscription
+from quorumlog.projections.projection_loop import Reopen
 from quorumlog.projections.runner_base import Applied, RunnerBase
 from quorumlog.projections.session import Session
-from quorumlog.projections.worker import Reopen
 from quorumlog.scalars import argument
 
 
@@ -39,7 +39,7 @@ class ProjectionRunner(RunnerBase[EventStore]):
         self._thread = Thread(target=self._run_in_thread, name="quorumlog-projection", daemon=True)
         self._thread.start()
         try:
-            self._worker.opened.result()
+            self._projection_loop.opened.result()
         except BaseException:
             self.stop()
             raise
@@ -67,7 +67,7 @@ class ProjectionRunner(RunnerBase[EventStore]):
 
         A handler may call this, too. Then it does not wait.
         """
-        self._worker.wakeup.stop()
+        self._projection_loop.wakeup.stop()
         if self._subscription is not None:
             self._subscription.stop()
         if self._thread not in (None, current_thread()):
@@ -118,12 +118,12 @@ class ProjectionRunner(RunnerBase[EventStore]):
             self._report(error)
 
     def _run(self, *, follow: bool) -> None:
-        worker = self._worker
+        projection_loop = self._projection_loop
         reason: Exception = Closed("this projection runner was stopped: create a new one")
         try:
-            while (session := worker.open()) is not None:
+            while (session := projection_loop.open()) is not None:
                 self._check_origin(session)
-                worker.start(session)
+                projection_loop.start(session)
                 with suppress(Reopen):
                     self._apply_events(session, follow)
                     return
@@ -131,7 +131,7 @@ class ProjectionRunner(RunnerBase[EventStore]):
             reason = error
             raise
         finally:
-            worker.close(reason)
+            projection_loop.close(reason)
 
     def _check_origin(self, session: Session) -> None:
         """Raise ForeignReadModel if the store does not have the newest event of the read model."""
@@ -154,31 +154,31 @@ class ProjectionRunner(RunnerBase[EventStore]):
     def _apply_events(self, session: Session, follow: bool) -> None:
         """Return when the runner is stopped or the store is closed. Without ``follow``, also when
         all events are applied."""
-        worker = self._worker
+        projection_loop = self._projection_loop
         subscription = self._subscription = self._store.subscribe(session.position or "earliest")
         with subscription:
-            while not worker.wakeup.is_stopped:
+            while not projection_loop.wakeup.is_stopped:
                 try:
-                    items = subscription.next_batch(worker.poll_s)
+                    items = subscription.next_batch(projection_loop.poll_s)
                 except TimeoutError:
-                    worker.passed(session, subscription.position)
-                    worker.check_version(session)
+                    projection_loop.passed(session, subscription.position)
+                    projection_loop.check_version(session)
                     continue
                 if not items:
                     return
-                if worker.needs_end():
-                    worker.set_end(self._end())
-                is_caught_up = worker.apply(session, items)
-                worker.passed(session, subscription.position)
+                if projection_loop.needs_end():
+                    projection_loop.set_end(self._end())
+                is_caught_up = projection_loop.apply(session, items)
+                projection_loop.passed(session, subscription.position)
                 if is_caught_up and self._takes_over(session) and not follow:
                     return
 
     def _takes_over(self, session: Session) -> bool:
         """Replace an earlier version. False: that has applied more events of the store."""
-        ahead = self._worker.take_over(session)
+        ahead = self._projection_loop.take_over(session)
         if ahead is not None and not self.progress.position < ahead <= self._end():
             # Its last events were removed by compaction, or are not in this store.
-            ahead = self._worker.take_over(session, always=True)
+            ahead = self._projection_loop.take_over(session, always=True)
         return ahead is None
 
     def _end(self) -> int:

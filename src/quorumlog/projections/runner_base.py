@@ -9,7 +9,7 @@ from quorumlog.eventstore.models import AppendedEvents, Event
 from quorumlog.projections.database_source import database_source
 from quorumlog.projections.progress import Progress, end_of
 from quorumlog.projections.projection import Projection
-from quorumlog.projections.worker import Options, Worker
+from quorumlog.projections.projection_loop import Options, ProjectionLoop
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.system import SystemClock
@@ -63,27 +63,27 @@ class RunnerBase(Generic[Store]):
         options = Options(attempts, set_aside, keep_replaced, wait_for_lock, timeout_s)
         source = database_source(database)
         self._store = store
-        self._worker = Worker(projection, source, options, SystemClock())
+        self._projection_loop = ProjectionLoop(projection, source, options, SystemClock())
         self._has_started = False
         self._affinity = Affinity("this projection runner")
 
     @property
     def progress(self) -> Progress:
         """How far the projection is, and its last error. Any thread may read it."""
-        return self._worker.progress
+        return self._projection_loop.progress
 
     def _begin(self, *, is_job: bool = False) -> None:
         self._affinity.check_process()
         if self._has_started:
             raise Closed("this projection runner was started before: create a new one")
         self._has_started = True
-        self._worker.is_job = is_job
+        self._projection_loop.is_job = is_job
 
     def _when_applied(self, events: Applied) -> Future[None]:
         self._affinity.check_process()
         if not self._has_started:
             raise Closed("this projection runner is not started: call `start`, or use `with`")
-        return self._worker.wait_for(end_of(events))
+        return self._projection_loop.wait_for(end_of(events))
 
     async def _wait_in_task(self, events: Applied, timeout_s: float | None) -> None:
         future = self._when_applied(events)
@@ -103,5 +103,5 @@ class RunnerBase(Generic[Store]):
 
     def _report(self, error: BaseException) -> None:
         """Log an error that ended a runner in the background, unless ``start`` raises it."""
-        if self._worker.opened.exception() is None and not isinstance(error, Closed):
+        if self._projection_loop.opened.exception() is None and not isinstance(error, Closed):
             _log.error("projection_ended", error=error_text(error), exc_info=error)

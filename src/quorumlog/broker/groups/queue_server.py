@@ -1,4 +1,4 @@
-"""Serves the workers of a queue, at the leader of the group's table."""
+"""Serves the consumers of a queue, at the leader of the group's table."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -39,7 +39,7 @@ _log = get_logger(__name__)
 
 T = TypeVar("T")
 
-_LOST: Final = "the worker ended, or lost its lease, without settling the record"
+_LOST: Final = "the queue consumer ended, or lost its lease, without settling the record"
 _LOST_AT_ONCE: Final = 500
 _LOAD_WAIT_S: Final = 2.0
 """Less than the time after which a client repeats its call."""
@@ -211,7 +211,7 @@ class QueueServer:
         self, queue: _Open, request: pb.ReceiveRequest, records: Sequence[Pending], changes: Changes
     ) -> None:
         """Take records back that cannot be read now, as from a bucket that fails. Otherwise the
-        worker would wait for them, and get no others."""
+        consumer would wait for them, and get no others."""
         places = {(each.source, each.offset) for each in records}
         keep_time(changes, due_ms := changes.now_ms + _UNREADABLE_MS)
         for record in queue.state.delivered(request.lease, request.sequence):
@@ -342,7 +342,7 @@ class QueueServer:
     ) -> None:
         replica, state = self._replica, queue.state
         # Partitions that have waited longest get the first turns, and time to be read for them.
-        # Otherwise workers that take a few jobs and end would always get those of one partition.
+        # Otherwise consumers that take a few jobs and end would always get those of one partition.
         for source in sorted(ends, key=self._last_moved):
             for _ in state.add_lane(replica.state, source):
                 await asyncio.sleep(0)  # other tasks run between two steps
@@ -394,14 +394,14 @@ class QueueServer:
             self._close(topic)
 
     async def _step(self) -> float | None:
-        """Take back the records of lost workers, and offer those whose time has come."""
+        """Take back the records of lost consumers, and offer those whose time has come."""
         replica = self._replica
         if not replica.state.leases:
             self._close_all()
             return None
         due_s = POLL_S
         for topic in list(self._open):
-            # The topic may have been dropped, so only the call of a worker opens it again.
+            # The topic may have been dropped, so only the call of a consumer opens it again.
             is_reset = self._open[topic].reset != self._last_reset()
             if is_reset or self._topics.layout(topic) is None or self._tasks is None:
                 self._close(topic)

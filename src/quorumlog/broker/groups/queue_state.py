@@ -1,4 +1,4 @@
-"""Decides which records of a queue go to which worker. It does no I/O.
+"""Decides which records of a queue go to which consumer. It does no I/O.
 
 This is an index of the keys of the queue's table, in the memory of its leader. The methods change
 it at once, and :meth:`QueueState.write` then writes the keys. If that batch is lost, the leader
@@ -46,7 +46,7 @@ MAX_UNFINISHED: Final = 2_000_000
 MAX_PENDING: Final = 100_000
 """Of these, the ones that are not delayed: delivered, available, or waiting for their key."""
 MAX_HELD: Final = 10_000
-"""Of one worker."""
+"""Of one consumer."""
 
 _LARGE_TABLE_BYTES: Final = MAX_TABLE_BYTES * 3 // 4
 _FULL_TABLE_BYTES: Final = MAX_TABLE_BYTES * 7 // 8
@@ -65,7 +65,7 @@ _READY: Final = 2000
 def unfinished_limit(table_bytes: int, is_upgraded: bool) -> int:
     """The number of unfinished records from which a partition takes no more.
 
-    The last eighth of the table stays free, because no worker can join a full one. The eighth
+    The last eighth of the table stays free, because no consumer can join a full one. The eighth
     before it is for partitions with few records, so that the others do not block them.
 
     Args:
@@ -128,7 +128,7 @@ class QueueState:
     def __init__(self, topic: str, settings: QueueSettings) -> None:
         self.lanes: dict[Source, Lane] = {}
         self.held: dict[int, dict[Pending, None]] = {}
-        """By the token of their worker."""
+        """By the token of their consumer."""
         self.max_unfinished = MAX_PENDING
         self._topic = topic
         self._ordered = settings.ordered
@@ -136,8 +136,8 @@ class QueueState:
         self._turns: deque[Lane] = deque()
         self._times: Times = 0, 0
         self._suspects: deque[Pending] = deque()
-        """Records whose worker was lost, before their last attempt. One of them may be what kills
-        workers. So a worker gets one at a time, and the others do not become dead letters."""
+        """Records whose consumer was lost, before their last attempt. One of them may be what kills
+        consumers. So a consumer gets one at a time, and the others do not become dead letters."""
         self._suspect_of: dict[int, Pending] = {}
         self._cached_bytes = 0
         self._changed_chunks: dict[tuple[Lane, int], None] = {}
@@ -205,7 +205,7 @@ class QueueState:
     # -- deliveries ----------------------------------------------------------------------------
 
     def deliver(self, holder: int, sequence: int, limit: int, wall_ms: int) -> list[Pending]:
-        """Give up to ``limit`` records to a worker. Partitions take turns."""
+        """Give up to ``limit`` records to a consumer. Partitions take turns."""
         limit = min(limit, MAX_HELD - len(self.held.get(holder, ())))
         given: list[Pending] = []
         size_bytes = 0
@@ -221,7 +221,7 @@ class QueueState:
         return given
 
     def delivered(self, holder: int, sequence: int) -> list[Pending]:
-        """The records of one delivery that its worker still has."""
+        """The records of one delivery that its consumer still has."""
         return [each for each in self.held.get(holder, ()) if each.sequence == sequence]
 
     def _available(self, holder: int, wall_ms: int) -> Iterator[Pending]:
@@ -316,7 +316,7 @@ class QueueState:
             self._add(lane, record)
             self._offer(lane, record)
 
-    # -- outcomes, for records that a worker holds ---------------------------------------------
+    # -- outcomes, for records that a consumer holds ---------------------------------------------
 
     def accept(self, record: Pending) -> None:
         lane = self._let_go(record)
@@ -343,7 +343,7 @@ class QueueState:
             self._offer_again(record)
 
     def give_back(self, record: Pending) -> None:
-        """The worker has not begun the attempt."""
+        """The consumer has not begun the attempt."""
         record.attempts = max(record.attempts - 1, 0)
         self._offer_again(record)
 

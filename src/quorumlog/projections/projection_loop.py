@@ -105,7 +105,7 @@ class Options:
             )
 
 
-class Worker:
+class ProjectionLoop:
     """The part of a runner that uses the database.
 
     One thread at a time calls the methods, which block. Any thread may use ``progress`` and
