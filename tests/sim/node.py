@@ -1,10 +1,10 @@
-"""A simulated node: the real replicas, controller, broker and services, on a simulated machine."""
+"""A simulated node: the product's ``NodeCore`` and services, on a simulated machine."""
 
 import asyncio
 import errno
 import random
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -32,7 +32,9 @@ from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.errors import NotLeader, OutcomeUnknown, QuorumlogError, StorageError, Unavailable
 from quorumlog.log.config import LogConfig
+from quorumlog.node.core import CoreConfig, Executors, NodeCore, Resources
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
+from quorumlog.protocol.releases import Level
 from quorumlog.replication import saved_state
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
@@ -202,20 +204,26 @@ class SimPeerCalls:
         return address
 
 
-class _WatchedHost(GroupHost):
-    """A host that reports when it has deleted a replica."""
-
-    def __init__(self, *, on_left: Callable[[RaftGroupId], None], **arguments: Any) -> None:
-        super().__init__(**arguments)
-        self._on_left = on_left
+def _watch_removals(host: GroupHost, on_left: Callable[[RaftGroupId], None]) -> None:
+    """Call ``on_left`` whenever ``host`` has deleted a replica."""
+    remove = host.remove_replica
 
     async def remove_replica(
-        self, group: RaftGroupId, settled_without: Callable[[Replica], Index | None]
+        group: RaftGroupId, settled_without: Callable[[Replica], Index | None]
     ) -> bool:
-        is_gone = await super().remove_replica(group, settled_without)
+        is_gone = await remove(group, settled_without)
         if is_gone:
-            self._on_left(group)
+            on_left(group)
         return is_gone
+
+    host.remove_replica = remove_replica  # type: ignore[method-assign]
+    # The host has given its method to this part already.
+    host.clean_points._remove = remove_replica
+
+
+async def _require_level(level: Level) -> None:
+    """Do nothing but yield. A simulated node has no file with its identity that could be marked."""
+    await asyncio.sleep(0)
 
 
 class SimNode:
@@ -268,6 +276,9 @@ class SimNode:
         self._leaving: Process | None = None
         self._executor: SimExecutor | None = None
         self._controller: Controller | None = None
+        self._parts = AsyncExitStack()
+        """Closes the parts of the newest process."""
+        self._closing = asyncio.Lock()
         self._earlier_metadata = MetadataState()
 
     @property
@@ -358,10 +369,14 @@ class SimNode:
         try:
             await self._start(process)
         except (StorageError, OSError) as error:
-            if not self.may_fail:
-                raise
-            self.world.trace.add(f"{self.node_id} ends: {error}")
-            self.world.loop.call_outside(0.0, self.crash_process, process)
+            self._fail(process, error)
+
+    def _fail(self, process: Process, error: BaseException) -> None:
+        """End the process after an injected disk error. Any other error fails the simulation."""
+        if not (self.may_fail and isinstance(error, StorageError | OSError)):
+            raise error
+        self.world.trace.add(f"{self.node_id} ends: {error}")
+        self.world.loop.call_outside(0.0, self.crash_process, process)
 
     def crash_process(self, process: Process) -> None:
         """Kill ``process`` if it is still running."""
@@ -370,52 +385,60 @@ class SimNode:
 
     async def _start(self, process: Process) -> None:
         world = self.world
-        self._executor = SimExecutor(
+        self._executor = executor = SimExecutor(
             process, self.rng, world.settings.executor, self._work_begins, self._flush_lag_s
         )
         transport = world.network.attach(self.node_id, process)
-        host = _WatchedHost(
-            on_left=lambda group: self.on_left(self.node_id, group),
-            node_id=self.node_id,
-            directory=DATA_DIRECTORY,
-            disk=self.disk,
-            clock=self.clock,
-            executor=self._executor,
-            transport=transport,
-            rng=self.rng,
-            config=world.settings.replication,
-            events=self._replica_event,
-        )
         membership = world.roster.seen_by(process)
         calls = SimPeerCalls(world.fabric, process, world.roster)
-        controller = Controller(
+        self._parts, self._closing = AsyncExitStack(), asyncio.Lock()
+        core = NodeCore(
+            self._parts,
+            self._core_config(),
+            self._resources(executor),
             node_id=self.node_id,
-            host=host,
+            directory=DATA_DIRECTORY,
+            transport=transport,
             membership=membership,
             calls=calls,
-            log_config=lambda topic: replace(world.settings.log, fsync=topic.fsync),
-            clock=self.clock,
-            retention=world.settings.retention,
-            balance=world.settings.balance,
-            key_stores=self._key_stores,
-            index_executor=self._executor,
-            compaction_executor=self._executor,
-            tiering=world.tiering,
+            on_failure=partial(self._fail, process),
+            require_level=_require_level,
+            on_event=self._replica_event,
         )
+        host, controller, broker = core.host, core.controller, core.broker
+        _watch_removals(host, lambda group: self.on_left(self.node_id, group))
         self._earlier_metadata = self.newest_metadata
-        self.host, self._controller = host, controller
+        self.host, self._controller, self.broker = host, controller, broker
         metadata = controller.metadata
         metadata.on_change(lambda change: self._metadata_changed(process, metadata))
         transport.refuses = metadata.is_removed
         transport.on_refused = partial(self._was_removed, process)
-        self.broker = broker = Broker(
-            node_id=self.node_id, host=host, controller=controller, membership=membership
-        )
         await controller.start(world.cluster_id, world.voters, NEWEST)
         if world.settings.scrubs:
-            scrubbing = scrub_forever(host, self.disk, self.clock, self._executor)
+            scrubbing = scrub_forever(host, self.disk, self.clock, executor)
             world.loop.spawn(process, scrubbing, "scrub")
         self._serve(process, broker, controller, calls)
+
+    def _core_config(self) -> CoreConfig:
+        settings = self.world.settings
+        return CoreConfig(
+            replication=settings.replication,
+            log=settings.log,
+            retention=settings.retention,
+            balance=settings.balance,
+            tiering=self.world.tiering or TieringConfig(),
+        )
+
+    def _resources(self, executor: SimExecutor) -> Resources:
+        return Resources(
+            self.disk,
+            self.clock,
+            Executors(disk=executor, hard_state=executor, key_index=executor, compaction=executor),
+            self._key_stores,
+            self.rng,
+            # A run must not depend on the descriptors of the process that simulates it.
+            can_accept=lambda: True,
+        )
 
     def _serve(
         self, process: Process, broker: Broker, controller: Controller, calls: SimPeerCalls
@@ -434,8 +457,6 @@ class SimNode:
 
     def _replica_event(self, replica: Replica, event: Event) -> None:
         self.world.trace.add(f"{self.node_id} group {replica.group} {event}")
-        if self._controller is not None:
-            self._controller.replica_event(replica, event)
 
     def _metadata_changed(self, process: Process, metadata: MetadataState) -> None:
         if metadata.is_removed(self.node_id):
@@ -517,11 +538,10 @@ class SimNode:
         self.disk.kill()
 
     async def _close(self) -> None:
-        if self._controller is None or self.host is None:
-            return
         try:
-            await self._controller.close()
-            await self.host.close()
+            # A fault and a removal may both stop the node. The second waits for the first.
+            async with self._closing:
+                await self._parts.aclose()
         except (StorageError, OSError) as error:
             if not self.may_fail:
                 raise

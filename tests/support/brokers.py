@@ -11,20 +11,20 @@ from quorumlog.api.services import Services
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.broker.access.gate import Gate
-from quorumlog.broker.broker import Broker
-from quorumlog.broker.controller import Controller
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.levels import NEWEST
 from quorumlog.broker.peer_calls import Introduction
+from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
 from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
+from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.log.config import LogConfig
+from quorumlog.node.core import CoreConfig, Executors, NodeCore, Resources
 from quorumlog.ports import Member, MemberState
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.group_list import GroupList
-from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.memory_disk import MemoryDisk
 from quorumlog.types import METADATA_GROUP
 from sim.key_stores import SimKeyStores
@@ -50,7 +50,7 @@ class Brokers:
     cluster_id, name_prefix = CLUSTER_ID, "node-"
     replication = ReplicationConfig(reserve_bytes=0)
     balance = BalanceConfig(settle_s=3600.0)
-    log, retention = LogConfig(), None
+    log, retention = LogConfig(), RetentionConfig()
 
     def __init__(self, names="abc", level=NEWEST):
         self.names, self._level = names, level
@@ -63,7 +63,7 @@ class Brokers:
         self._stack = AsyncExitStack()
 
     def tiering(self, node):
-        return None
+        return TieringConfig()
 
     async def start(self):
         self._failures = []
@@ -248,41 +248,34 @@ class _Node:
             disk = MemoryDisk()
             disk.make_directory(_DIRECTORY)
             GroupList(disk, _DIRECTORY).rebuild(is_complete=True)
-        self.host = GroupHost(
-            node_id=name,
-            directory=_DIRECTORY,
-            disk=disk,
-            clock=self,
-            executor=self,
-            transport=self,
-            rng=rng,
-            config=replace(cluster.replication, is_alone=len(cluster.names) == 1),
-            events=lambda replica, event: self.controller.replica_event(replica, event),
-        )
-        self.controller = Controller(
-            node_id=name,
-            host=self.host,
-            membership=self,
-            calls=self,
-            log_config=lambda topic: replace(cluster.log, fsync=topic.fsync),
-            clock=self,
-            balance=cluster.balance,
-            on_failure=on_failure,
-            key_stores=SimKeyStores(rng),
-            index_executor=self,
-            compaction_executor=self,
+        config = CoreConfig(
+            replication=replace(cluster.replication, is_alone=len(cluster.names) == 1),
+            log=cluster.log,
             retention=cluster.retention,
+            balance=cluster.balance,
             tiering=cluster.tiering(name),
         )
-        self.broker = Broker(
-            node_id=name, host=self.host, controller=self.controller, membership=self
+        executors = Executors(disk=self, hard_state=self, key_index=self, compaction=self)
+        self._parts = AsyncExitStack()
+        core = NodeCore(
+            self._parts,
+            config,
+            Resources(disk, self, executors, SimKeyStores(rng), rng),
+            node_id=name,
+            directory=_DIRECTORY,
+            transport=self,
+            membership=self,
+            calls=self,
+            on_failure=on_failure,
+            # These nodes have no file with their identity that could be marked.
+            require_level=lambda level: asyncio.sleep(0),
         )
+        self.host, self.controller, self.broker = core.host, core.controller, core.broker
         self.services = Services(self.broker, Gate(), Limits(), self, name, release="1.0")
 
     async def close(self):
         self.receive = lambda *message: None
-        await self.controller.close()
-        await self.host.close()
+        await self._parts.aclose()
 
     def wall_ms(self):
         return self._cluster.now_ms

@@ -1,10 +1,22 @@
-"""The parts of a node that need no network: its replicas, its controller and its broker."""
+"""The parts of a node that need no network: its replicas, its controller and its broker.
+
+Every kind of node connects these three in the same way, so :class:`NodeCore` does it for all: for
+``Node``, which has a network, for ``LocalNode``, which serves a directory or memory, and for the
+nodes of the simulator. They differ in the three things that they pass in::
+
+    CoreConfig    the settings              core_config() derives them from a NodeConfig
+    Resources     disk, clock, executors    real, in memory, or simulated
+    the peers     transport, membership, calls
+
+The functions at the end are steps that ``Node`` and ``LocalNode`` both take around their core.
+"""
 
 import gc
 import os
 import random
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog._dataclasses import dataclass
@@ -19,7 +31,7 @@ from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.log.config import LogConfig
 from quorumlog.node.config import NodeConfig
-from quorumlog.node.storage import DataDirectory, mark_bucket_used
+from quorumlog.node.storage import mark_bucket_used
 from quorumlog.ports import Bucket, Clock, Disk, Executor, Membership, PeerTransport
 from quorumlog.protocol.releases import Level
 from quorumlog.protocol.topic_config import UNSET, TopicConfig
@@ -30,6 +42,7 @@ from quorumlog.replication.host import HARD_STATE_THREADS, GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.system import SystemDisk, ThreadExecutor, has_free_descriptor
+from quorumlog.types import NodeId
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -40,11 +53,23 @@ _DISK_THREADS: Final = 16
 """Maximum number of partitions that flush at the same time. With a fast disk, few threads are
 busy."""
 _FOLDER_THREADS: Final = 8
+"""The threads of a bucket that is a folder of this machine."""
 _IDLE_AFTER_S: Final = 5.0
+"""The value of ``ReplicationConfig.idle_after_s`` in every node."""
 _ALLOCATIONS_PER_COLLECTION: Final = 10_000
 
 
 class Executors(NamedTuple):
+    """The executors of a node, one for each kind of blocking work, so that no kind waits behind
+    another.
+
+    Attributes:
+        disk: writes, flushes and reads the logs, and does all work that has no other executor.
+        hard_state: saves terms and votes. An election must not wait for the flushes of all logs.
+        key_index: builds the key indexes.
+        compaction: rewrites the segments of compacted topics.
+    """
+
     disk: Executor
     hard_state: Executor
     key_index: Executor
@@ -52,15 +77,24 @@ class Executors(NamedTuple):
 
 
 def new_threads(*, nodes: int = 1, closes_at_exit: bool = True) -> list[ThreadExecutor]:
-    """One for each of :class:`Executors`. Key indexes and compaction get a thread for each of the
-    ``nodes`` that may use them at once."""
+    """Return a pool of threads for each field of :class:`Executors`, in the order of the fields.
+
+    Key indexes and compaction get a thread for each of the ``nodes`` that may use them at once.
+    """
     counts = (_DISK_THREADS, HARD_STATE_THREADS, nodes, nodes)
     return [ThreadExecutor(threads, closes_at_exit=closes_at_exit) for threads in counts]
 
 
 @dataclass(frozen=True, slots=True)
 class Resources:
-    """What a node runs on."""
+    """Everything that the core of a node uses of its computer.
+
+    Attributes:
+        key_stores: the stores in which the key indexes of partitions are kept.
+        rng: the source of random choices, such as election timeouts.
+        capacity: how many partitions the limit of file descriptors allows. None: no limit.
+        can_accept: returns whether the process has a file descriptor for another connection.
+    """
 
     disk: Disk
     clock: Clock
@@ -68,42 +102,79 @@ class Resources:
     key_stores: KeyStores
     rng: random.Random
     capacity: PartitionCapacity | None = None
+    can_accept: Callable[[], bool] = has_free_descriptor
+
+
+@dataclass(frozen=True, slots=True)
+class CoreConfig:
+    """The settings of the parts of a :class:`NodeCore`."""
+
+    replication: ReplicationConfig
+    log: LogConfig
+    """Applies to all logs, except for the settings that a topic has itself."""
+    retention: RetentionConfig
+    balance: BalanceConfig
+    tiering: TieringConfig
+
+    def log_of(self, topic: TopicConfig) -> LogConfig:
+        """Return the settings for the logs of a topic's partitions."""
+        has_own_size = topic.segment_bytes != UNSET
+        segment_bytes = topic.segment_bytes if has_own_size else self.log.segment_bytes
+        return replace(self.log, segment_bytes=segment_bytes, fsync=topic.fsync)
 
 
 class NodeCore:
-    """Creates the parts, which ``stack`` closes. ``controller.start`` opens the logs."""
+    """The host, the controller and the broker of one node, connected with each other.
+
+    No log is open until the owner calls ``controller.start``, which needs the id of the cluster.
+
+    Attributes:
+        host: has the node's replicas of all Raft groups.
+        controller: follows the cluster's metadata, and opens, moves and cleans replicas by it.
+        broker: serves the requests of clients from the replicas.
+    """
 
     def __init__(
         self,
         stack: AsyncExitStack,
-        config: NodeConfig,
+        config: CoreConfig,
         resources: Resources,
-        data: DataDirectory,
         *,
-        keys: "KeyRing | None",
-        replication: ReplicationConfig,
+        node_id: NodeId,
+        directory: str,
         transport: PeerTransport,
         membership: Membership,
         calls: PeerCalls,
-        on_event: Callable[[Replica, Event], None],
         on_failure: Callable[[BaseException], None],
         require_level: Callable[[Level], Awaitable[None]],
-        bucket_token: str = "",
+        on_event: Callable[[Replica, Event], None] = lambda replica, event: None,
     ) -> None:
-        self._config, self._resources, self._keys = config, resources, keys
-        node_id, executors = data.identity.node_id, resources.executors
-        bucket = _open_bucket(stack, config, resources.disk, is_read_only=replication.is_read_only)
+        """
+        Args:
+            stack: closes the controller, and then the host whose replicas the controller uses.
+            directory: has a folder for each Raft group.
+            transport: carries the messages of Raft groups to other nodes.
+            membership: tells which nodes are running.
+            calls: makes the requests to other nodes that have a response.
+            on_failure: called with an error after which the node cannot continue.
+            require_level: marks the data directory, so that releases before a feature level refuse
+                to open it.
+            on_event: called for each event of a replica, such as an election, after the controller
+                has seen the event.
+        """
+        self._resources = resources
+        self._on_event = on_event
         self.host = GroupHost(
             node_id=node_id,
-            directory=data.groups,
+            directory=directory,
             disk=resources.disk,
             clock=resources.clock,
-            executor=executors.disk,
+            executor=resources.executors.disk,
             transport=transport,
             rng=resources.rng,
-            config=replication,
-            events=on_event,
-            hard_state_executor=executors.hard_state,
+            config=config.replication,
+            events=self._replica_event,
+            hard_state_executor=resources.executors.hard_state,
         )
         stack.push_async_callback(self.host.close)
         self.controller = Controller(
@@ -111,62 +182,83 @@ class NodeCore:
             host=self.host,
             membership=membership,
             calls=calls,
-            log_config=self._log_config,
+            log_config=config.log_of,
             clock=resources.clock,
-            retention=RetentionConfig(
-                interval_s=config.retention_interval_ms / 1000,
-                max_lag_s=config.retention_max_lag_ms / 1000,
-                compaction_bytes_s=config.compaction_bytes_s,
-            ),
-            balance=BalanceConfig(settle_s=config.leader_return_ms / 1000),
+            retention=config.retention,
+            balance=config.balance,
             on_failure=on_failure,
             capacity=resources.capacity,
-            can_accept=has_free_descriptor,
+            can_accept=resources.can_accept,
             require_level=require_level,
             key_stores=resources.key_stores,
-            index_executor=executors.key_index,
-            compaction_executor=executors.compaction,
-            tiering=TieringConfig(
-                bucket,
-                keys,
-                config.object_cache_bytes,
-                bucket_token,
-                location=config.object_storage,
-            ),
+            index_executor=resources.executors.key_index,
+            compaction_executor=resources.executors.compaction,
+            tiering=config.tiering,
         )
         stack.push_async_callback(self.controller.close)
         self.broker = Broker(
             node_id=node_id, host=self.host, controller=self.controller, membership=membership
         )
 
-    def scrub(self, stack: AsyncExitStack) -> None:
-        """Check the logs for corruption until ``stack`` is closed."""
-        # Here, because a node that serves one command never gets this far.
+    def scrub(self, stack: AsyncExitStack, bytes_s: int) -> None:
+        """Check the logs for corruption at ``bytes_s`` bytes per second, until ``stack`` closes."""
+        # Imported here, because a node that serves one command never gets this far.
         from quorumlog.node.scrubbing import Scrubbing
 
         scrubbing = Scrubbing(
             lambda: {group: replica.log for group, replica in self.host.replicas.items()},
             self._resources.disk,
             self._resources.clock,
-            self._config.scrub_bytes_s,
+            bytes_s,
             on_damage=self.host.report_damage,
             idleness=self.host.idleness,
         )
         stack.push_async_callback(scrubbing.close)
 
-    def _log_config(self, topic: TopicConfig) -> LogConfig:
-        has_own_size = topic.segment_bytes != UNSET
-        return LogConfig(
-            segment_bytes=topic.segment_bytes if has_own_size else self._config.segment_bytes,
-            fsync=topic.fsync,
-            fsync_interval_s=self._config.fsync_interval_ms / 1000,
-            keys=self._keys,
-        )
+    def _replica_event(self, replica: Replica, event: Event) -> None:
+        self.controller.replica_event(replica, event)
+        self._on_event(replica, event)
 
 
-def _open_bucket(
-    stack: AsyncExitStack, config: NodeConfig, disk: Disk, *, is_read_only: bool
+def core_config(
+    config: NodeConfig, keys: "KeyRing | None", bucket: Bucket | None, bucket_token: str = ""
+) -> CoreConfig:
+    """Translate an operator's settings into those of the parts.
+
+    Args:
+        keys, bucket: the results of :func:`load_keys` and :func:`open_node_bucket`.
+        bucket_token: tells what this process writes to the bucket from what earlier ones wrote.
+    """
+    return CoreConfig(
+        replication=ReplicationConfig(
+            raft=RaftConfig(
+                election_timeout_s=config.election_timeout_ms / 1000,
+                heartbeat_s=config.heartbeat_ms / 1000,
+            ),
+            reserve_bytes=config.disk_reserve_bytes,
+            idle_after_s=_IDLE_AFTER_S,
+        ),
+        log=LogConfig(
+            segment_bytes=config.segment_bytes,
+            fsync_interval_s=config.fsync_interval_ms / 1000,
+            keys=keys,
+        ),
+        retention=RetentionConfig(
+            interval_s=config.retention_interval_ms / 1000,
+            max_lag_s=config.retention_max_lag_ms / 1000,
+            compaction_bytes_s=config.compaction_bytes_s,
+        ),
+        balance=BalanceConfig(settle_s=config.leader_return_ms / 1000),
+        tiering=TieringConfig(
+            bucket, keys, config.object_cache_bytes, bucket_token, location=config.object_storage
+        ),
+    )
+
+
+def open_node_bucket(
+    stack: AsyncExitStack, config: NodeConfig, disk: Disk, *, is_read_only: bool = False
 ) -> Bucket | None:
+    """Return the bucket to which the node moves old records, or None if it has no object storage."""
     if not config.object_storage:
         return None
     from quorumlog.net.buckets.locations import open_bucket
@@ -183,19 +275,12 @@ def _open_bucket(
     return open_bucket("object_storage", config.object_storage, disk, executor)
 
 
-def replication_config(config: NodeConfig) -> ReplicationConfig:
-    return ReplicationConfig(
-        raft=RaftConfig(
-            election_timeout_s=config.election_timeout_ms / 1000,
-            heartbeat_s=config.heartbeat_ms / 1000,
-        ),
-        reserve_bytes=config.disk_reserve_bytes,
-        idle_after_s=_IDLE_AFTER_S,
-    )
-
-
 def load_keys(config: NodeConfig) -> "KeyRing | None":
-    """This blocks. Raises ConfigError."""
+    """Return the keys that encrypt the logs, or None without encryption. This blocks.
+
+    Raises:
+        ConfigError: the key file is invalid.
+    """
     if not config.keys:
         return None
     from quorumlog.log.segments.cipher import check_library

@@ -49,10 +49,11 @@ from quorumlog.node.core import (
     Executors,
     NodeCore,
     Resources,
+    core_config,
     failure_of,
     load_keys,
     new_threads,
-    replication_config,
+    open_node_bucket,
 )
 from quorumlog.node.identity import Seat
 from quorumlog.node.joining.announcement import announce, check_own_address, loss_tags
@@ -239,22 +240,21 @@ class Node(KeepsFormerNames):
             self._rng,
             self._capacity,
         )
+        bucket = open_node_bucket(stack, config, disk)
         core = NodeCore(
             stack,
-            config,
+            core_config(config, keys, bucket, self._bucket_token),
             resources,
-            self._data,
-            keys=keys,
-            replication=replication_config(config),
+            node_id=self.node_id,
+            directory=self._data.groups,
             transport=self._peers,
             membership=self._members,
             calls=self._calls,
             on_event=self._replica_event,
             on_failure=self._fail,
             require_level=lambda level: self._bootstrap.require_level(level),
-            bucket_token=self._bucket_token,
         )
-        core.scrub(stack)
+        core.scrub(stack, config.scrub_bytes_s)
         self._host, self._controller, self._broker = core.host, core.controller, core.broker
         self._peers.timeout_slack_s = self._host.timeout_slack_for
         self._gate = Gate(
@@ -654,7 +654,6 @@ class Node(KeepsFormerNames):
             self._fail(NodeRemoved(message))
 
     def _replica_event(self, replica: Replica, event: Event) -> None:
-        self._controller.replica_event(replica, event)
         if replica.group == METADATA_GROUP:
             self._update_peers()
 

@@ -21,12 +21,19 @@ from quorumlog.local.node.first_use import FirstUse
 from quorumlog.local.node.idle import Sleeper
 from quorumlog.local.node.last_run import LastRun, load_last_run, save_last_run
 from quorumlog.node.config import NodeConfig
-from quorumlog.node.core import NodeCore, Resources, failure_of, load_keys, replication_config
+from quorumlog.node.core import (
+    CoreConfig,
+    NodeCore,
+    Resources,
+    core_config,
+    failure_of,
+    load_keys,
+    open_node_bucket,
+)
 from quorumlog.node.identity import Seat
 from quorumlog.node.storage import DataDirectory, unusable
 from quorumlog.ports import Member, MemberState
 from quorumlog.protocol.releases import Level
-from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.runtime.system import ThreadExecutor
 from quorumlog.types import NodeId
@@ -145,17 +152,16 @@ class LocalNode:
             "ver": quorumlog.__version__,
         } | (resources.capacity.tags() if resources.capacity else {})
         self._peers = peers = _NoPeers(Member(self._name, "", 0, MemberState.ALIVE, tags))
-        self.core: NodeCore = NodeCore(
+        bucket = open_node_bucket(stack, config, resources.disk, is_read_only=self._is_read_only)
+        self.core = NodeCore(
             stack,
-            config,
+            self._without_peers(core_config(config, keys, bucket)),
             resources,
-            data,
-            keys=keys,
-            replication=self._replication_config(),
+            node_id=identity.node_id,
+            directory=data.groups,
             transport=peers,
             membership=peers,
             calls=peers,
-            on_event=lambda replica, event: self.core.controller.replica_event(replica, event),
             on_failure=self._fail,
             require_level=self._require_level,
         )
@@ -213,11 +219,12 @@ class LocalNode:
             run = LastRun(controller.lone_clock.state(), index)
             save_last_run(self._resources.disk, self._config.data_dir, run)
 
-    def _replication_config(self) -> ReplicationConfig:
-        config = replication_config(self._config)
+    def _without_peers(self, config: CoreConfig) -> CoreConfig:
+        """Return ``config`` with the settings of replication for a node that has no network."""
+        replication = replace(config.replication, is_alone=True, is_read_only=self._is_read_only)
         if self._owns_loop:
-            config = replace(config, loop_flush_s=_OWN_LOOP_FLUSH_S)
-        return replace(config, is_alone=True, is_read_only=self._is_read_only)
+            replication = replace(replication, loop_flush_s=_OWN_LOOP_FLUSH_S)
+        return replace(config, replication=replication)
 
     def _form_cluster(self) -> None:
         identity = self._data.identity
@@ -266,7 +273,7 @@ class LocalNode:
 
     async def _scrub_later(self) -> None:
         await self.core.host.idleness.routine_sleep(_SCRUB_AFTER_S)
-        self.core.scrub(self._stack)
+        self.core.scrub(self._stack, self._config.scrub_bytes_s)
 
     async def _problems(self, nodes: Sequence[NodeId]) -> "Reports":
         if self._metrics is None:
