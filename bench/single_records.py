@@ -19,7 +19,7 @@ _REPLICAS: Final = 3
 _VALUE: Final = bytes(256)
 _CLIENTS: Final = 64
 _WARM_UP: Final = 2_000
-"""The nodes move into huge pages after their first busy second."""
+"""The records that are sent before any is timed."""
 _ROUNDS: Final = 5
 """In each both are measured, in turns: what disturbs the machine disturbs both."""
 

@@ -41,7 +41,6 @@ from quorumlog.protocol.surroundings import (
     has_own_files,
     stamp_of_files,
 )
-from quorumlog.runtime.huge_pages import use_huge_pages_when_busy
 from quorumlog.runtime.logger import set_level
 from quorumlog.runtime.loop_thread import new_event_loop
 from quorumlog.runtime.system import SystemClock, SystemDisk, SystemFile, descriptor_limit
@@ -105,7 +104,6 @@ async def _serve_all(config: NodeConfig, first: socket.socket | None, files: Sta
     node = LocalNode(config, _new_resources(disk, key_stores), owns_loop=True)
     clients = _Clients(node, check_directory, terms=partial(_terms_of, config, files))
     sys.meta_path.insert(0, _ImportGuard(clients, files))
-    use_huge_pages_when_busy()
     await _start(node, first)
     faulthandler.enable()  # from now on, a crash is reported in the messages
     clients.watch = DirectoryWatch(path, disk)

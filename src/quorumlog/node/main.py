@@ -17,7 +17,6 @@ from quorumlog.node.core import tune_garbage_collector
 from quorumlog.node.log_output import print_in_background
 from quorumlog.node.node import Node
 from quorumlog.node.systemd import SupervisedNode
-from quorumlog.runtime.huge_pages import use_huge_pages_when_busy
 from quorumlog.runtime.logger import get_logger, set_level, text_of, traceback_text
 from quorumlog.runtime.system import raise_descriptor_limit
 
@@ -122,7 +121,6 @@ async def serve(
     """Run ``node`` until ``stop`` is set. Raises its failure."""
     await node.start()
     tune_garbage_collector()
-    use_huge_pages_when_busy()
     on_start(node)
     waits = [asyncio.create_task(stop.wait()), asyncio.create_task(node.failed.wait())]
     try:
