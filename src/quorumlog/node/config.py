@@ -205,6 +205,14 @@ class NodeConfig:
         for each in fields(self):
             if each.name not in _PATHS:
                 _check_type(each.name, getattr(self, each.name), each.type)
+        self._check_addresses()
+        self._check_numbers()
+        self._check_texts()
+        self._resolve_paths()
+        check_mode(self.tls_mode, self.tls)
+        _check_auth_mode(self)
+
+    def _check_addresses(self) -> None:
         parse_address("listen", self.listen)
         if self.gossip:
             parse_address("gossip", self.gossip)
@@ -228,6 +236,8 @@ class NodeConfig:
             from quorumlog.discovery.seeds import parse_seed
 
             parse_seed(seed)
+
+    def _check_numbers(self) -> None:
         if self.bootstrap_expect is not None:
             _within("bootstrap_expect", self.bootstrap_expect, 0, 9)
         if self.workers is not None:
@@ -248,6 +258,9 @@ class NodeConfig:
         _within("disk_reserve_bytes", self.disk_reserve_bytes, 0, 64 << 30)
         _within("max_record_bytes", self.max_record_bytes, 1 << 10, MAX_CONFIGURED_RECORD_BYTES)
         _within("heartbeat_ms", self.heartbeat_ms, 5, self.election_timeout_ms // 3)
+        _within("object_cache_bytes", self.object_cache_bytes, 8 << 20, 64 << 30)
+
+    def _check_texts(self) -> None:
         if self.log_level not in ("", "debug", "info", "warning", "error"):
             raise ConfigError(
                 f"log_level must be debug, info, warning or error, not {self.log_level!r}"
@@ -269,20 +282,20 @@ class NodeConfig:
             raise ConfigError(f"name must have at most 128 bytes in UTF-8, not {size_bytes}")
         if len(self.rack.encode()) > 64 or not self.rack.isprintable():
             raise ConfigError(f"rack must have at most 64 bytes, all printable, not {self.rack!r}")
+
+    def _resolve_paths(self) -> None:
+        """Make all paths absolute, so that they mean the same files after ``os.chdir``."""
         if not self.data_dir:
             raise ConfigError("data_dir must not be empty: set it to a directory")
         refuse_address("data_dir", self.data_dir)
         for name in _PATHS:
             if getattr(self, name):
                 object.__setattr__(self, name, absolute_path(name, getattr(self, name)))
-        _within("object_cache_bytes", self.object_cache_bytes, 8 << 20, 64 << 30)
         if self.object_storage:
             from quorumlog.net.buckets.locations import resolved_location
 
             location = resolved_location("object_storage", self.object_storage)
             object.__setattr__(self, "object_storage", location)
-        check_mode(self.tls_mode, self.tls)
-        _check_auth_mode(self)
         _check_initial_level(self.initial_feature_level)
         host, _ = parse_address("listen", self.listen)
         if not self.advertise and is_wildcard(host):

@@ -1,9 +1,21 @@
-"""``Node``: creates and connects all parts of a node.
+"""``Node``: creates and connects all parts of a node that has a network.
 
 ``quorumlog serve`` runs a node as a process. A program can embed one::
 
     async with quorumlog.Node(NodeConfig(data_dir="data")) as node:
         ...
+
+The life of a node has four phases. :class:`~quorumlog.node.lifecycle.Lifecycle` calls them:
+
+1. ``_acquire`` takes the data directory and the ports, and creates the parts. It waits for no other
+   node. Each part is put on a stack, which closes the parts in the reverse order.
+2. ``_begin`` starts the background tasks. One of them, ``_enter_cluster``, forms or joins a
+   cluster, opens the logs, and makes the node ready for clients.
+3. ``_leave_cluster`` hands the leaderships to other nodes when the node is closed.
+4. The stack closes the parts, and releases the directory.
+
+The *metadata* is the Raft group that has the cluster's nodes and topics. The *tags* of a node are
+the names and values that gossip spreads about it, such as its id and its address.
 """
 
 import asyncio
@@ -15,7 +27,7 @@ import ssl
 import uuid
 from importlib import import_module
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, NamedTuple, Self
 
 import quorumlog
 from quorumlog.api.peers.calls import GrpcPeerCalls
@@ -32,6 +44,7 @@ from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, KeyStores, Sql
 from quorumlog.broker.status.gossip_view import HTTP_TAG, KAFKA_TAG, RUNNING, claims_of
 from quorumlog.broker.tiering.registry import TOKEN_TAG
 from quorumlog.discovery.gossip import Gossip
+from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.errors import (
     ConfigError,
     NodeRemoved,
@@ -91,13 +104,18 @@ from quorumlog.types import METADATA_GROUP, NodeId
 if TYPE_CHECKING:
     from quorumlog.client.transport import Connector
     from quorumlog.http.gateway import Gateway
+    from quorumlog.log.segments.key_ring import KeyRing
     from quorumlog.node.ports.own_clients import OwnClients
 
 _log = get_logger(__name__)
 
 _TRANSFER_S = 2.0
+"""How long a node that stops tries to transfer its leaderships, in each of two rounds."""
+_TRANSFER_POLL_S = 0.02
 _STOP_GRACE_S = 0.5
+"""How long the calls that are running may take when the gRPC server stops."""
 _HEALTH_S = 0.5
+"""The interval at which the status in the health service is renewed."""
 _LEVEL_RETRY_S = 10.0
 _LEADERLESS_S = 10.0
 """A node that has not heard from a leader of the metadata for this time is not ready any more."""
@@ -105,6 +123,15 @@ _MAX_UNREGISTERED = 256
 """Maximum number of peers that this node connects to although only gossip knows them. Gossip may be
 wrong."""
 _FIRST_SETTINGS = metadata_pb2.SetCluster(balance=True, keep_deleted_s=FIRST_KEEP_DELETED_S)
+"""The settings of a new cluster. A cluster that was upgraded keeps those that it had."""
+
+
+class _Sockets(NamedTuple):
+    """What a node listens on besides its gRPC port. None: that port is turned off."""
+
+    streams: StreamListener
+    http: socket.socket | None
+    kafka: socket.socket | None
 
 
 class Node(KeepsFormerNames):
@@ -149,6 +176,9 @@ class Node(KeepsFormerNames):
         self._certificates: NodeCertificates | None = None
         self._capacity = PartitionCapacity(descriptor_limit())
         self._initial_level = config.initial_feature_level or level_text(NEWEST)
+        self._bucket_token = ""
+        """Tells what this process writes to object storage from what earlier ones have written."""
+        self._console_url = ""
 
     # -- life ----------------------------------------------------------------------------------
 
@@ -169,39 +199,77 @@ class Node(KeepsFormerNames):
         await self._lifecycle.start()
 
     async def _acquire(self, stack: contextlib.AsyncExitStack) -> None:
+        """Create all parts, and put each on ``stack``. The last one is closed first."""
         config = self.config
         threads = new_threads()
-        for each in threads:
-            stack.callback(each.close)
-        executor = threads[0]
+        for pool in threads:
+            stack.callback(pool.close)
+        executors = Executors(*threads)
+        executor = executors.disk
+
+        # The files that the settings name come first. So a wrong one leaves no data directory.
         keys = await executor.run(lambda: load_keys(config))
         gossip_keys = await executor.run(lambda: load_gossip_keys(config))
-        certificates = self._certificates = await executor.run(lambda: load_certificates(config))
-        access = self._access = Access(config, certificates, gossip_keys)
+        self._certificates = await executor.run(lambda: load_certificates(config))
+        self._access = Access(config, self._certificates, gossip_keys)
         audit = AuditLog((config.audit_log, executor) if config.audit_log else None)
         await audit.open()
         stack.push_async_callback(audit.close)
+
         disk = self._new_disk()
         self._data = await self._hold_directory(stack, disk, threads)
-        identity = self._data.identity
-        self.node_id = identity.node_id
-        self.name = config.name or f"node-{identity.node_id[:8]}"
+        self.node_id = self._data.identity.node_id
+        self.name = config.name or f"node-{self.node_id[:8]}"
 
-        listener = StreamListener(self._capacity.stream_connections, certificates)
-        stack.push_async_callback(listener.close)
+        # The ports are bound before gossip starts, because the tags have their addresses.
+        sockets = await self._bind_ports(stack, executor)
+        self._create_peer_connections(stack, sockets.streams)
+        await self._start_gossip(stack, gossip_keys)
+
+        resources = Resources(
+            disk, SystemClock(), executors, self._new_key_stores(), self._rng, self._capacity
+        )
+        core = self._create_core(stack, resources, keys)
+        self._create_gate(stack, audit)
+        self._create_bootstrap(executor)
+        self._create_metrics(stack, core, resources)
+
+        # Only now do the ports answer, because a request may use any of the parts.
+        await self._serve_grpc(sockets.streams)
+        if sockets.kafka is not None:
+            self._serve_kafka(stack, sockets.kafka)
+        if sockets.http is not None:
+            self._serve_http(stack, sockets.http, executor)
+
+    async def _bind_ports(self, stack: contextlib.AsyncExitStack, executor: Executor) -> _Sockets:
+        """Bind all ports but that of gossip, and set the attributes with their addresses."""
+        config = self.config
+        streams = StreamListener(self._capacity.stream_connections, self._certificates)
+        stack.push_async_callback(streams.close)
         self._server, self.address = bind_server(
-            config, certificates, self._capacity.grpc_connections
+            config, self._certificates, self._capacity.grpc_connections
         )
         stack.push_async_callback(self._server.stop, _STOP_GRACE_S)
-        await listener.start(config.listen, self.address, config.stream_port)
-        if (http_socket := bind_http(config)) is not None:
+        await streams.start(config.listen, self.address, config.stream_port)
+        http_socket = bind_http(config)
+        if http_socket is not None:
             stack.enter_context(http_socket)
-        self.http_address = "" if http_socket is None else address_of(http_socket)
-        if (kafka_socket := bind_kafka(config)) is not None:
+            self.http_address = address_of(http_socket)
+        kafka_socket = bind_kafka(config)
+        if kafka_socket is not None:
             stack.enter_context(kafka_socket)
             self.kafka_address = kafka_advertise(config, kafka_socket, self.address)
+            # In a thread, so that the import does not hold up the event loop.
             await executor.run(lambda: import_module("quorumlog.kafka.listener"))
-        self._calls = GrpcPeerCalls(self._resolve, outgoing(certificates), access.tokens.metadata)
+        return _Sockets(streams, http_socket, kafka_socket)
+
+    def _create_peer_connections(
+        self, stack: contextlib.AsyncExitStack, streams: StreamListener
+    ) -> None:
+        """Create the two ways to other nodes: ``_calls`` for requests that have a response, and
+        ``_peers`` for the messages of Raft groups."""
+        tokens = self._access.tokens
+        self._calls = GrpcPeerCalls(self._resolve, outgoing(self._certificates), tokens.metadata)
         stack.push_async_callback(self._calls.close)
         self._peers = GrpcPeers(
             node_id=self.node_id,
@@ -209,38 +277,43 @@ class Node(KeepsFormerNames):
             address=self.address,
             resolve=self._resolve,
             rng=self._rng,
-            listener=listener,
-            certificates=outgoing(certificates),
-            metadata=access.tokens.metadata,
+            listener=streams,
+            certificates=outgoing(self._certificates),
+            metadata=tokens.metadata,
         )
         stack.push_async_callback(self._peers.close)
-        self._bucket_token = os.urandom(4).hex() if config.object_storage else ""
+
+    async def _start_gossip(
+        self, stack: contextlib.AsyncExitStack, keys: GossipKeys | None
+    ) -> None:
+        """Start gossip. The other parts see it through ``_members``, which adds the tags that are
+        too long for gossip."""
+        config = self.config
+        cluster_id = self._data.identity.cluster_id
+        if config.object_storage:
+            self._bucket_token = os.urandom(4).hex()
         self._gossip = await Gossip.start(
             name=self.name,
             bind=config.gossip_address,
             advertise=await gossip_advertise(config),
             seeds=config.join,
-            tags=split_tags(self._tags(identity.cluster_id)).published,
+            tags=split_tags(self._tags(cluster_id)).published,
             config=gossip_config(config),
-            keys=gossip_keys,
+            keys=keys,
             rng=self._rng,
         )
         stack.push_async_callback(self._gossip.close)
         self._gossip.on_failure(self._fail)
-        self._members = LongTags(
-            self._gossip, self._tags(identity.cluster_id), self._calls.identify
-        )
+        self._members = LongTags(self._gossip, self._tags(cluster_id), self._calls.identify)
         stack.push_async_callback(self._members.close)
         self.gossip_address = "{}:{}".format(*self._gossip.address)
-        resources = Resources(
-            disk,
-            SystemClock(),
-            Executors(*threads),
-            self._new_key_stores(),
-            self._rng,
-            self._capacity,
-        )
-        bucket = open_node_bucket(stack, config, disk)
+
+    def _create_core(
+        self, stack: contextlib.AsyncExitStack, resources: Resources, keys: "KeyRing | None"
+    ) -> NodeCore:
+        """Create the host, the controller and the broker. ``_enter_cluster`` opens their logs."""
+        config = self.config
+        bucket = open_node_bucket(stack, config, resources.disk)
         core = NodeCore(
             stack,
             core_config(config, keys, bucket, self._bucket_token),
@@ -252,40 +325,60 @@ class Node(KeepsFormerNames):
             calls=self._calls,
             on_event=self._replica_event,
             on_failure=self._fail,
+            # A lambda, because the bootstrap does not exist yet.
             require_level=lambda level: self._bootstrap.require_level(level),
         )
         core.scrub(stack, config.scrub_bytes_s)
-        self._host, self._controller, self._broker = core.host, core.controller, core.broker
+        self._host = core.host
+        self._controller = core.controller
+        self._broker = core.broker
         self._peers.timeout_slack_s = self._host.timeout_slack_for
+        return core
+
+    def _create_gate(self, stack: contextlib.AsyncExitStack, audit: AuditLog) -> None:
+        """Create the part that identifies the caller of each request, and checks permissions."""
+        access = self._access
         self._gate = Gate(
             self._controller.metadata,
+            # Reading this property raises an error until the metadata has caught up.
             check_caught_up=(lambda: self._broker.metadata) if access.knows_nodes else None,
-            node_tokens=access.tokens if config.uses_tokens else None,
+            node_tokens=access.tokens if self.config.uses_tokens else None,
             audit=audit,
         )
         stack.callback(self._gate.close)
+
+    def _create_bootstrap(self, executor: Executor) -> None:
+        """Create the part that forms or joins a cluster, and keeps ``node.json`` up to date."""
         self._bootstrap = Bootstrap(
-            identity=identity,
+            identity=self._data.identity,
             seat=Seat(self.node_id, self.name, self.address),
-            expect=config.expect,
+            expect=self.config.expect,
             save=lambda changed: executor.run(lambda: self._data.save(changed)),
             membership=self._members,
             calls=self._calls,
             seeds=self._gossip.seeds,
             level=parse_level(self._initial_level),
         )
+
+    def _create_metrics(
+        self, stack: contextlib.AsyncExitStack, core: NodeCore, resources: Resources
+    ) -> None:
         self._metrics = NodeMetrics(
             name=self.name,
-            config=config,
+            config=self.config,
             core=core,
             resources=resources,
             requests=self._server.requests,
             is_ready=lambda: self._server.is_serving("readiness"),
             calls=self._calls,
             network=(self._gossip, self._peers),
-            certificates=certificates,
+            certificates=self._certificates,
         )
         stack.push_async_callback(self._metrics.close)
+
+    async def _serve_grpc(self, streams: StreamListener) -> None:
+        """Begin to answer clients and other nodes."""
+        config = self.config
         problems = self._metrics.problems
         peer_port = NodePeerPort(
             self._peers,
@@ -303,22 +396,19 @@ class Node(KeepsFormerNames):
             peer_port,
             self._calls,
             replication,
-            listener,
+            streams,
             self._gate,
             config,
             self.name,
             problems.of_nodes,
         )
         self._metrics.tenants = self._server.services.tenants
-        if kafka_socket is not None:
-            self._serve_kafka(stack, kafka_socket)
-        self._console_url = ""
-        if http_socket is not None:
-            self._serve_http(stack, http_socket, executor)
 
     async def _hold_directory(
         self, stack: contextlib.AsyncExitStack, disk: Disk, threads: list[ThreadExecutor]
     ) -> DataDirectory:
+        """Lock and open the data directory until ``stack`` closes. The workers of a node, which are
+        subclasses, have their own rules for it."""
         if await threads[0].run(lambda: has_workers(disk, self.config)):
             raise ConfigError(
                 f"the node of {self.config.data_dir} has several workers, which need processes of "
@@ -330,6 +420,7 @@ class Node(KeepsFormerNames):
         return await self._metrics.scraper.scrape()
 
     def _serve_kafka(self, stack: contextlib.AsyncExitStack, listening: socket.socket) -> None:
+        """Begin to answer Kafka's clients on the socket ``listening``."""
         from quorumlog.kafka.call import KafkaNode
         from quorumlog.kafka.cluster import Cluster
         from quorumlog.kafka.listener import Listener
@@ -355,7 +446,8 @@ class Node(KeepsFormerNames):
         stack.push_async_callback(listener.close)
 
     def _server_context(self) -> ssl.SSLContext | None:
-        """For the ports on which a token can replace a certificate. None: clear text."""
+        """Return the TLS context of the HTTP port, where a token can replace a certificate. None:
+        the port uses clear text."""
         if self._certificates is None or self._certificates.accepts_clear_text:
             return None
         return self._certificates.server_context(ssl.CERT_OPTIONAL)
@@ -368,7 +460,11 @@ class Node(KeepsFormerNames):
     def _serve_http(
         self, stack: contextlib.AsyncExitStack, listening: socket.socket, executor: Executor
     ) -> None:
-        """Called last. So the port closes first, and never reports a stopped node as ready."""
+        """Begin to answer HTTP on the socket ``listening``.
+
+        This is the last step of the start. So the port closes first, and never reports a stopped
+        node as ready.
+        """
         # Here, because a node without the port starts faster without this module.
         from quorumlog.net.http_server.server import HttpServer
 
@@ -412,6 +508,7 @@ class Node(KeepsFormerNames):
         return GrpcConnector(outgoing(self._certificates), self._access.on_behalf_of(credentials))
 
     def _begin(self) -> list[asyncio.Task[None]]:
+        """Start the background tasks of the node, and return them. ``close`` cancels them."""
         self._gossip.on_change(self._member_changed)
         _log.info(
             "node_started",
@@ -426,8 +523,11 @@ class Node(KeepsFormerNames):
             version=quorumlog.__version__,
         )
         warn_if_exposed(self.config.listen, self._certificates, self.config.uses_tokens)
+        tasks: list[asyncio.Task[None]] = []
+        if self._certificates is not None:
+            tasks.append(asyncio.create_task(self._certificates.watch()))
         return [
-            *([asyncio.create_task(self._certificates.watch())] if self._certificates else []),
+            *tasks,
             asyncio.create_task(self._enter_cluster()),
             asyncio.create_task(self._controller.watch.run()),
             asyncio.create_task(self._metrics.problems.run()),
@@ -480,6 +580,7 @@ class Node(KeepsFormerNames):
         await self._lifecycle.close()
 
     async def _leave_cluster(self) -> None:
+        """Tell the other nodes that this one leaves, and hand its leaderships to them."""
         if self.failure is None:
             leaving = asyncio.create_task(self._gossip.leave())
             await self._transfer_leaderships()
@@ -508,6 +609,13 @@ class Node(KeepsFormerNames):
     # -- into the cluster ----------------------------------------------------------------------
 
     async def _enter_cluster(self) -> None:
+        """Make the node ready for clients. An error makes it fail.
+
+        1. Form or join a cluster, unless the data directory belongs to one already.
+        2. Announce this process to the other nodes, which may refuse its identity.
+        3. Accept the messages of Raft groups, publish the cluster in gossip, and open the metadata.
+        4. Wait until the metadata has caught up, and lists this node.
+        """
         try:
             identity = await self._bootstrap.run()
             await announce(
@@ -581,6 +689,7 @@ class Node(KeepsFormerNames):
         self.failed.set()
 
     def _is_registered(self) -> bool:
+        """Return whether the metadata has caught up, and lists this node with a network address."""
         controller = self._controller
         known = controller.metadata.node(self.node_id)
         # A directory of `file:` first gets the settings of a cluster, and then its new address.
@@ -596,6 +705,7 @@ class Node(KeepsFormerNames):
         )
 
     def _tags(self, cluster_id: str) -> dict[str, str]:
+        """Return the gossip tags of this node. ``cluster_id`` is empty until it has a cluster."""
         optional = {"rack": self.config.rack} if self.config.rack else {}
         optional |= self._capacity.tags()
         if self._certificates is not None:
@@ -620,6 +730,10 @@ class Node(KeepsFormerNames):
     # -- peers ---------------------------------------------------------------------------------
 
     def _resolve(self, node: NodeId) -> str | None:
+        """Return the gRPC address of another node, or None if it is not known.
+
+        Until gossip or the metadata has the address, the one in ``node.json`` is used.
+        """
         address = self._broker.address_of(node)
         if address is None:
             seats = self._bootstrap.identity.voters
@@ -658,6 +772,7 @@ class Node(KeepsFormerNames):
             self._update_peers()
 
     def _update_peers(self) -> None:
+        """Tell the transport with which nodes it should keep connections."""
         cluster_id = self._peers.cluster_id
         if not cluster_id:
             return
@@ -688,9 +803,9 @@ class Node(KeepsFormerNames):
                         replica.transfer_leadership(successor)
             if not any(replica.transferring for replica in led):
                 break
-            await asyncio.sleep(0.02)
+            await asyncio.sleep(_TRANSFER_POLL_S)
 
-    # -- settings of the parts -----------------------------------------------------------------
+    # -- parts that the node of `quorumlog.testing` keeps in memory ------------------------------
 
     def _new_disk(self) -> Disk:
         return SystemDisk()
