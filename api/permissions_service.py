@@ -1,8 +1,7 @@
 """``quorumlog.permissions.v1.Permissions``: identities, tokens and rules, at any node."""
 
-import asyncio
 from bisect import bisect_right
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict
 from itertools import accumulate
 from operator import attrgetter
@@ -17,8 +16,9 @@ from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.model import NodeInfo
 from quorumlog.broker.metadata.permissions import check_rule_count
 from quorumlog.broker.metadata.proposer import wait_for_metadata
+from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.broker.status.gossip_view import RUNNING, claims_of
-from quorumlog.errors import InvalidArgument, QuorumlogError, Unavailable, UnsafeChange
+from quorumlog.errors import InvalidArgument, Unavailable, UnsafeChange
 from quorumlog.permissions.answers import Identity
 from quorumlog.permissions.rules import ANONYMOUS, NODE, check_principal, check_question
 from quorumlog.permissions.tokens import MAX_TTL_S
@@ -31,18 +31,15 @@ AUTH_TAG: Final = "auth"
 MAX_QUESTIONS: Final = 1000
 _CONFIRM_S: Final = 1.0
 
-AwaitChange = Callable[[str, pb.AwaitChangeRequest, float], Awaitable[object]]
-"""Calls that method at another node: address, request, timeout in seconds."""
-
 _ORDER: Final = attrgetter("principal", "operation", "resource", "effect")
 
 
 class PermissionsService:
-    def __init__(self, broker: Broker, gate: Gate, await_change: AwaitChange, release: str) -> None:
+    def __init__(self, broker: Broker, gate: Gate, calls: PeerCalls, release: str) -> None:
         self._release = release
         self._broker = broker
         self._gate = gate
-        self._await_change = await_change
+        self._calls = calls
 
     async def WhoAmI(self, request: pb.WhoAmIRequest, caller: Caller) -> pb.Identity:
         is_on = self._broker.metadata.policy.is_on
@@ -150,16 +147,12 @@ class PermissionsService:
         )
         index = await apply_command(self._broker, metadata_pb2.Command(change_permissions=change))
         others = [node for node in self._broker.metadata.nodes() if node.id != self._broker.node_id]
-        confirmed = await asyncio.gather(*(self._confirms(node, index) for node in others))
-        missing = [_name(node) for node, has in zip(others, confirmed, strict=True) if not has]
+        request = pb.AwaitChangeRequest(index=index)
+        confirmed = await self._calls.ask_nodes(
+            "AwaitChange", request, [node.id for node in others], _CONFIRM_S
+        )
+        missing = [_name(node) for node in others if node.id not in confirmed]
         return pb.Changed(unconfirmed_nodes=missing)
-
-    async def _confirms(self, node: NodeInfo, index: int) -> bool:
-        try:
-            await self._await_change(node.address, pb.AwaitChangeRequest(index=index), _CONFIRM_S)
-        except QuorumlogError:
-            return False
-        return True
 
 
 def _name(node: NodeInfo) -> str:

@@ -1,8 +1,6 @@
 """``quorumlog.quotas.v1.Quotas``: quotas and connected clients, at any node."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from operator import attrgetter
 from typing import Any, Final
 
@@ -13,25 +11,22 @@ from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.broker.metadata.model import NodeInfo
 from quorumlog.broker.metadata.quotas import MAX_QUOTAS
+from quorumlog.broker.peer_calls import QUICK_TIMEOUT_S, PeerCalls
 from quorumlog.broker.quotas.tenants import Tenants
-from quorumlog.errors import InvalidArgument, NotFound, QuorumlogError
+from quorumlog.errors import InvalidArgument, NotFound
 from quorumlog.protocol._pb import quotas_pb2 as pb
 from quorumlog.protocol.quotas import DEFAULT, MAX_LISTED_CLIENTS, check_limits
+from quorumlog.types import NodeId
 
 QUOTAS: Final = pb.DESCRIPTOR.services_by_name["Quotas"]
 
-_TIMEOUT_S: Final = 1.0
-
-CallQuotas = Callable[[str, str, Any, float], Awaitable[Any]]
-"""Calls a method of this service at another node: address, method, request, timeout in seconds."""
-
 
 class QuotasService:
-    def __init__(self, broker: Broker, tenants: Tenants, call: CallQuotas, name: str) -> None:
+    def __init__(self, broker: Broker, tenants: Tenants, calls: PeerCalls, name: str) -> None:
         """``name`` is that of this node."""
         self._broker = broker
         self._tenants = tenants
-        self._call = call
+        self._calls = calls
         self._name = name
 
     async def SetQuota(self, request: pb.SetQuotaRequest, caller: Caller) -> pb.QuotaChanged:
@@ -62,9 +57,10 @@ class QuotasService:
         )
         used = self._tenants.use_in_cluster(broker.storage.used) | self._tenants.use_here()
         for report in reports.values():
-            for each in report.quotas if report is not None else ():
-                for name, value in each.used.items():
-                    used[each.subject, name] = max(value, used.get((each.subject, name), 0))
+            for quota in report.quotas:
+                for name, value in quota.used.items():
+                    # Rates and connections are limited on each node, so the busiest node counts.
+                    used[quota.subject, name] = max(value, used.get((quota.subject, name), 0))
         quotas, response = metadata.quotas, pb.ListQuotasResponse()
         others = {subject for subject, _ in used if quotas.limits_of(subject, metadata.policy)}
         others.difference_update(quotas.by_subject)
@@ -89,14 +85,15 @@ class QuotasService:
     ) -> pb.ListClientsResponse:
         if request.limit > MAX_LISTED_CLIENTS:
             raise InvalidArgument(f"limit must be 0 to {MAX_LISTED_CLIENTS}, not {request.limit}")
-        reports = await self._ask_others("NodeClients", request)
-        found = [await self.NodeClients(request, caller)]
-        found += [each for each in reports.values() if each is not None]
-        clients = sorted((it for each in found for it in each.clients), key=attrgetter("since_ms"))
+        others = self._other_nodes()
+        replies = await self._ask_others("NodeClients", request)
+        reports = [await self.NodeClients(request, caller), *replies.values()]
+        clients = [client for report in reports for client in report.clients]
+        clients.sort(key=attrgetter("since_ms"))
         return pb.ListClientsResponse(
             clients=clients[: request.limit],
-            total=sum(each.total for each in found),
-            silent_nodes=[node.name or node.id for node, it in reports.items() if it is None],
+            total=sum(report.total for report in reports),
+            silent_nodes=[node.name or node.id for node in others if node.id not in replies],
         )
 
     async def NodeClients(
@@ -109,15 +106,12 @@ class QuotasService:
             response.clients.add(node=self._name, since_ms=since_ms, **peer._asdict())
         return response
 
-    async def _ask_others(self, method: str, request: Any) -> dict[NodeInfo, Any]:
-        """The response of each other node. None: it has given none."""
+    async def _ask_others(self, method: str, request: Any) -> dict[NodeId, Any]:
+        """The responses of the other nodes. The call does not wait for nodes that are down."""
         alive = self._broker.alive_nodes()
+        nodes = [node.id for node in self._other_nodes() if node.id in alive]
+        return await self._calls.ask_nodes(method, request, nodes, QUICK_TIMEOUT_S)
 
-        async def ask(node: NodeInfo) -> Any:
-            with suppress(QuorumlogError):
-                if node.id in alive:
-                    return await self._call(node.address, method, request, _TIMEOUT_S)
-            return None
-
-        nodes = [it for it in self._broker.known_metadata.nodes() if it.id != self._broker.node_id]
-        return dict(zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True))
+    def _other_nodes(self) -> list[NodeInfo]:
+        nodes = self._broker.known_metadata.nodes()
+        return [node for node in nodes if node.id != self._broker.node_id]

@@ -3,8 +3,6 @@
 Importing this module loads neither gRPC, TLS nor gossip.
 """
 
-from typing import Any, Protocol
-
 from quorumlog.api.admin_service import AdminService, AskProblems
 from quorumlog.api.log_service import LogService
 from quorumlog.api.serving.methods import MethodTable
@@ -14,28 +12,13 @@ from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.admin.topic_guard import TopicGuard
 from quorumlog.broker.admin.topics import TopicAdmin
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.leader_relay import LeaderRelay, LogCalls
+from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
+from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.broker.quotas.tenants import Tenants
 from quorumlog.protocol._pb.quorumlog_pb2 import DESCRIPTOR
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.runtime.tasks import Tasks
-
-
-class NodeCalls(LogCalls, Protocol):
-    """The calls that the services make to other nodes. A single node makes none."""
-
-    async def call_tables(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
-        """Call ``method`` of the Tables service at ``address``."""
-        ...
-
-    async def call_quotas(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
-        """Call ``method`` of the Quotas service at ``address``."""
-        ...
-
-    async def await_change(self, address: str, request: Any, timeout_s: float) -> None:
-        """Wait until the node at ``address`` has applied a change of the permissions."""
-        ...
 
 
 class Services(MethodTable):
@@ -47,7 +30,7 @@ class Services(MethodTable):
         broker: Broker,
         gate: Gate,
         limits: Limits,
-        calls: NodeCalls,
+        calls: PeerCalls,
         name: str,
         problems: AskProblems | None = None,
         *,
@@ -62,9 +45,7 @@ class Services(MethodTable):
         self._broker = broker
         self.limits = limits
         relay, requests = LeaderRelay(broker, calls), self.requests
-        self.tables = TableService(
-            broker, broker.tables, relay, calls.call_tables, limits, requests
-        )
+        self.tables = TableService(broker, broker.tables, relay, calls.call, limits, requests)
         topics = TopicAdmin(broker, TopicGuard(broker, relay, self.tables.prepare_deletion))
         self.add(TABLES, self.tables)
         self.add(
@@ -98,13 +79,13 @@ class Services(MethodTable):
         )
         self.add(
             permissions_pb2.DESCRIPTOR.services_by_name["Permissions"],
-            PermissionsService(broker, self.gate, calls.await_change, self._release),
+            PermissionsService(broker, self.gate, calls, self._release),
         )
         self.add(
             proglog_pb2.DESCRIPTOR.services_by_name["Log"],
             ProglogService(broker, relay, limits, self.requests),
         )
-        self.add(QUOTAS, QuotasService(broker, self.tenants, calls.call_quotas, self._name))
+        self.add(QUOTAS, QuotasService(broker, self.tenants, calls, self._name))
 
     async def run(self) -> None:
         """Run the tables, and measure stored bytes for quotas, until this is cancelled."""

@@ -1,32 +1,30 @@
-"""The Peer service: the unary calls between nodes. Replication has its own stream."""
+"""The Peer service: the unary calls that a node serves to other nodes.
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Final, Protocol
+The methods here form and join a cluster, identify a node, and pass commands to the leader. They
+only unpack the request for a ``PeerPort``, because a node of a cluster and a node of a replicated
+state machine (``quorumlog.replicated``) handle them differently. The methods that ask a node about
+its state are in ``reports.py``. Replication has its own stream (``streams.py``).
+"""
 
-from quorumlog.api.peers.messages import (
-    introduction_message,
-    led_groups_reply,
-    replacements_reply,
-    replica_states_reply,
-    usage_reply,
-)
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from google.protobuf.message_factory import GetMessageClass
+
 from quorumlog.broker.access.callers import Caller
-from quorumlog.broker.peer_calls import Introduction
-from quorumlog.broker.reports.led_groups import LedGroup
-from quorumlog.broker.reports.replacements import Replacement
-from quorumlog.broker.reports.replica_states import NodeReport
-from quorumlog.broker.reports.usage import Usage
-from quorumlog.broker.status.backlogs import MAX_POSITIONS, Backlog, Position
-from quorumlog.errors import InvalidArgument, OutcomeUnknown
-from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
-from quorumlog.runtime.time_slices import TimeSlices
-from quorumlog.types import RaftGroupId
+from quorumlog.broker.peer_calls import Introduction, introduction_message
+from quorumlog.errors import OutcomeUnknown
+from quorumlog.protocol._pb import peer_pb2
+
+if TYPE_CHECKING:
+    from quorumlog.api.peers.reports import ReportService
 
 PEER: Final = peer_pb2.DESCRIPTOR.services_by_name["Peer"]
 
 
 class PeerPort(Protocol):
-    """Handles the requests of other nodes."""
+    """The part of a node that handles the requests of other nodes. ``peer.proto`` explains the
+    messages, and ``node/joining/`` has the implementation for a cluster."""
 
     def announce(self, hello: peer_pb2.Hello) -> peer_pb2.HelloReply: ...
 
@@ -55,26 +53,25 @@ class PeerPort(Protocol):
         ...
 
     @property
-    def replacements(self) -> Sequence[Replacement]: ...
-
-    def led_groups(self, groups: Sequence[RaftGroupId]) -> Mapping[RaftGroupId, LedGroup]: ...
-
-    async def replica_states(self, groups: Sequence[RaftGroupId]) -> NodeReport: ...
-
-    async def usage(self, topic: RaftGroupId | None) -> Usage: ...
-
-    async def backlogs(self, positions: Sequence[Position]) -> Mapping[Position, Backlog]: ...
-
-    @property
-    def problems(self) -> Callable[[], Awaitable[Sequence[quorumlog_pb2.Problem]]]: ...
-
-    @property
-    def metrics(self) -> Callable[[], Awaitable[bytes]]: ...
+    def reports(self) -> "ReportService | None":
+        """None for a node of a replicated state machine, which has nothing to report."""
+        ...
 
 
 class PeerService:
+    """The handlers of all methods of ``quorumlog.peer.v1.Peer``, each under the method's name."""
+
     def __init__(self, port: PeerPort) -> None:
         self._port = port
+        # Each method that this class does not define asks for a report.
+        for method in PEER.methods:
+            if hasattr(self, method.name):
+                continue
+            if port.reports is None:
+                handler = _empty_report(GetMessageClass(method.output_type))
+            else:
+                handler = getattr(port.reports, method.name)
+            setattr(self, method.name, handler)
 
     async def Announce(self, request: peer_pb2.Hello, caller: Caller) -> peer_pb2.HelloReply:
         return self._port.announce(request)
@@ -116,53 +113,14 @@ class PeerService:
         except TimeoutError:
             raise OutcomeUnknown("the command was not committed in time") from None
 
-    async def Replacements(
-        self, request: peer_pb2.ReplacementsRequest, caller: Caller
-    ) -> peer_pb2.ReplacementsReply:
-        return replacements_reply(self._port.replacements)
-
     async def Identify(
         self, request: peer_pb2.IdentifyRequest, caller: Caller
     ) -> peer_pb2.Introduction:
         return introduction_message(self._port.introduce(request.node_id))
 
-    async def LedGroups(
-        self, request: peer_pb2.LedGroupsRequest, caller: Caller
-    ) -> peer_pb2.LedGroupsReply:
-        groups = [RaftGroupId(group) for group in request.groups]
-        return led_groups_reply(self._port.led_groups(groups))
 
-    async def ReplicaStates(
-        self, request: peer_pb2.ReplicaStatesRequest, caller: Caller
-    ) -> peer_pb2.ReplicaStatesReply:
-        groups = [RaftGroupId(group) for group in request.groups]
-        return replica_states_reply(await self._port.replica_states(groups))
+def _empty_report(reply_type: type) -> Callable[[Any, Caller], Awaitable[Any]]:
+    async def respond(request: Any, caller: Caller) -> Any:
+        return reply_type()
 
-    async def Usage(self, request: peer_pb2.UsageRequest, caller: Caller) -> peer_pb2.UsageReply:
-        return usage_reply(await self._port.usage(RaftGroupId(request.topic) or None))
-
-    async def Problems(
-        self, request: peer_pb2.ProblemsRequest, caller: Caller
-    ) -> peer_pb2.ProblemsReply:
-        problems = await self._port.problems()
-        return peer_pb2.ProblemsReply(problems=[each.SerializeToString() for each in problems])
-
-    async def Metrics(
-        self, request: peer_pb2.MetricsRequest, caller: Caller
-    ) -> peer_pb2.MetricsReply:
-        return peer_pb2.MetricsReply(text=await self._port.metrics())
-
-    async def Backlogs(
-        self, request: peer_pb2.BacklogsRequest, caller: Caller
-    ) -> peer_pb2.BacklogsReply:
-        if len(request.positions) > MAX_POSITIONS:
-            raise InvalidArgument(
-                f"a call must have at most {MAX_POSITIONS} positions, not {len(request.positions)}"
-            )
-        positions = [(RaftGroupId(each.group), each.offset) for each in request.positions]
-        found = await self._port.backlogs(positions)
-        reply, slices = peer_pb2.BacklogsReply(), TimeSlices()
-        for (group, offset), (start, end, age_ms) in found.items():
-            reply.backlogs.add(group=group, offset=offset, start=start, end=end, age_ms=age_ms)
-            await slices.pause_if_due()
-        return reply
+    return respond

@@ -6,13 +6,17 @@ from unittest.mock import AsyncMock
 import pytest
 
 from quorumlog.api.admin_service import AdminService
-from quorumlog.api.peers.messages import replacements_of, replacements_reply
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.metadata.levels import LEVEL_0_2
 from quorumlog.broker.peer_calls import Unreachable
 from quorumlog.broker.reports.led_groups import LedGroup
-from quorumlog.broker.reports.replacements import Replacement, Stage
+from quorumlog.broker.reports.replacements import (
+    Replacement,
+    Stage,
+    replacements_of,
+    replacements_reply,
+)
 from quorumlog.broker.status.gossip_view import INELIGIBLE_TAG
 from quorumlog.errors import InvalidArgument, NotFound, ProtocolError, UnsafeChange
 from quorumlog.ports import MemberState
@@ -294,7 +298,11 @@ async def test_status_has_the_replacement_of_a_failed_node(
 ) -> None:
     await cluster.propose(set_cluster={"replace_failed_after_s": 60})
     found = [Replacement(NodeId("c"), Stage.REFUSED, 70.0, 0.0, 2, "no spare")]
-    cluster.nodes["a"].replacements = AsyncMock(return_value=found)
+    cluster.intercept(
+        "b",
+        "/quorumlog.peer.v1.Peer/Replacements",
+        AsyncMock(return_value=replacements_reply(found)),
+    )
     status = await service.Status(pb.ClusterStatusRequest(), caller)
     nodes = {node.id: node for node in status.nodes}
     assert nodes["c"].replacement == pb.Replacement(

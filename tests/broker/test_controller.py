@@ -2,7 +2,6 @@
 
 import asyncio
 import random
-from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import cast
 
@@ -10,16 +9,13 @@ import pytest
 
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.controller import Controller
-from quorumlog.broker.peer_calls import Introduction
-from quorumlog.broker.reports.led_groups import LedGroup
-from quorumlog.broker.reports.replacements import Replacement
-from quorumlog.broker.reports.replica_states import NodeReport
+from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.errors import InvariantViolation
 from quorumlog.log.config import LogConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
+from quorumlog.types import METADATA_GROUP, NodeId
 from sim.clock import SimClock
 from sim.disk import SimDisk
 from sim.executor import ExecutorSpeed, SimExecutor
@@ -29,30 +25,18 @@ from sim.membership import StaticMembership, member
 from sim.process import Process
 
 
-class NoPeers:
+class NoPeers(PeerCalls):
     def send(self, *message: object) -> None: ...
 
     def on_message(self, handler: object) -> None: ...
 
-    async def propose(self, peer: NodeId, command: bytes) -> bytes:
+    def address_of(self, node: NodeId) -> None:
+        return None
+
+    async def unary(self, *call: object) -> bytes:
         raise AssertionError("a single node asks nobody")
 
-    async def require_level(self, peer: NodeId, level: tuple[int, int], is_trial: bool) -> None:
-        raise AssertionError("a single node asks nobody")
-
-    async def replacements(self, peer: NodeId) -> list[Replacement]:
-        raise AssertionError("a single node asks nobody")
-
-    async def led_groups(
-        self, peer: NodeId, groups: Sequence[RaftGroupId]
-    ) -> dict[RaftGroupId, LedGroup]:
-        raise AssertionError("a single node asks nobody")
-
-    async def replica_states(self, peer: NodeId, groups: Sequence[RaftGroupId]) -> NodeReport:
-        raise AssertionError("a single node asks nobody")
-
-    async def identify(self, address: str, caller: NodeId | None = None) -> Introduction:
-        raise AssertionError("a single node asks nobody")
+    propose = unary
 
 
 def test_a_bug_in_a_task_of_the_controller_is_reported_and_not_retried() -> None:

@@ -1,12 +1,12 @@
 """Requests to all nodes for the groups that they lead."""
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from types import SimpleNamespace
 from typing import cast
 
 from quorumlog.broker.peer_calls import PeerCalls
-from quorumlog.broker.reports.led_groups import LedGroup
+from quorumlog.broker.reports.led_groups import LedGroup, led_groups_reply
 from quorumlog.broker.status.survey import ELECTION_WAIT_S, MAX_GROUPS, GroupSurvey
 from quorumlog.errors import Unavailable
 from quorumlog.replication.core.members import Members
@@ -18,21 +18,25 @@ A, B, C = NodeId("a"), NodeId("b"), NodeId("c")
 ONE, TWO, THREE = RaftGroupId(1), RaftGroupId(2), RaftGroupId(3)
 
 
-class Others:
+class Others(PeerCalls):
     """The answers of the other nodes. A node without an entry does not answer."""
 
     def __init__(self, **led: dict[RaftGroupId, LedGroup]) -> None:
         self.led = led
         self.asked: list[tuple[NodeId, int]] = []
 
-    async def led_groups(
-        self, peer: NodeId, groups: Sequence[RaftGroupId]
-    ) -> Mapping[RaftGroupId, LedGroup]:
-        self.asked.append((peer, len(groups)))
+    propose = None
+
+    def address_of(self, node):
+        return node
+
+    async def unary(self, peer, method, request, timeout_s):
+        self.asked.append((peer, len(request.groups)))
         await asyncio.sleep(0.01)
         if peer not in self.led:
             raise Unavailable(f"{peer} is not there")
-        return {group: self.led[peer][group] for group in groups if group in self.led[peer]}
+        led = self.led[peer]
+        return led_groups_reply({group: led[group] for group in request.groups if group in led})
 
 
 def survey_of(
@@ -41,7 +45,7 @@ def survey_of(
     election_timeout_s: float = 0.3,
 ) -> GroupSurvey:
     host = SimpleNamespace(replicas=dict(replicas or {}), election_timeout_s=election_timeout_s)
-    return GroupSurvey(node_id=A, host=cast(GroupHost, host), calls=cast(PeerCalls, others))
+    return GroupSurvey(node_id=A, host=cast(GroupHost, host), calls=others)
 
 
 def leading(members: Members, silent: set[NodeId], serving: bool = True) -> object:

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.client.admin import problems as of_cluster
 from quorumlog.errors import Unavailable
 from quorumlog.node.metrics import conditions, problems
@@ -160,7 +161,22 @@ async def test_the_tokens_that_need_an_operator(tokens, expiring):
         assert samples[f.TOKEN_EXPIRY] == {(): tokens[0][2]}
 
 
-def watch_of(part, ask_peer=None, read_node=lambda samples: None):
+class NodesThatAreDown(PeerCalls):
+    propose = None
+
+    def __init__(self, asked, delay_s=0):
+        self._asked, self._delay_s = asked, delay_s
+
+    def address_of(self, node):
+        return node
+
+    async def unary(self, address, method, request, timeout_s):
+        self._asked.append(address)
+        await asyncio.sleep(self._delay_s)
+        raise Unavailable("it is down")
+
+
+def watch_of(part, calls=None, read_node=lambda samples: None):
     return ProblemWatch(
         node_id="id",
         name="a",
@@ -168,7 +184,7 @@ def watch_of(part, ask_peer=None, read_node=lambda samples: None):
         scraper=Scraper({"groups": part}),
         read_node=read_node,
         refusal=str,
-        ask_peer=ask_peer,
+        calls=calls,
     )
 
 
@@ -179,16 +195,12 @@ async def test_callers_that_poll_share_the_work_and_take_a_twentieth_of_the_time
     async def part(samples, slices):
         collections.append(await asyncio.sleep(0.5))
 
-    async def ask_peer(node):
-        asked.append(node)
-        raise Unavailable("it is down")
-
-    watch = watch_of(part, ask_peer)
+    watch = watch_of(part, NodesThatAreDown(asked))
     for _ in range(1000):
         assert await watch.of_nodes(["id", "b"]) == {"id": []}
         await asyncio.sleep(0.1)
     assert 8 <= len(collections) <= 10
-    assert len(asked) <= 110
+    assert 0 < len(asked) <= 110
 
 
 @simulated
@@ -225,7 +237,7 @@ async def test_a_node_keeps_its_history_without_scrapes_and_callers():
 
 @simulated
 async def test_a_failure_of_the_watch_is_a_problem_and_a_stop_sends_callers_elsewhere():
-    watch = watch_of(lambda *_: asyncio.sleep(0), lambda node: asyncio.sleep(1), lambda _: 1 / 0)
+    watch = watch_of(lambda *_: asyncio.sleep(0), NodesThatAreDown([], 1), lambda _: 1 / 0)
     assert [each.message for each in await watch.here()] == ["a cannot find its problems"]
     asking = asyncio.create_task(watch.of_nodes(["b"]))
     await asyncio.sleep(0.1)

@@ -3,37 +3,29 @@
 import asyncio
 import errno
 import random
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from google.protobuf.message_factory import GetMessageClass
-
-from quorumlog.api.peers.messages import introduction_of, led_groups_of, node_report_of, usage_of
+from quorumlog.api.peers.reports import ReportService
 from quorumlog.api.peers.service import PEER, PeerService
-from quorumlog.api.quotas_service import QUOTAS
 from quorumlog.api.services import Services
-from quorumlog.api.table_service import TABLES
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.levels import NEWEST
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.peer_calls import Introduction
+from quorumlog.broker.peer_calls import Introduction, PeerCalls
 from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
 from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
-from quorumlog.broker.reports.led_groups import LedGroup
-from quorumlog.broker.reports.replacements import Replacement
-from quorumlog.broker.reports.replica_states import NodeReport
-from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.errors import NotLeader, OutcomeUnknown, QuorumlogError, StorageError, Unavailable
 from quorumlog.log.config import LogConfig
 from quorumlog.node.core import CoreConfig, Executors, NodeCore, Resources
-from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.releases import Level
 from quorumlog.replication import saved_state
 from quorumlog.replication.config import ReplicationConfig
@@ -56,8 +48,6 @@ from sim.rpc import REFUSED, RpcFabric, RpcServer
 from sim.trace import Trace
 
 DATA_DIRECTORY = "data/groups"
-
-_LOG = quorumlog_pb2.DESCRIPTOR.services_by_name["Log"]
 
 _STOP_LIMIT_S = 10.0
 _SLOW_STOP_LIMIT_S = 300.0
@@ -99,12 +89,10 @@ class World:
 class _PeerPort:
     """The part of the Peer service that a cluster needs after it was formed."""
 
-    def __init__(self, controller: Controller, introduction: Introduction) -> None:
+    def __init__(self, controller: Controller, host: GroupHost, introduction: Introduction) -> None:
         self._controller = controller
         self._introduction = introduction
-        self.led_groups = controller.survey.here
-        self.replica_states = controller.survey.states_here
-        self.usage = controller.usage.here
+        self.reports = ReportService(controller, host)
 
     async def propose(self, command: bytes) -> bytes:
         return (await self._controller.propose_here(command)).SerializeToString()
@@ -114,7 +102,7 @@ class _PeerPort:
         return replace(self._introduction, unreachable=found)
 
 
-class SimPeerCalls:
+class SimPeerCalls(PeerCalls):
     """Requests between nodes over simulated connections."""
 
     def __init__(self, fabric: RpcFabric, process: Process, roster: Roster) -> None:
@@ -123,7 +111,10 @@ class SimPeerCalls:
 
     async def propose(self, peer: NodeId, command: bytes) -> bytes:
         request = peer_pb2.ProposeRequest(command=command)
-        connection = self._connector.connect(self._address_of(peer))
+        address = self.address_of(peer)
+        if address is None:
+            raise NotLeader("the leader's address is not known yet")
+        connection = self._connector.connect(address)
         try:
             reply = await connection.unary(
                 "/quorumlog.peer.v1.Peer/Propose", request, peer_pb2.ProposeReply, 12.0
@@ -134,74 +125,13 @@ class SimPeerCalls:
             raise OutcomeUnknown(str(error)) from error  # as `GrpcPeerCalls.propose`
         return bytes(reply.result)
 
-    async def require_level(self, peer: NodeId, level: tuple[int, int], is_trial: bool) -> None:
-        raise AssertionError("a simulated cluster is formed at the newest feature level")
+    async def unary(self, address: str, method: Any, request: Any, timeout_s: float) -> Any:
+        connection = self._connector.connect(address)
+        return await connection.unary(method.path, request, method.response_type, timeout_s)
 
-    async def replacements(self, peer: NodeId) -> Sequence[Replacement]:
-        """Return nothing, because no simulated client asks for the state of the cluster."""
-        return ()
-
-    async def led_groups(
-        self, peer: NodeId, groups: Sequence[RaftGroupId]
-    ) -> Mapping[RaftGroupId, LedGroup]:
-        reply = await self._connector.connect(self._address_of(peer)).unary(
-            "/quorumlog.peer.v1.Peer/LedGroups",
-            peer_pb2.LedGroupsRequest(groups=groups),
-            peer_pb2.LedGroupsReply,
-            1.0,
-        )
-        return led_groups_of(reply)
-
-    async def replica_states(self, peer: NodeId, groups: Sequence[RaftGroupId]) -> NodeReport:
-        reply = await self._connector.connect(self._address_of(peer)).unary(
-            "/quorumlog.peer.v1.Peer/ReplicaStates",
-            peer_pb2.ReplicaStatesRequest(groups=groups),
-            peer_pb2.ReplicaStatesReply,
-            2.0,
-        )
-        return node_report_of(peer, reply)
-
-    async def usage(self, peer: NodeId, topic: RaftGroupId | None) -> Usage:
-        request = peer_pb2.UsageRequest(topic=topic)
-        reply = await self._connector.connect(self._address_of(peer)).unary(
-            "/quorumlog.peer.v1.Peer/Usage", request, peer_pb2.UsageReply, 2.0
-        )
-        return usage_of(reply)
-
-    async def identify(self, address: str, caller: NodeId | None = None) -> Introduction:
-        found = await self._connector.connect(address).unary(
-            "/quorumlog.peer.v1.Peer/Identify",
-            peer_pb2.IdentifyRequest(node_id=caller or ""),
-            peer_pb2.Introduction,
-            1.0,
-        )
-        return introduction_of(found)
-
-    async def call_log(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
-        return await self._call_service(_LOG, address, method, request, timeout_s)
-
-    async def await_change(self, address: str, request: Any, timeout_s: float) -> None:
-        raise SimulationError("no client changes the permissions")
-
-    async def call_tables(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
-        return await self._call_service(TABLES, address, method, request, timeout_s)
-
-    async def call_quotas(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
-        return await self._call_service(QUOTAS, address, method, request, timeout_s)
-
-    async def _call_service(
-        self, service: Any, address: str, method: str, request: Any, timeout_s: float
-    ) -> Any:
-        response = GetMessageClass(service.methods_by_name[method].output_type)
-        path = f"/{service.full_name}/{method}"
-        return await self._connector.connect(address).unary(path, request, response, timeout_s)
-
-    def _address_of(self, peer: NodeId) -> str:
-        known = (each.tags for each in self._roster.members)
-        address = next((tags["rpc"] for tags in known if tags["id"] == peer), None)
-        if address is None:
-            raise NotLeader("the leader's address is not known yet")
-        return address
+    def address_of(self, node: NodeId) -> str | None:
+        known = (member.tags for member in self._roster.members)
+        return next((tags["rpc"] for tags in known if tags["id"] == node), None)
 
 
 def _watch_removals(host: GroupHost, on_left: Callable[[RaftGroupId], None]) -> None:
@@ -449,7 +379,7 @@ class SimNode:
         )
         self.world.loop.spawn(process, services.run(), "tables")
         introduction = Introduction(self.node_id, self.world.cluster_id, self.address)
-        port: Any = _PeerPort(controller, introduction)
+        port: Any = _PeerPort(controller, self.host, introduction)
         services.add(PEER, PeerService(port))
         self.world.fabric.listen(self.address, RpcServer(process, services))
         self._serving = process

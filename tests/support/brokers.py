@@ -5,15 +5,17 @@ import random
 from collections import defaultdict, deque
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from types import SimpleNamespace
 
-from quorumlog.api.peers.messages import usage_of, usage_reply
+from quorumlog.api.peers.reports import ReportService
+from quorumlog.api.peers.service import PEER, PeerService
 from quorumlog.api.services import Services
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.levels import NEWEST
-from quorumlog.broker.peer_calls import Introduction
+from quorumlog.broker.peer_calls import Introduction, PeerCalls
 from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
 from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
 from quorumlog.broker.tiering.storage import TieringConfig
@@ -21,7 +23,6 @@ from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.log.config import LogConfig
 from quorumlog.node.core import CoreConfig, Executors, NodeCore, Resources
 from quorumlog.ports import Member, MemberState
-from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.group_list import GroupList
@@ -236,7 +237,7 @@ class _Lost(Exception):
     """Has the error of a connection."""
 
 
-class _Node:
+class _Node(PeerCalls):
     """A broker. It is also the clock, executor, transport, membership and calls of that broker."""
 
     def __init__(self, cluster, name, on_failure, disk=None):
@@ -272,6 +273,8 @@ class _Node:
         )
         self.host, self.controller, self.broker = core.host, core.controller, core.broker
         self.services = Services(self.broker, Gate(), Limits(), self, name, release="1.0")
+        reports = ReportService(self.controller, self.host)
+        self.services.add(PEER, PeerService(SimpleNamespace(reports=reports)))
 
     async def close(self):
         self.receive = lambda *message: None
@@ -315,38 +318,24 @@ class _Node:
     async def propose(self, peer, command):
         return (await self._peer(peer).controller.propose_here(command)).SerializeToString()
 
-    async def replacements(self, peer):
-        return self._peer(peer).controller.replacements_here
-
-    async def led_groups(self, peer, groups):
-        return self._peer(peer).controller.survey.here(groups)
-
-    async def replica_states(self, peer, groups):
-        return await self._peer(peer).controller.survey.states_here(groups)
-
-    async def usage(self, peer, topic):
-        return usage_of(usage_reply(await self._peer(peer).controller.usage.here(topic)))
+    def address_of(self, node):
+        return f"{node}:7400"
 
     async def identify(self, address, caller=None):
         return Introduction(self._peer(address).name, self._cluster.cluster_id, address)
 
-    async def call_log(self, address, method, request, timeout_s):
-        self._cluster.forwarded.append((address, method))
-        served = self._peer(address).services.methods[f"/quorumlog.v1.Log/{method}"]
+    async def unary(self, address, method, request, timeout_s):
+        service, _, name = method.path.rpartition("/")
+        if service == "/quorumlog.v1.Log":
+            self._cluster.forwarded.append((address, name))
+        served = self._peer(address).services.methods[method.path]
         try:
             encoded = await served.unary(request.SerializeToString(), LOCAL_CALLER)
         except QuorumlogError as error:
             raise as_received(error) from error
         except _Lost as lost:
             raise lost.args[0] from None
-        return getattr(quorumlog_pb2, f"{method}Response").FromString(encoded)
-
-    async def call_quotas(self, address, method, request, timeout_s):
-        served = self._peer(address).services.methods[f"/quorumlog.quotas.v1.Quotas/{method}"]
-        return await served.handler(request, LOCAL_CALLER)
-
-    call_tables = await_change = None
-    """Tables and permissions are tested on whole nodes."""
+        return method.response_type.FromString(encoded)
 
 
 async def _until(condition):

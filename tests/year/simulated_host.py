@@ -15,8 +15,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from quorumlog.api.peers.calls import GrpcPeerCalls
-from quorumlog.api.peers.messages import introduction_of
 from quorumlog.api.peers.streams import GrpcPeers
+from quorumlog.broker.peer_calls import introduction_of
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.errors import NodeRemoved, NotLeader, OutcomeUnknown, Unavailable
 from quorumlog.kafka import listener
@@ -294,21 +294,9 @@ class _PeerCalls(GrpcPeerCalls):
         request = peer_pb2.IdentifyRequest(node_id=caller or "")
         return introduction_of(await self.call(address, "Identify", request, _CALL_S))
 
-    async def _call(self, call: Any, address: str, request: Any, timeout_s: float) -> Any:
-        return await call(request, timeout_s)
-
-    def _channel(self, address: str) -> Any:
-        def unary_unary(
-            path: str, request_serializer: Any, response_deserializer: Any, **unused: object
-        ) -> Any:
-            response = SimpleNamespace(FromString=response_deserializer)
-            return lambda request, timeout_s: self._connector.connect(address).unary(
-                path, request, response, timeout_s
-            )
-
-        return SimpleNamespace(
-            unary_unary=unary_unary, unary_stream=unary_unary, stream_stream=unary_unary
-        )
+    async def unary(self, address: str, method: Any, request: Any, timeout_s: float) -> Any:
+        connection = self._connector.connect(address)
+        return await connection.unary(method.path, request, method.response_type, timeout_s)
 
 
 class _Gossip(SimGossipMembership):

@@ -21,7 +21,7 @@ from quorumlog.broker.metadata.proposer import MetadataProposer
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.producers import ProducerMemory
-from quorumlog.broker.peer_calls import PeerCalls, Unreachable
+from quorumlog.broker.peer_calls import QUICK_TIMEOUT_S, PeerCalls, Unreachable
 from quorumlog.broker.reconcilers.buckets.holders import Holders
 from quorumlog.broker.reconcilers.buckets.identity import BucketIdentity
 from quorumlog.broker.reconcilers.buckets.uploads import UploadReconciler
@@ -47,7 +47,7 @@ from quorumlog.broker.reconcilers.placement.move_room import MoveRoom
 from quorumlog.broker.reconcilers.placement.reassignment import ReassignmentReconciler
 from quorumlog.broker.reconcilers.purge import PurgeReconciler
 from quorumlog.broker.reconcilers.rates import RateMeter
-from quorumlog.broker.reports.replacements import Replacement
+from quorumlog.broker.reports.replacements import Replacement, replacements_of
 from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.status.gossip_view import GossipView
 from quorumlog.broker.status.survey import GroupSurvey
@@ -58,6 +58,7 @@ from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig
 from quorumlog.errors import InvariantViolation, ProtocolError, QuorumlogError, Unavailable
 from quorumlog.log.log import LogConfig
 from quorumlog.ports import Clock, Executor, Membership, MemberState
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.releases import Level
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.core.members import Members
@@ -745,7 +746,9 @@ class Controller:
         if leader == self.node_id:
             return self.replacements_here
         try:
-            return await self._calls.replacements(leader)
+            request = peer_pb2.ReplacementsRequest()
+            reply = await self._calls.ask_node("Replacements", request, leader, QUICK_TIMEOUT_S)
+            return replacements_of(reply)
         except QuorumlogError as error:
             _log.debug("replacements_not_known", leader=leader, error=str(error))
             return ()

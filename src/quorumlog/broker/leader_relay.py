@@ -9,10 +9,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from itertools import cycle
-from typing import Any, Final, Protocol, TypeVar
+from typing import Final, TypeVar
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.broker.values import At, Earliest, Fetch, Latest, ProduceAck, Start
 from quorumlog.errors import (
     LogFenced,
@@ -48,15 +49,6 @@ numbers."""
 T = TypeVar("T")
 
 
-class LogCalls(Protocol):
-    async def call_log(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
-        """Call ``method`` of ``quorumlog.v1.Log`` at ``address``; raises typed errors.
-
-        After Unavailable and OutcomeUnknown, the request may have succeeded.
-        """
-        ...
-
-
 @dataclass(slots=True)
 class _Producer:
     """A producer id of this node. It has one request at a time."""
@@ -68,7 +60,7 @@ class _Producer:
 class LeaderRelay:
     """Forwards requests to leaders, and retries for :data:`RETRY_BUDGET_S`."""
 
-    def __init__(self, broker: Broker, calls: LogCalls) -> None:
+    def __init__(self, broker: Broker, calls: PeerCalls) -> None:
         self._broker = broker
         self._calls = calls
         self._free: list[_Producer] = []
@@ -121,7 +113,7 @@ class LeaderRelay:
         )
 
         async def remotely(address: str, limit_s: float) -> Fetch:
-            found = await self._calls.call_log(address, "Fetch", request, limit_s)
+            found = await self._calls.call(address, "Fetch", request, limit_s)
             data = filtered_response(found.batches, found.is_filtered, wanted)
             return Fetch(data, found.next_offset, found.log_start_offset, found.high_watermark)
 
@@ -146,7 +138,7 @@ class LeaderRelay:
             return (await self._broker.find_offset(topic, partition, start, topic_id)).offset
 
         async def remotely(address: str, limit_s: float) -> int:
-            found = await self._calls.call_log(address, "ListOffsets", request, limit_s)
+            found = await self._calls.call(address, "ListOffsets", request, limit_s)
             return int(found.offset)
 
         return await self.at_leader(topic, partition, locally, remotely, topic_id)
@@ -164,7 +156,7 @@ class LeaderRelay:
                 batch=_batch_message(draft, fencing_token),
                 topic_id=topic_id,
             )
-            answer = await self._calls.call_log(address, "Produce", request, limit_s)
+            answer = await self._calls.call(address, "Produce", request, limit_s)
             return ProduceAck(answer.base_offset, answer.timestamp_ms)
 
         return await self.at_leader(topic, partition, locally, remotely, topic_id, doubt=Doubt())

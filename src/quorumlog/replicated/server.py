@@ -1,6 +1,6 @@
 """The gRPC server of a node of a group, and how it handles the requests of other nodes."""
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 
 import grpc
@@ -11,17 +11,12 @@ from quorumlog.api.serving.grpc_handlers import GrpcHandlers
 from quorumlog.api.serving.methods import MethodTable
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.reconcilers.members.reachability import Reachability
-from quorumlog.broker.reports.led_groups import LedGroup
-from quorumlog.broker.reports.replacements import Replacement
-from quorumlog.broker.reports.replica_states import NodeReport
-from quorumlog.broker.reports.usage import Usage
-from quorumlog.broker.status.backlogs import Backlog, Position
 from quorumlog.errors import IdentityError, Unavailable, WrongCluster
 from quorumlog.net.channels import Endpoint
 from quorumlog.node.joining.bootstrap import Bootstrap
-from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replicated.config import name_of
-from quorumlog.types import NodeId, RaftGroupId
+from quorumlog.types import NodeId
 
 
 class GroupPeerPort:
@@ -48,29 +43,8 @@ class GroupPeerPort:
         self.bootstrap_abort = bootstrap.abort
         self.bootstrap_status = bootstrap.status
 
-    replacements: Sequence[Replacement] = ()
-    """Always empty: a group has no partitions to move."""
-
-    def led_groups(self, groups: Sequence[RaftGroupId]) -> Mapping[RaftGroupId, LedGroup]:
-        """Return nothing: only a cluster places replicas."""
-        return {}
-
-    async def replica_states(self, groups: Sequence[RaftGroupId]) -> NodeReport:
-        """Return nothing: only a cluster reports the state of replicas."""
-        return NodeReport()
-
-    async def usage(self, topic: RaftGroupId | None) -> Usage:
-        return Usage()
-
-    async def problems(self) -> Sequence[quorumlog_pb2.Problem]:
-        return ()
-
-    async def metrics(self) -> bytes:
-        return b""
-
-    async def backlogs(self, positions: Sequence[Position]) -> Mapping[Position, Backlog]:
-        """Return nothing: only a cluster has partitions."""
-        return {}
+    reports = None
+    """Only a cluster has partitions, and so only its nodes report on them."""
 
     async def require_level(self, request: peer_pb2.RequireLevelRequest) -> None:
         raise WrongCluster("this is a node of a replicated state machine, not of a cluster")

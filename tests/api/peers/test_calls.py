@@ -2,17 +2,20 @@
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 from typing import Any, cast
 
 import grpc
 import pytest
 
 from quorumlog.api.peers.calls import GrpcPeerCalls
+from quorumlog.api.peers.reports import ReportService
 from quorumlog.api.peers.service import PeerPort, PeerService
 from quorumlog.api.serving.grpc_handlers import abort
 from quorumlog.broker.peer_calls import Introduction
-from quorumlog.broker.reports.led_groups import LedGroup
+from quorumlog.broker.reports.led_groups import LedGroup, led_groups_of
 from quorumlog.errors import (
+    InvariantViolation,
     NotLeader,
     OutcomeUnknown,
     ProtocolError,
@@ -114,20 +117,26 @@ async def test_led_groups_are_returned_as_their_leader_knows_them() -> None:
         RaftGroupId(1 << 40): LedGroup(9, (NodeId("a"),), (NodeId("b"),), frozenset({NodeId("c")})),
     }
 
-    class Port:
-        def led_groups(self, groups: Sequence[RaftGroupId]) -> Mapping[RaftGroupId, LedGroup]:
-            return {group: led[group] for group in groups if group in led}
+    def here(groups: Sequence[RaftGroupId]) -> Mapping[RaftGroupId, LedGroup]:
+        return {group: led[group] for group in groups if group in led}
 
+    controller: Any = SimpleNamespace(survey=SimpleNamespace(here=here))
+    reports = ReportService(controller, cast(Any, None))
     server = grpc.aio.server()
     port = server.add_insecure_port("127.0.0.1:0")
-    service = PeerService(cast(PeerPort, Port()))
+    service = PeerService(cast(PeerPort, SimpleNamespace(reports=reports)))
     peer_pb2_grpc.add_PeerServicer_to_server(service, server)
     await server.start()
     calls = GrpcPeerCalls(lambda node: f"127.0.0.1:{port}" if node == LEADER else None)
-    assert await calls.led_groups(LEADER, [*led, RaftGroupId(5)]) == led
-    assert await calls.led_groups(LEADER, []) == {}
-    with pytest.raises(Unavailable):
-        await calls.led_groups(NodeId("unknown"), [RaftGroupId(0)])
+    request = peer_pb2.LedGroupsRequest(groups=[*led, 5])
+    assert led_groups_of(await calls.ask_node("LedGroups", request, LEADER)) == led
+    failures: dict[NodeId, QuorumlogError] = {}
+    nodes = [NodeId("unknown"), LEADER]
+    replies = await calls.ask_nodes("LedGroups", request, nodes, 60, failures.__setitem__)
+    assert {node: led_groups_of(reply) for node, reply in replies.items()} == {LEADER: led}
+    assert {node: type(error) for node, error in failures.items()} == {"unknown": Unavailable}
+    with pytest.raises(InvariantViolation, match="no method Usage that takes LedGroupsRequest"):
+        await calls.ask_node("Usage", request, LEADER)
     await calls.close()
     await stop_server(server)
 
@@ -135,7 +144,7 @@ async def test_led_groups_are_returned_as_their_leader_knows_them() -> None:
 async def test_an_older_node_refuses_an_unknown_call_with_protocol_error() -> None:
     async with calls_to(Leader()) as calls:
         with pytest.raises(QuorumlogError):
-            await calls.led_groups(LEADER, [RaftGroupId(1)])
+            await calls.ask_node("LedGroups", peer_pb2.LedGroupsRequest(groups=[1]), LEADER)
 
 
 async def test_identify_returns_the_node_at_an_address() -> None:

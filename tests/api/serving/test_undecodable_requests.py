@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -50,7 +51,7 @@ async def served(
     """gRPC itself logs nothing about these requests."""
     server = grpc.aio.server()
     services = cluster.services
-    services.add(PEER, PeerService(object()))
+    services.add(PEER, PeerService(SimpleNamespace(reports=None)))
     services.add(HEALTH, HealthService())
     server.add_generic_rpc_handlers([GrpcHandlers(services)])
     port = server.add_insecure_port("127.0.0.1:0")

@@ -5,7 +5,6 @@ from typing import cast
 
 import pytest
 
-from quorumlog.api.peers.messages import node_report_of, replica_states_reply
 from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.broker.reports.replica_states import (
     IN_SYNC_S,
@@ -15,6 +14,8 @@ from quorumlog.broker.reports.replica_states import (
     ReplicaState,
     ReplicaStates,
     ReplicaView,
+    node_report_of,
+    replica_states_reply,
     seen_by_leader,
 )
 from quorumlog.broker.status.survey import GroupSurvey

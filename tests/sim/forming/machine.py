@@ -16,7 +16,6 @@ import grpc
 from quorumlog.api.peers.service import PEER, PeerService
 from quorumlog.api.peers.streams import GrpcPeers
 from quorumlog.api.serving.methods import MethodTable
-from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.errors import IdentityError, LogLocked, QuorumlogError, Unavailable, WrongCluster
 from quorumlog.node.identity import Identity, Seat
 from quorumlog.node.joining.announcement import announce
@@ -330,7 +329,7 @@ class Machine:
 class Port:
     """A ``PeerPort`` with the real responses, except those that need the metadata."""
 
-    replacements: Sequence[Replacement] = ()
+    reports = None
 
     def __init__(self, machine: Machine, peers: GrpcPeers, bootstrap: Bootstrap) -> None:
         self._machine = machine

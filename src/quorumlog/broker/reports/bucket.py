@@ -3,8 +3,10 @@
 from collections.abc import Collection, Mapping
 from dataclasses import field
 from enum import StrEnum
+from typing import Final
 
 from quorumlog._dataclasses import dataclass
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.types import NodeId, RaftGroupId
 
 
@@ -49,3 +51,43 @@ class BucketReport:
 def process_of(node: NodeId, token: str) -> str:
     """Names one run of a node."""
     return f"{node} {token}"
+
+
+MAX_REASON_CHARACTERS: Final = 500
+"""The limit for the text of an error in any report, so that the size of reports has a limit."""
+
+_FAULTS: Final = {fault.value: fault for fault in BucketFault}
+
+
+def bucket_message(report: BucketReport) -> peer_pb2.BucketReport:
+    return peer_pb2.BucketReport(
+        token=report.token,
+        fault=report.fault or "",
+        reason=report.reason,
+        is_announced=report.is_announced,
+        is_confirmed=report.is_confirmed,
+        keys=report.keys,
+        kept={int(group): version for group, version in report.kept.items()},
+        known_groups=report.known_groups,
+        newest_objects=report.newest_objects,
+        found_processes=report.found_processes,
+    )
+
+
+def bucket_report_of(message: peer_pb2.BucketReport) -> BucketReport:
+    fault = None
+    if message.fault:
+        # A fault that a later release has added is a fault too.
+        fault = _FAULTS.get(message.fault, BucketFault.OTHER_BUCKET)
+    return BucketReport(
+        token=message.token,
+        fault=fault,
+        reason=message.reason[:MAX_REASON_CHARACTERS],
+        is_announced=message.is_announced,
+        is_confirmed=message.is_confirmed,
+        keys=dict(message.keys),
+        kept={RaftGroupId(group): version for group, version in message.kept.items()},
+        known_groups=[RaftGroupId(group) for group in message.known_groups],
+        newest_objects=dict(message.newest_objects),
+        found_processes=dict(message.found_processes),
+    )

@@ -7,6 +7,7 @@ knows its voters during a change, and whether a node is up while its replica is 
 from collections.abc import Mapping
 
 from quorumlog._dataclasses import dataclass
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.types import NodeId, RaftGroupId
 
 
@@ -26,3 +27,32 @@ class LedGroup:
 LedGroups = Mapping[RaftGroupId, LedGroup | None]
 """None: the group has no leader, according to all nodes that are up. A group that is missing is
 unknown, because a node did not answer."""
+
+
+def led_groups_reply(led: Mapping[RaftGroupId, LedGroup]) -> peer_pb2.LedGroupsReply:
+    """Encode for another node."""
+    return peer_pb2.LedGroupsReply(
+        groups=[
+            peer_pb2.LedGroupsReply.Group(
+                group=group,
+                term=seen.term,
+                voters=seen.voters,
+                outgoing=seen.outgoing,
+                silent=sorted(seen.silent),
+            )
+            for group, seen in led.items()
+        ]
+    )
+
+
+def led_groups_of(reply: peer_pb2.LedGroupsReply) -> dict[RaftGroupId, LedGroup]:
+    """Decode from another node."""
+    return {
+        RaftGroupId(entry.group): LedGroup(
+            entry.term,
+            tuple(NodeId(node) for node in entry.voters),
+            tuple(NodeId(node) for node in entry.outgoing),
+            frozenset(NodeId(node) for node in entry.silent),
+        )
+        for entry in reply.groups
+    }

@@ -1,8 +1,11 @@
 """The progress of replacing failed nodes."""
 
+from collections.abc import Iterable
 from enum import StrEnum
 
 from quorumlog._dataclasses import dataclass
+from quorumlog.errors import ProtocolError
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.types import NodeId
 
 
@@ -36,3 +39,38 @@ class Replacement:
     remaining_s: float = 0.0
     partitions: int = 0
     reason: str = ""
+
+
+def replacements_reply(replacements: Iterable[Replacement]) -> peer_pb2.ReplacementsReply:
+    """Encode for another node."""
+    return peer_pb2.ReplacementsReply(
+        replacements=[
+            peer_pb2.ReplacementsReply.Replacement(
+                node=entry.node,
+                stage=entry.stage,
+                silent_s=entry.silent_s,
+                remaining_s=entry.remaining_s,
+                partitions=entry.partitions,
+                reason=entry.reason,
+            )
+            for entry in replacements
+        ]
+    )
+
+
+def replacements_of(reply: peer_pb2.ReplacementsReply) -> tuple[Replacement, ...]:
+    """Decode from another node. Raises ProtocolError if a stage is unknown to this release."""
+    try:
+        return tuple(
+            Replacement(
+                NodeId(entry.node),
+                Stage(entry.stage),
+                entry.silent_s,
+                entry.remaining_s,
+                entry.partitions,
+                entry.reason,
+            )
+            for entry in reply.replacements
+        )
+    except ValueError as error:
+        raise ProtocolError(f"a replacement that this release does not know: {error}") from error

@@ -14,6 +14,8 @@ from enum import StrEnum
 from typing import Final
 
 from quorumlog._dataclasses import dataclass
+from quorumlog.broker.reports.bucket import MAX_REASON_CHARACTERS
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.replica import Replica
 from quorumlog.types import NodeId, RaftGroupId
 
@@ -180,3 +182,61 @@ def _follower(replica: Replica, node: NodeId) -> ReplicaView:
     if not (is_answering or progress.match_index):
         return ReplicaView(node, state)  # it has not answered since the election: lag unknown
     return ReplicaView(node, state, *replica.log.size_from(progress.match_index + 1))
+
+
+def replica_states_reply(report: NodeReport) -> peer_pb2.ReplicaStatesReply:
+    """Encode for another node."""
+    return peer_pb2.ReplicaStatesReply(
+        led=[
+            peer_pb2.ReplicaStatesReply.Led(
+                groups=led.groups,
+                terms=led.terms,
+                voters=led.view.voters,
+                outgoing=led.view.outgoing,
+                replicas=[
+                    peer_pb2.ReplicaStatesReply.Replica(
+                        node=entry.node,
+                        state=entry.state,
+                        lag_records=entry.lag_records,
+                        lag_bytes=entry.lag_bytes,
+                    )
+                    for entry in led.view.replicas
+                ],
+            )
+            for led in report.led
+        ],
+        closed=[
+            peer_pb2.ReplicaStatesReply.Closed(group=group, reason=reason[:MAX_REASON_CHARACTERS])
+            for group, reason in report.closed.items()
+        ],
+        clock=report.clock,
+    )
+
+
+def node_report_of(node: NodeId, reply: peer_pb2.ReplicaStatesReply) -> NodeReport:
+    """Decode the report of ``node``. An entry without a term for each group is left out."""
+    led = [
+        Led([RaftGroupId(group) for group in entry.groups], entry.terms, _view_of(node, entry))
+        for entry in reply.led
+        if len(entry.groups) == len(entry.terms)
+    ]
+    closed = {RaftGroupId(entry.group): entry.reason for entry in reply.closed}
+    return NodeReport(led, closed, reply.clock)
+
+
+def _view_of(leader: NodeId, entry: peer_pb2.ReplicaStatesReply.Led) -> GroupView:
+    replicas = tuple(
+        ReplicaView(
+            NodeId(replica.node),
+            # A later release may report a state that this one does not know.
+            _STATES.get(replica.state, ReplicaState.UNKNOWN),
+            replica.lag_records,
+            replica.lag_bytes,
+        )
+        for replica in entry.replicas
+    )
+    voters = tuple(map(NodeId, entry.voters))
+    return GroupView(leader, voters, tuple(map(NodeId, entry.outgoing)), replicas)
+
+
+_STATES: Final = {state.value: state for state in ReplicaState}

@@ -2,11 +2,13 @@
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import field
+from itertools import chain
 from typing import Final
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.broker.reports.bucket import BucketReport
+from quorumlog.broker.reports.bucket import BucketReport, bucket_message, bucket_report_of
 from quorumlog.ports import Space
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.types import RaftGroupId
 
 INTERVAL_S: Final = 5
@@ -59,3 +61,41 @@ def rates_of_topic(reports: Collection[Usage], topic: RaftGroupId, intervals: in
         for at in range(-min(len(series), length), 0):
             total[at] += series[at]
     return total
+
+
+def usage_reply(usage: Usage) -> peer_pb2.UsageReply:
+    """Encode for another node. A file system without a limit is sent as one of zero bytes."""
+    space = usage.space or Space(0, 0)
+    return peer_pb2.UsageReply(
+        groups=usage.sizes.keys(),
+        sizes=usage.sizes.values(),
+        total_bytes=space.total_bytes,
+        free_bytes=space.free_bytes,
+        is_disk_full=usage.is_disk_full,
+        rates=usage.rates,
+        topics=usage.topic_rates.keys(),
+        topic_rates=chain.from_iterable(usage.topic_rates.values()),
+        uploaded={int(group): size_bytes for group, size_bytes in usage.uploaded.items()},
+        index_sizes={int(group): size_bytes for group, size_bytes in usage.index_sizes.items()},
+        bucket=None if usage.bucket is None else bucket_message(usage.bucket),
+    )
+
+
+def usage_of(reply: peer_pb2.UsageReply) -> Usage:
+    """Decode from another node."""
+    # The series of all topics have the same length, and are sent one after the other.
+    length = len(reply.topic_rates) // max(len(reply.topics), 1)
+    topic_rates = {
+        RaftGroupId(topic): reply.topic_rates[index * length : (index + 1) * length]
+        for index, topic in enumerate(reply.topics)
+    }
+    return Usage(
+        sizes=dict(zip(map(RaftGroupId, reply.groups), reply.sizes, strict=False)),
+        space=Space(reply.total_bytes, reply.free_bytes) if reply.total_bytes else None,
+        rates=reply.rates[:],
+        topic_rates=topic_rates,
+        uploaded={RaftGroupId(group): size for group, size in reply.uploaded.items()},
+        index_sizes={RaftGroupId(group): size for group, size in reply.index_sizes.items()},
+        is_disk_full=reply.is_disk_full,
+        bucket=bucket_report_of(reply.bucket) if reply.HasField("bucket") else None,
+    )

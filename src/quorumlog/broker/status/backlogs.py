@@ -1,14 +1,16 @@
 """What follows the position of a reader in a partition, as the leader of the partition sees it."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
 from quorumlog.broker.partition.uploaded import start_of, timestamp_of
+from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.errors import QuorumlogError
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.time_slices import TimeSlices
-from quorumlog.types import METADATA_GROUP, RaftGroupId
+from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 Position = tuple[RaftGroupId, int]
 """A partition, and an offset in it."""
@@ -44,3 +46,27 @@ async def backlogs_here(host: GroupHost, positions: Sequence[Position]) -> dict[
             age_ms = host.clock.wall_ms() - timestamp_of(replica, first) if first < end else 0
             backlogs[group, offset] = Backlog(start, end, max(age_ms, 0))
     return backlogs
+
+
+async def backlogs_at(
+    calls: PeerCalls, node: NodeId, positions: Sequence[Position]
+) -> dict[Position, Backlog]:
+    """Ask another node for the backlogs in the partitions that it leads. Raises QuorumlogError."""
+    request = peer_pb2.BacklogsRequest()
+    for group, offset in positions:
+        request.positions.add(group=group, offset=offset)
+    reply = await calls.ask_node("Backlogs", request, node)
+    return {
+        (entry.group, entry.offset): Backlog(entry.start, entry.end, entry.age_ms)
+        for entry in reply.backlogs
+    }
+
+
+async def backlogs_reply(backlogs: Mapping[Position, Backlog]) -> peer_pb2.BacklogsReply:
+    """Encode for another node. Other tasks can run in between."""
+    reply = peer_pb2.BacklogsReply()
+    slices = TimeSlices()
+    for (group, offset), (start, end, age_ms) in backlogs.items():
+        reply.backlogs.add(group=group, offset=offset, start=start, end=end, age_ms=age_ms)
+        await slices.pause_if_due()
+    return reply

@@ -5,17 +5,19 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Final
 
-from quorumlog.broker.peer_calls import PeerCalls
-from quorumlog.broker.reports.led_groups import LedGroup, LedGroups
+from quorumlog.broker.peer_calls import QUICK_TIMEOUT_S, PeerCalls
+from quorumlog.broker.reports.led_groups import LedGroup, LedGroups, led_groups_of
 from quorumlog.broker.reports.replica_states import (
     GroupView,
     Led,
     NodeReport,
     ReplicaStates,
     ReplicaView,
+    node_report_of,
     seen_by_leader,
 )
 from quorumlog.errors import QuorumlogError
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
@@ -85,20 +87,21 @@ class GroupSurvey:
         loop = asyncio.get_running_loop()
         wait_s = max(ELECTION_WAIT_S, _ELECTION_WAIT_TIMEOUTS * self._host.election_timeout_s)
         deadline = loop.time() + wait_s
+        others = self._others_among(nodes)
         found: dict[RaftGroupId, LedGroup | None] = {}
         while True:
             missing = [group for group in groups if group not in found]
             found |= self.here(missing)
-            answers = await asyncio.gather(
-                *(self._led_groups_of(node, missing) for node in nodes if node != self._node_id)
-            )
-            for answer in answers:
-                for group, seen in (answer or {}).items():
+            answers = await self._led_groups_of(others, missing)
+            for answer in answers.values():
+                for group, seen in answer.items():
+                    # A deposed leader may not know of its successor yet.
                     known = found.get(group)
                     if known is None or known.term < seen.term:
                         found[group] = seen
             missing = [group for group in missing if group not in found]
-            if not missing or None in answers:
+            # A node that did not answer may lead the missing groups, so they stay unknown.
+            if not missing or len(answers) < len(others):
                 return found
             if loop.time() + _RETRY_S > deadline:
                 return found | dict.fromkeys(missing)
@@ -113,12 +116,9 @@ class GroupSurvey:
 
         All nodes are asked at the same time. That takes two seconds at most.
         """
-        others = [node for node in nodes if node != self._node_id]
-        answers = await asyncio.gather(*(self._report_of(node, groups) for node in others))
-        reports = {self._node_id: await self.states_here(groups)}
-        for node, report in zip(others, answers, strict=True):
-            if report is not None:
-                reports[node] = report
+        others = self._others_among(nodes)
+        answers = await self._reports_of(others, groups)
+        reports = {self._node_id: await self.states_here(groups), **answers}
         return ReplicaStates(reports, silent=set(others) - reports.keys())
 
     async def recent_states(self, nodes: Collection[NodeId], next_group: int) -> ReplicaStates:
@@ -131,22 +131,27 @@ class GroupSurvey:
             recent = self._recent = now, next_group, task
         return await shielded(recent[2])
 
-    async def _report_of(self, node: NodeId, groups: Sequence[RaftGroupId]) -> NodeReport | None:
-        """None if the node does not answer, or does not know this request."""
-        led: list[Led] = []
-        closed: dict[RaftGroupId, str] = {}
-        clock = ""
+    async def _reports_of(
+        self, nodes: Sequence[NodeId], groups: Sequence[RaftGroupId]
+    ) -> dict[NodeId, NodeReport]:
+        """The reports of those ``nodes`` that answer all requests. Release 0.1 answers none."""
+
+        def log_failure(node: NodeId, error: QuorumlogError) -> None:
+            # At debug level: clients can ask for the status every second, and it shows this.
+            _log.debug("replica_states_not_known", node=node, error=str(error))
+
+        reports = dict.fromkeys(nodes, NodeReport())
+        # Without groups there is still one request, which means all groups.
         for first in range(0, len(groups) or 1, MAX_GROUPS):
-            try:
-                report = await self._calls.replica_states(node, groups[first : first + MAX_GROUPS])
-            except QuorumlogError as error:
-                # At debug level: clients can ask for the status every second, and it shows this.
-                _log.debug("replica_states_not_known", node=node, error=str(error))
-                return None
-            led += report.led
-            closed |= report.closed
-            clock = report.clock
-        return NodeReport(led, closed, clock)
+            request = peer_pb2.ReplicaStatesRequest(groups=groups[first : first + MAX_GROUPS])
+            replies = await self._calls.ask_nodes(
+                "ReplicaStates", request, reports, on_failure=log_failure
+            )
+            reports = {
+                node: _joined(reports[node], node_report_of(node, reply))
+                for node, reply in replies.items()
+            }
+        return reports
 
     async def states_here(self, groups: Sequence[RaftGroupId]) -> NodeReport:
         """The report of this node about the ``groups`` that it leads, each separately.
@@ -179,17 +184,29 @@ class GroupSurvey:
         )
 
     async def _led_groups_of(
-        self, node: NodeId, groups: Sequence[RaftGroupId]
-    ) -> dict[RaftGroupId, LedGroup] | None:
-        """None if the node does not answer."""
-        found: dict[RaftGroupId, LedGroup] = {}
+        self, nodes: Sequence[NodeId], groups: Sequence[RaftGroupId]
+    ) -> dict[NodeId, dict[RaftGroupId, LedGroup]]:
+        """The ``groups`` that each node leads, for those ``nodes`` that answer all requests."""
+
+        def log_failure(node: NodeId, error: QuorumlogError) -> None:
+            _log.info("led_groups_not_known", node=node, error=str(error))
+
+        led: dict[NodeId, dict[RaftGroupId, LedGroup]] = {node: {} for node in nodes}
         for first in range(0, len(groups), MAX_GROUPS):
-            try:
-                found |= await self._calls.led_groups(node, groups[first : first + MAX_GROUPS])
-            except QuorumlogError as error:
-                _log.info("led_groups_not_known", node=node, error=str(error))
-                return None
-        return found
+            request = peer_pb2.LedGroupsRequest(groups=groups[first : first + MAX_GROUPS])
+            replies = await self._calls.ask_nodes(
+                "LedGroups", request, led, QUICK_TIMEOUT_S, log_failure
+            )
+            led = {node: led[node] | led_groups_of(reply) for node, reply in replies.items()}
+        return led
+
+    def _others_among(self, nodes: Collection[NodeId]) -> list[NodeId]:
+        return [node for node in dict.fromkeys(nodes) if node != self._node_id]
+
+
+def _joined(earlier: NodeReport, later: NodeReport) -> NodeReport:
+    """Join two reports of one node about different groups."""
+    return NodeReport([*earlier.led, *later.led], {**earlier.closed, **later.closed}, later.clock)
 
 
 class _SameState:

@@ -11,9 +11,10 @@ from quorumlog.broker.metadata.placement import PickNode
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.uploaded import catalog_of
 from quorumlog.broker.peer_calls import PeerCalls
-from quorumlog.broker.reports.usage import Usage
+from quorumlog.broker.reports.usage import Usage, usage_of
 from quorumlog.broker.status.room import DiskRoom, moving_partitions
 from quorumlog.errors import QuorumlogError, Unavailable
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
@@ -45,8 +46,13 @@ class UsageSurvey:
     ) -> dict[NodeId, Usage]:
         """The reports of those ``nodes`` that give one within two seconds. With the first group of
         a ``topic``, they have all of its rates instead of the newest of each topic."""
-        reports = await asyncio.gather(*(self._report_of(node, topic) for node in nodes))
-        return {node: it for node, it in zip(nodes, reports, strict=True) if it is not None}
+        others = [node for node in nodes if node != self._node_id]
+        replies, reports = await asyncio.gather(
+            self._calls.ask_nodes("Usage", peer_pb2.UsageRequest(topic=topic), others),
+            self._own_report(nodes, topic),
+        )
+        reports |= {node: usage_of(reply) for node, reply in replies.items()}
+        return {node: reports[node] for node in nodes if node in reports}
 
     async def pick_by_room(self, metadata: MetadataState, nodes: Collection[NodeId]) -> PickNode:
         """Prefers those ``nodes`` that have room, for one plan. It waits for their reports for only
@@ -54,22 +60,22 @@ class UsageSurvey:
         reports: dict[NodeId, Usage] = {}
 
         async def ask(node: NodeId) -> None:
-            report = await self._report_of(node, None)
-            if report is not None:
-                reports[node] = report
+            # Each node is asked separately, so that the reports that arrive in time are kept.
+            reports.update(await self.of([node]))
 
         with suppress(TimeoutError):
             async with asyncio.timeout(_TIMEOUT_S):
                 await asyncio.gather(*map(ask, nodes))
         return DiskRoom(moving_partitions(metadata), reports).pick
 
-    async def _report_of(self, node: NodeId, topic: RaftGroupId | None) -> Usage | None:
-        try:
-            if node == self._node_id:
-                return await self.here(topic)
-            return await self._calls.usage(node, topic)
-        except QuorumlogError:
-            return None
+    async def _own_report(
+        self, nodes: Collection[NodeId], topic: RaftGroupId | None
+    ) -> dict[NodeId, Usage]:
+        """Empty unless this node is among ``nodes``, and its disk responds."""
+        if self._node_id in nodes:
+            with suppress(QuorumlogError):
+                return {self._node_id: await self.here(topic)}
+        return {}
 
     async def here(self, topic: RaftGroupId | None = None) -> Usage:
         """Raises Unavailable."""

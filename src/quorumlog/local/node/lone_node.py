@@ -14,6 +14,7 @@ from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.levels import NEWEST, parse_level
 from quorumlog.broker.metadata.model import LOCAL_ADDRESS
+from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.errors import OwnedByNode, QuorumlogError, Unavailable
 from quorumlog.local.node.due_work import do_due_work, partitions_to_visit
 from quorumlog.local.node.executor_share import ExecutorShare
@@ -306,7 +307,7 @@ class LocalNode:
             self.failure.set_result(failure_of(error))
 
 
-class _NoPeers:
+class _NoPeers(PeerCalls):
     """The transport, the membership and the calls of a node that has no peers."""
 
     def __init__(self, own: Member) -> None:
@@ -315,6 +316,9 @@ class _NoPeers:
     def members(self) -> list[Member]:
         return [self._own]
 
+    def address_of(self, node: NodeId) -> None:
+        return None
+
     def _ignore(self, *arguments: Any, **named: Any) -> None:
         pass
 
@@ -322,5 +326,4 @@ class _NoPeers:
         raise Unavailable("this node has no network")
 
     send = on_message = on_change = set_tags = _ignore
-    propose = require_level = replacements = led_groups = replica_states = identify = _refuse
-    call_log = call_tables = call_quotas = await_change = backlogs = problems = usage = _refuse
+    unary = propose = _refuse

@@ -2,8 +2,8 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
-from functools import partial
 
+from quorumlog.api.peers.reports import ReportService
 from quorumlog.api.peers.streams import GrpcPeers
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.levels import parse_level
@@ -11,8 +11,6 @@ from quorumlog.broker.metadata.model import NodeInfo
 from quorumlog.broker.peer_calls import Introduction, PeerCalls
 from quorumlog.broker.reconcilers.members.claim_check import objection_to
 from quorumlog.broker.reconcilers.members.registration import register
-from quorumlog.broker.reports.replacements import Replacement
-from quorumlog.broker.status.backlogs import backlogs_here
 from quorumlog.broker.status.gossip_view import RUNNING
 from quorumlog.errors import Unavailable, UnsafeChange, WrongCluster
 from quorumlog.node.joining.bootstrap import Bootstrap
@@ -42,12 +40,7 @@ class NodePeerPort:
         self._controller = controller
         self._calls = calls
         self._membership = membership
-        self.led_groups = controller.survey.here
-        self.replica_states = controller.survey.states_here
-        self.usage = controller.usage.here
-        self.backlogs = partial(backlogs_here, host)
-        self.problems = problems
-        self.metrics = metrics
+        self.reports = ReportService(controller, host, problems, metrics)
         self.announce = peers.answer
         self.bootstrap_prepare = bootstrap.prepare
         self.bootstrap_decide = bootstrap.decide
@@ -119,10 +112,6 @@ class NodePeerPort:
         self._controller.check_is_member()
         if not request.is_trial:
             await self._bootstrap.require_level(level)
-
-    @property
-    def replacements(self) -> Sequence[Replacement]:
-        return self._controller.replacements_here
 
     async def propose(self, command: bytes) -> bytes:
         """Apply a metadata command as the leader, and return the encoded result."""

@@ -2,14 +2,16 @@
 
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
 
 import quorumlog
 from quorumlog.broker.metadata.growth import count_machines
+from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.broker.quotas.tenants import Tenants
 from quorumlog.broker.reports.bucket import BucketFault
-from quorumlog.broker.status.backlogs import Backlog, Position
+from quorumlog.broker.status.backlogs import backlogs_at
 from quorumlog.broker.status.gossip_view import without_removed
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import NodeCore, Resources
@@ -23,25 +25,16 @@ from quorumlog.node.metrics.problems import ProblemWatch
 from quorumlog.node.metrics.quotas import add_quotas
 from quorumlog.node.metrics.scraper import Scraper
 from quorumlog.ports import MemberState
-from quorumlog.protocol._pb.quorumlog_pb2 import Problem
 from quorumlog.runtime.metrics import RequestMetrics, Samples
 from quorumlog.runtime.system import descriptor_limit
 from quorumlog.runtime.time_slices import TimeSlices
-from quorumlog.types import METADATA_GROUP, NodeId
+from quorumlog.types import METADATA_GROUP
 
 if TYPE_CHECKING:
     from quorumlog.api.peers.streams import GrpcPeers
     from quorumlog.discovery.gossip import Gossip
     from quorumlog.net.http_server.server import HttpServer
     from quorumlog.net.tls.certificates import NodeCertificates
-
-
-class _Calls(Protocol):
-    async def backlogs(
-        self, peer: NodeId, positions: Sequence[Position]
-    ) -> Mapping[Position, Backlog]: ...
-
-    async def problems(self, peer: NodeId) -> Sequence[Problem]: ...
 
 
 class NodeMetrics:
@@ -60,7 +53,7 @@ class NodeMetrics:
         resources: Resources,
         requests: RequestMetrics,
         is_ready: Callable[[], bool],
-        calls: _Calls,
+        calls: PeerCalls,
         network: "tuple[Gossip, GrpcPeers] | None" = None,
         certificates: "NodeCertificates | None" = None,
     ) -> None:
@@ -80,7 +73,9 @@ class NodeMetrics:
         self._certificates = certificates
         limit = config.metrics_max_names
         partitions = PartitionMetrics(host, controller, tables, limit)
-        groups = GroupLagMetrics(host, controller.metadata, tables, calls.backlogs, limit)
+        groups = GroupLagMetrics(
+            host, controller.metadata, tables, partial(backlogs_at, calls), limit
+        )
         files = FileMetrics(host, disk, config.data_dir, executor, lambda: partitions.labels)
         self.scraper = Scraper(
             {
@@ -100,7 +95,7 @@ class NodeMetrics:
             scraper=self.scraper,
             read_node=self._read_node,
             refusal=lambda: certificates.refusal if certificates is not None else "",
-            ask_peer=calls.problems,
+            calls=calls,
             waiting_moves=lambda: controller.move_room.waiting,
             bucket_fault=lambda: controller.bucket.reason,
         )

@@ -1,15 +1,19 @@
 """Finds the problems of this node in its metrics, and asks the other nodes for theirs."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NoReturn
 
+from google.protobuf.message import DecodeError
+
+from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.broker.status.survey import RECENT_S
-from quorumlog.errors import QuorumlogError, Unavailable
+from quorumlog.errors import Unavailable
 from quorumlog.node.metrics.conditions import OVER_TIME, NodeFacts, problems_of
 from quorumlog.node.metrics.history import INTERVAL_S, History
 from quorumlog.node.metrics.scraper import Scraper
 from quorumlog.ports import Clock
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import Samples
@@ -43,7 +47,7 @@ class ProblemWatch:
         scraper: Scraper,
         read_node: Callable[[Samples], None],
         refusal: Callable[[], str],
-        ask_peer: Callable[[NodeId], Awaitable[Sequence[pb.Problem]]],
+        calls: PeerCalls,
         waiting_moves: Callable[[], Mapping[str, str]] = dict,
         bucket_fault: Callable[[], str] = str,
     ) -> None:
@@ -61,7 +65,7 @@ class ProblemWatch:
         self._scraper = scraper
         self._read_node = read_node
         self._refusal = refusal
-        self._ask_peer = ask_peer
+        self._calls = calls
         self._waiting_moves = waiting_moves
         self._loop = asyncio.get_running_loop()
         self._history = History(OVER_TIME, self._loop.time())
@@ -131,17 +135,31 @@ class ProblemWatch:
         )
 
     async def _ask(self, nodes: Sequence[NodeId]) -> Reports:
-        nodes = sorted({self._node_id, *nodes})
-        answers = await asyncio.gather(*map(self._report_of, nodes))
-        return {node: each for node, each in zip(nodes, answers, strict=True) if each is not None}
-
-    async def _report_of(self, node: NodeId) -> Sequence[pb.Problem] | None:
-        try:
-            return await (self.here() if node == self._node_id else self._ask_peer(node))
-        except QuorumlogError as error:
+        def log_failure(node: NodeId, error: Exception) -> None:
             # At debug level, because the status shows it.
             _log.debug("problems_not_known", node=node, error=str(error))
-            return None
+
+        async def ask_others() -> None:
+            others = sorted({*nodes} - {self._node_id})
+            request = peer_pb2.ProblemsRequest()
+            replies = await self._calls.ask_nodes(
+                "Problems", request, others, on_failure=log_failure
+            )
+            for node, reply in replies.items():
+                try:
+                    reports[node] = [pb.Problem.FromString(encoded) for encoded in reply.problems]
+                except DecodeError as error:
+                    log_failure(node, error)
+
+        async def ask_here() -> None:
+            try:
+                reports[self._node_id] = await self.here()
+            except Unavailable as error:
+                log_failure(self._node_id, error)
+
+        reports: Reports = {}
+        await asyncio.gather(ask_here(), ask_others())
+        return dict(sorted(reports.items()))
 
     async def _read(self, rest_factor: int, min_age_s: float) -> None:
         latest = self._scraper.latest

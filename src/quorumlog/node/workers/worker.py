@@ -13,7 +13,7 @@ from typing import Final
 
 from quorumlog.broker.admin.worker_count import WorkerCount
 from quorumlog.broker.metadata.levels import LEVEL_0_3
-from quorumlog.errors import NodeRemoved, QuorumlogError
+from quorumlog.errors import NodeRemoved
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.identity import random_id
 from quorumlog.node.log_output import print_in_background
@@ -31,16 +31,19 @@ from quorumlog.node.ports.server import Health
 from quorumlog.node.storage import DataDirectory, hold_directory
 from quorumlog.node.workers.messages import REPORT_INTERVAL_S, Assignment, Others, Report, line_of
 from quorumlog.ports import Disk
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.workers import id_prefix, is_part_of, number_of
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import SystemClock, ThreadExecutor
-from quorumlog.types import NodeId
 
 _PR_SET_PDEATHSIG: Final = 1
 _ID_DIGITS: Final = 12
 """The gossip tags of a node have 512 bytes."""
 
 _log = get_logger(__name__)
+
+_SCRAPE_TIMEOUT_S: Final = 7.0
+"""For the metrics of another worker. The time limit of Prometheus is 10 s by default."""
 
 
 class WorkerNode(Node):
@@ -112,18 +115,16 @@ class FirstWorker(WorkerNode):
 
     async def _scrape(self) -> bytes:
         further = [each.id for each in self._controller.metadata.parts_of(self.node_id)[1:]]
-        own, *texts = await asyncio.gather(super()._scrape(), *map(self._metrics_of, further))
+        own, replies = await asyncio.gather(
+            super()._scrape(),
+            self._calls.ask_nodes("Metrics", peer_pb2.MetricsRequest(), further, _SCRAPE_TIMEOUT_S),
+        )
         by_number = dict.fromkeys(range(self._assignment.count), b"") | {0: own}
-        for worker, text in zip(further, texts, strict=True):
+        for worker in further:
+            text = replies[worker].text if worker in replies else b""
             # A worker that has lost its directory has a successor with the same number.
             by_number[number_of(worker)] = text or by_number.get(number_of(worker), b"")
         return await merged(by_number)
-
-    async def _metrics_of(self, worker: NodeId) -> bytes:
-        try:
-            return await self._calls.metrics(worker)
-        except QuorumlogError:
-            return b""
 
 
 class FurtherWorker(WorkerNode):

@@ -1,0 +1,81 @@
+"""The methods of the Peer service with which other nodes ask this node about its state.
+
+Each method responds only for this node, and changes nothing. The node that asks combines the
+responses: see ``PeerCalls.ask_nodes`` and the modules of ``broker/status/``. A new method of the
+service needs a handler with its name here.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+
+from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.controller import Controller
+from quorumlog.broker.reports.led_groups import led_groups_reply
+from quorumlog.broker.reports.replacements import replacements_reply
+from quorumlog.broker.reports.replica_states import replica_states_reply
+from quorumlog.broker.reports.usage import usage_reply
+from quorumlog.broker.status.backlogs import MAX_POSITIONS, backlogs_here, backlogs_reply
+from quorumlog.errors import InvalidArgument
+from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
+from quorumlog.replication.host import GroupHost
+from quorumlog.types import RaftGroupId
+
+
+class ReportService:
+    """The handlers for reports. The ``groups`` of a request are Raft groups."""
+
+    def __init__(
+        self,
+        controller: Controller,
+        host: GroupHost,
+        problems: Callable[[], Awaitable[Sequence[quorumlog_pb2.Problem]]] | None = None,
+        scrape: Callable[[], Awaitable[bytes]] | None = None,
+    ) -> None:
+        """``problems`` and ``scrape`` read the node's metrics. Without them, those two reports are
+        empty."""
+        self._controller = controller
+        self._host = host
+        self._problems = problems
+        self._scrape = scrape
+
+    async def Replacements(
+        self, request: peer_pb2.ReplacementsRequest, caller: Caller
+    ) -> peer_pb2.ReplacementsReply:
+        return replacements_reply(self._controller.replacements_here)
+
+    async def LedGroups(
+        self, request: peer_pb2.LedGroupsRequest, caller: Caller
+    ) -> peer_pb2.LedGroupsReply:
+        groups = [RaftGroupId(group) for group in request.groups]
+        return led_groups_reply(self._controller.survey.here(groups))
+
+    async def ReplicaStates(
+        self, request: peer_pb2.ReplicaStatesRequest, caller: Caller
+    ) -> peer_pb2.ReplicaStatesReply:
+        groups = [RaftGroupId(group) for group in request.groups]
+        return replica_states_reply(await self._controller.survey.states_here(groups))
+
+    async def Usage(self, request: peer_pb2.UsageRequest, caller: Caller) -> peer_pb2.UsageReply:
+        return usage_reply(await self._controller.usage.here(RaftGroupId(request.topic) or None))
+
+    async def Problems(
+        self, request: peer_pb2.ProblemsRequest, caller: Caller
+    ) -> peer_pb2.ProblemsReply:
+        problems = () if self._problems is None else await self._problems()
+        return peer_pb2.ProblemsReply(
+            problems=[problem.SerializeToString() for problem in problems]
+        )
+
+    async def Metrics(
+        self, request: peer_pb2.MetricsRequest, caller: Caller
+    ) -> peer_pb2.MetricsReply:
+        return peer_pb2.MetricsReply(text=b"" if self._scrape is None else await self._scrape())
+
+    async def Backlogs(
+        self, request: peer_pb2.BacklogsRequest, caller: Caller
+    ) -> peer_pb2.BacklogsReply:
+        if len(request.positions) > MAX_POSITIONS:
+            raise InvalidArgument(
+                f"a call must have at most {MAX_POSITIONS} positions, not {len(request.positions)}"
+            )
+        positions = [(RaftGroupId(entry.group), entry.offset) for entry in request.positions]
+        return await backlogs_reply(await backlogs_here(self._host, positions))
