@@ -27,6 +27,7 @@ from quorumlog.net.channels import (
 from quorumlog.types import NodeId, RaftGroupId
 from support.faults.proxy import FaultProxy
 from support.grpc_servers import stop_server
+from support.waiting import until
 
 ONE_WAY_S = 0.15
 REACHED_WITHIN_S = 5.0
@@ -90,14 +91,14 @@ async def test_peers_300_ms_apart_have_a_stream() -> None:
         for peer in peers:
             peer.set_peers([NodeId("a"), NodeId("b")])
         async with asyncio.timeout(REACHED_WITHIN_S):
-            while not peers[0].connected(NodeId("b")):
-                await asyncio.sleep(0.01)
+            await until(lambda: peers[0].connected(NodeId("b")))
             peers[0].send(NodeId("b"), RaftGroupId(1), b"far")
             assert await heard.get() == b"far"
 
 
 @pytest.mark.slow
 async def test_a_restarted_node_is_reached_within_a_second() -> None:
+    """In real time, because gRPC times the pauses between its attempts with a clock of its own."""
     server, port = await echo_server()
     channel = NodeChannel(f"127.0.0.1:{port}", CLIENT_OPTIONS)
 

@@ -161,7 +161,7 @@ def test_the_first_calls_find_no_key_that_has_expired_without_a_node(tmp_path):
     with quorumlog.connect(tmp_path) as client:
         for name in ("read", "written"):
             client.table(name).put("k", b"", ttl_s=0.5)
-    time.sleep(0.7)  # nothing runs that could be asked
+    time.sleep(0.7)  # the keys must expire while no node runs, so there is no condition to wait for
     with quorumlog.connect(tmp_path) as client:
         assert client.table("read").get("k") is None
         client.table("written").put("k", b"", if_absent=True)

@@ -6,7 +6,6 @@ import json
 import os
 import shutil
 import threading
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -24,6 +23,7 @@ from quorumlog.log.log import Log
 from quorumlog.runtime.system import SystemDisk
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import SMALL, FixedClock, append, content
+from support.waiting import wait_for
 
 
 def fill(path: Path, count: int = 300, segment_bytes: int = 4096) -> None:
@@ -64,7 +64,9 @@ def test_a_backup_contains_all_records_acknowledged_before_it(tmp_path: Path) ->
         writer.start()
         try:
             for _ in range(6):
-                time.sleep(0.2)
+                # More bytes than retention keeps, so that segments go between two backups.
+                awaited_end = log.end_offset + 1500
+                wait_for("new records", lambda end=awaited_end: log.end_offset >= end, 60.0)
                 expected, end_offset = dict(newest), log.end_offset
                 copied = log.backup(copy)
                 assert copied.end_offset >= end_offset
