@@ -80,6 +80,7 @@ def measure_client(directory: Path, scale: Scale) -> list[Figure]:
             produced,
             "`submit`",
             200_000,
+            is_published=False,
         ),
         _figure(
             "Consume, `async for`",
@@ -87,6 +88,7 @@ def measure_client(directory: Path, scale: Scale) -> list[Figure]:
             read,
             "an asynchronous iterator that only creates the same records",
             600_000,
+            is_published=False,
         ),
         _figure(
             "Consume, `for` with the synchronous client",
@@ -112,7 +114,15 @@ async def submit_each(submit: Submit, value: bytes, count: int) -> None:
                 await future
 
 
-def _figure(what: str, configured: str, rates: list[list[float]], bare: str, goal: int) -> Figure:
+def _figure(
+    what: str,
+    configured: str,
+    rates: list[list[float]],
+    bare: str,
+    goal: int,
+    *,
+    is_published: bool = True,
+) -> Figure:
     measured, bare_rates = rates
     return Figure(
         what,
@@ -121,6 +131,7 @@ def _figure(what: str, configured: str, rates: list[list[float]], bare: str, goa
         f"{percent(median_ratio(measured, bare_rates))} of {bare} "
         f"({statistics.median(bare_rates):,.0f} a second)",
         f"{goal:,} records/s",
+        is_published=is_published,
     )
 
 

@@ -61,6 +61,7 @@ async def _leader_killed(
         f"most {max(times_s) * 1000:,.0f} ms",
         f"{median_s / _ELECTION_TIMEOUT_S:.1f} x the election timeout",
         "<= 2 x",
+        is_published=False,
     )
 
 

@@ -21,6 +21,9 @@ class Figure:
     """The same work without quorumlog in the same run, and the ratio to it."""
     goal: str = ""
     """What ``compared``, or ``measured`` where nothing is compared, has to be."""
+    is_published: bool = True
+    """False if the comparison with the peers measures the same work. The page has each figure
+    once, so this row is printed only on the terminal, for its ratio and its goal."""
 
 
 @dataclass(frozen=True)

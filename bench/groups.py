@@ -18,7 +18,7 @@ _CONFIGURED: Final = "3 processes, 3 replicas, fsync always; 100 B, 4 partitions
 _TOPIC: Final = "records"
 _RECORD_BYTES: Final = 100
 _PARTITIONS: Final = 4
-_WORKERS: Final = 16
+_HANDLERS: Final = 16
 
 _VICTIM: Final = """
 import sys, quorumlog
@@ -53,7 +53,7 @@ async def _measure(servers: Sequence[str], scale: Scale) -> list[Figure]:
             *reading,
             await _failover(client, servers, scale),
             Figure(
-                f"{_WORKERS} workers of one process settle jobs",
+                f"{_HANDLERS} handlers of one process settle jobs",
                 f"{_CONFIGURED}; `queue.work`, until the last acceptance is replicated",
                 rate(statistics.median(settled), _RECORD_BYTES),
                 goal=">= 20,000/s",
@@ -137,7 +137,7 @@ async def _settle(client: AsyncClient, number: int, count: int) -> float:
 
     async with client.queue(_TOPIC, group=f"working-{number}") as queue:
         started = time.perf_counter()
-        await queue.work(handle, concurrency=_WORKERS, stop=stop)
+        await queue.work(handle, concurrency=_HANDLERS, stop=stop)
     return handled / (time.perf_counter() - started)
 
 

@@ -80,6 +80,7 @@ async def _produce(
         rate(measured, record_bytes),
         f"{ratio(measured * record_bytes, bare)} of a third of bare write + fdatasync of 1 MiB "
         f"blocks ({bare / 1e6:,.0f} MB/s)",
+        is_published=False,
     )
 
 
@@ -107,6 +108,7 @@ async def _replay(client: AsyncClient, scale: Scale, record_bytes: int, count: i
             f"Replay, {record_bytes} B records, decoded",
             f"{source}; a list of values a batch",
             rate(values, record_bytes),
+            is_published=False,
         ),
     ]
 

@@ -26,7 +26,7 @@ class Report:
     plot: str = ""
     """SVG."""
     goals: str = ""
-    """For the terminal only: users of the page have no use for the goals of developers."""
+    """For the terminal only: the goals of developers, and the rows that the page leaves out."""
     summary: str = ""
     """Markdown for the README."""
 
@@ -37,12 +37,16 @@ def render(figures: Sequence[Figure], scale: Scale) -> Report:
         f"quorumlog {__version__}, Python {platform.python_version()}, grpcio {grpc.__version__}, "
         f"uvloop; {machine()}. Medians of {scale.repeats} runs."
     )
+    published = [figure for figure in figures if figure.is_published]
+    unpublished = [figure for figure in figures if not figure.is_published]
     goals = "".join(
         f"Goal of row {number} ({figure.what}): {figure.goal}\n"
-        for number, figure in enumerate(figures, 1)
+        for number, figure in enumerate([*published, *unpublished], 1)
         if figure.goal
     )
-    return Report(f"{heading}\n\n{_table(figures)}", goals=goals)
+    if unpublished:
+        goals = f"Further rows, which the page leaves out:\n\n{_table(unpublished)}\n{goals}"
+    return Report(f"{heading}\n\n{_table(published)}", goals=goals)
 
 
 def _table(figures: Sequence[Figure]) -> str:

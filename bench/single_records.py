@@ -75,6 +75,7 @@ async def _one_at_a_time(
         f"{latency_percentiles(ours_s)}; {1 / statistics.fmean(ours_s):,.0f} records/s",
         compared,
         goal,
+        is_published=False,
     )
 
 

@@ -1,7 +1,14 @@
-"""The comparison as Markdown: the best figure of each system, and then all figures."""
+"""The comparison with other systems as Markdown.
+
+:func:`render` writes the section of docs/benchmarks.md: the best figure of each system, and then
+all figures. :func:`summary` writes the small table of the README.
+
+A *column* is one kind of figure, such as the rate of producing 1 KiB; the tables show it as a row.
+A *variant* is a system with one durability, one set of settings and one client.
+"""
 
 import statistics
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from bench.peers import steps
@@ -13,10 +20,7 @@ from bench.report import markdown_table
 
 BEST_TITLE: Final = "best figure"
 
-_IN_README: Final = (
-    *(steps.PRODUCE_LARGE, steps.CONSUME_LARGE),
-    *(steps.SINGLE_P50, steps.OUTAGE, steps.MEMORY),
-)
+_IN_README: Final = (steps.PRODUCE_LARGE, steps.CONSUME_LARGE, steps.SINGLE_P50, steps.OUTAGE)
 _LEGEND: Final = (
     "A record is acknowledged when it is on the disks of a majority, and the best such figure of a "
     "row is bold. *In memory* means without fsync, the default of these systems. Clients run in "
@@ -72,7 +76,7 @@ def render(comparison: Comparison, systems: Sequence[System]) -> str:
     parts = [
         f"{comparison.machine}. `make bench ONLY=peers` on {comparison.date}. Medians of "
         f"{comparison.rounds} rounds.\n",
-        _best_table(comparison, systems, COLUMNS),
+        _best_table(comparison, systems),
         f"{_LEGEND}\n",
         _list([*_METHOD, *(f"{problem}." for problem in comparison.problems)]),
     ]
@@ -83,28 +87,81 @@ def render(comparison: Comparison, systems: Sequence[System]) -> str:
 
 
 def summary(comparison: Comparison, systems: Sequence[System]) -> str:
-    """Some rows of the best figures, and the names of the others in which ``systems[0]`` loses."""
-    lost = []
+    """A few rows of the best figures on disk, for the README. ``systems[0]`` is quorumlog.
+
+    A choice of rows could flatter quorumlog. So the text below the table names the other rows that
+    a peer wins, and the rows of the table in which a peer is ahead without fsync.
+    """
+    ours = systems[0].name
+    names = [system.name for system in systems if _was_measured(comparison, system.name, True)]
+    rows = []
+    for column in _IN_README:
+        winners = _winners(comparison, systems, column)
+        bests = [best(comparison, name, column) for name in names]
+        if any(bests):
+            cells = [_short_cell(column, figure, winners) if figure else "" for figure in bests]
+            rows.append([column.title, *cells])
+
+    leads_on_disk = {}
     for column in COLUMNS:
         winners = _winners(comparison, systems, column)
-        if column not in _IN_README and winners and systems[0].name not in winners:
-            lost.append(f"*{column.title}* ({', '.join(winners)})")
-    also = f" A peer also leads in {', '.join(lost)}." if lost else ""
+        if column not in _IN_README and ours not in winners:
+            leads_on_disk[column] = winners
+    leads_in_memory = {
+        column: _ahead_in_memory(comparison, systems, column) for column in _IN_README
+    }
+    sentences = [
+        "Clients run in Python unless the cell names another language.",
+        _leads_sentence("A peer also leads in", leads_on_disk),
+        _leads_sentence(
+            "Without fsync, which is their default, peers are ahead in", leads_in_memory
+        ),
+    ]
     return (
-        f"Three nodes and a client on one machine ({comparison.machine}), each peer with the best "
-        f"settings that were found:\n\n{_best_table(comparison, systems, _IN_README)}\n"
-        f"{_LEGEND}{also}\n"
+        f"Three nodes and a client on one machine ({comparison.machine}). Each system acknowledges "
+        "a record when it is on the disks of a majority, and each peer has the best settings that "
+        f"were found:\n\n{markdown_table([BEST_TITLE, *names], rows)}\n"
+        f"{' '.join(sentence for sentence in sentences if sentence)}\n"
     )
+
+
+def _ahead_in_memory(
+    comparison: Comparison, systems: Sequence[System], column: Column
+) -> list[str]:
+    """The peers whose figure without fsync is better than that of quorumlog with fsync."""
+    ours = best(comparison, systems[0].name, column)
+    if ours is None:
+        return []
+    ahead = []
+    for peer in systems[1:]:
+        theirs = best(comparison, peer.name, column, on_disk=False)
+        if theirs is not None and _best_of([ours, theirs], column) is theirs:
+            ahead.append(peer.name)
+    return ahead
+
+
+def _leads_sentence(beginning: str, leads: Mapping[Column, Sequence[str]]) -> str:
+    """Names each column with the peers that lead in it. It is empty if there are none."""
+    named = [f"*{column.title}* ({', '.join(peers)})" for column, peers in leads.items() if peers]
+    return f"{beginning} {', '.join(named)}." if named else ""
 
 
 def ratios(comparison: Comparison, ours: str) -> str:
     """Our figures as multiples of the best of each peer from Python, for the terminal."""
     lines = []
     for column in COLUMNS:
-        found = {it: best(comparison, it, column, language=PYTHON) for it in comparison.versions}
-        if base := found.pop(ours, None):
-            each = (f"{base.figure / it.figure:.2f} x {name}" for name, it in found.items() if it)
-            lines.append(f"{column.title}, from Python: {', '.join(each)}\n")
+        bests = {
+            name: best(comparison, name, column, language=PYTHON) for name in comparison.versions
+        }
+        our_best = bests.pop(ours, None)
+        if our_best is None:
+            continue
+        multiples = [
+            f"{our_best.figure / theirs.figure:.2f} x {name}"
+            for name, theirs in bests.items()
+            if theirs is not None
+        ]
+        lines.append(f"{column.title}, from Python: {', '.join(multiples)}\n")
     return "".join(lines)
 
 
@@ -114,34 +171,60 @@ def _best_of(candidates: Sequence[Best], column: Column) -> Best | None:
 
 
 def _winners(comparison: Comparison, systems: Sequence[System], column: Column) -> list[str]:
-    """The systems whose figure on disk is the best, as far as it is shown."""
-    bests = [found for it in systems if (found := best(comparison, it.name, column))]
+    """The systems whose figure on disk is the best, as far as its shown digits tell."""
+    candidates = [best(comparison, system.name, column) for system in systems]
+    bests = [candidate for candidate in candidates if candidate is not None]
     top = _best_of(bests, column)
-    return [it.variant.system for it in bests if top and _digits(it.figure) == _digits(top.figure)]
+    if top is None:
+        return []
+    return [other.variant.system for other in bests if _digits(other.figure) == _digits(top.figure)]
 
 
-def _best_table(
-    comparison: Comparison, systems: Sequence[System], columns: Sequence[Column]
-) -> str:
-    measured = {(variant.system, variant.on_disk) for variant in comparison.figures}
+def _was_measured(comparison: Comparison, system: str, on_disk: bool) -> bool:
+    return any(
+        variant.system == system and variant.on_disk == on_disk for variant in comparison.figures
+    )
+
+
+def _best_table(comparison: Comparison, systems: Sequence[System]) -> str:
+    """All best figures: first those of each system on disk, and then those in memory."""
     kinds = [
-        (it.name, disk) for disk in (True, False) for it in systems if (it.name, disk) in measured
+        (system.name, on_disk)
+        for on_disk in (True, False)
+        for system in systems
+        if _was_measured(comparison, system.name, on_disk)
     ]
     rows = []
-    for column in columns:
+    for column in COLUMNS:
         winners = _winners(comparison, systems, column)
-        bests = [best(comparison, name, column, on_disk=disk) for name, disk in kinds]
+        bests = [best(comparison, name, column, on_disk=on_disk) for name, on_disk in kinds]
         if any(bests):
-            cells = (_best_cell(comparison, column, it, winners) if it else "" for it in bests)
+            cells = [
+                _full_cell(comparison, column, figure, winners) if figure else ""
+                for figure in bests
+            ]
             rows.append([column.title, *cells])
-    titles = (name if disk else f"{name}, in memory" for name, disk in kinds)
+    titles = [name if on_disk else f"{name}, in memory" for name, on_disk in kinds]
     return markdown_table([BEST_TITLE, *titles], rows)
 
 
-def _best_cell(comparison: Comparison, column: Column, found: Best, winners: Sequence[str]) -> str:
-    cell, variant = show(found.figure, column), found.variant
-    if variant.on_disk and variant.system in winners:
-        cell = f"**{cell}**"
+def _bold_if_winner(column: Column, shown: Best, winners: Sequence[str]) -> str:
+    cell = show(shown.figure, column)
+    is_winner = shown.variant.on_disk and shown.variant.system in winners
+    return f"**{cell}**" if is_winner else cell
+
+
+def _short_cell(column: Column, shown: Best, winners: Sequence[str]) -> str:
+    """The figure, with the language of its client if that is not Python."""
+    cell = _bold_if_winner(column, shown, winners)
+    language = shown.variant.language
+    return cell if language == PYTHON else f"{cell} ({language})"
+
+
+def _full_cell(comparison: Comparison, column: Column, shown: Best, winners: Sequence[str]) -> str:
+    """The figure, and beside that of a client in another language the best one from Python."""
+    cell = _bold_if_winner(column, shown, winners)
+    variant = shown.variant
     # Memory is that of the servers, whatever the client.
     if variant.language == PYTHON or column == steps.MEMORY:
         return cell
@@ -185,7 +268,9 @@ def _chosen(comparison: Comparison, variant: Variant) -> str:
 def _digits(figure: float) -> str:
     """Three significant digits: the rounds differ by more."""
     rounded = float(f"{figure:.3g}")
-    return f"{rounded:,.{0 if rounded >= 100 else 1 if rounded >= 10 else 2}f}"
+    if rounded >= 100:
+        return f"{rounded:,.0f}"
+    return f"{rounded:.1f}" if rounded >= 10 else f"{rounded:.2f}"
 
 
 def _list(items: Sequence[str]) -> str:

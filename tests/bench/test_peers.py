@@ -333,13 +333,21 @@ def number_in(cell):
 
 
 def check_readme(root):
-    """Each cell of the README is one of the page, and the best of its system's own table."""
+    """Each cell of the README is one of the page, and the best of its system's own table.
+
+    The README also names every row that a peer wins, and its own rows that a peer wins in memory.
+    """
     first, *sections = section_of(root / "docs/benchmarks.md").split("\n### ")
     bests = dict(tables_of(first)).get(table.BEST_TITLE, {})
     summary = section_of(root / "README.md")
     quoted = dict(tables_of(summary)).get(table.BEST_TITLE, {})
     rows = {row for row, _ in quoted}
-    assert quoted == {key: cell for key, cell in bests.items() if key[0] in rows}
+    assert quoted == {
+        (row, title): re.sub("; Python: [^)]*", "", cell)
+        for (row, title), cell in bests.items()
+        if row in rows and "in memory" not in title
+    }
+    _, _, without_fsync = summary.partition("Without fsync")
     assert bool(summary) == bool(quoted) == bool(bests)
     details = {section.split()[0]: next(tables_of(section))[1] for section in sections}
     for (row, title), cell in bests.items():
@@ -353,6 +361,10 @@ def check_readme(root):
         assert (number_in(cell) if cell else None) == choose(medians, default=None), (row, title)
         if "**" in cell and "**" not in bests[row, "quorumlog"]:
             assert row in summary, f"the README does not say that {system} leads in {row}"
+        if place and cell and row in rows:
+            ours = number_in(bests[row, "quorumlog"])
+            if choose(ours, number_in(cell)) != ours:
+                assert re.search(rf"\*{row}\* \([^)]*{system}", without_fsync), (row, title)
 
 
 def test_the_readme_quotes_the_best_figure_of_each_peer_also_where_it_leads():
@@ -372,6 +384,7 @@ def pages(tmp_path):
     [
         ("README.md", "52,000/s", "17,000/s"),
         ("README.md", "*produce one by one* (Kafka)", "nothing"),
+        ("README.md", "*produce 1 KiB* (Kafka)", "nothing"),
         ("docs/benchmarks.md", "17,000/s (", "60,000/s ("),
     ],
 )
@@ -393,7 +406,7 @@ def test_the_command_publishes_saved_figures_and_replaces_those_of_one_system(
     monkeypatch.setattr(command, "FULL", SCALE)
     command.RESULTS.parent.mkdir()
     comparison.save(command.RESULTS)
-    for arguments, kafka in (([], "52,000/s"), (["--again", "Kafka"], "1,000/s |")):
+    for arguments, kafka in (([], "52,000/s (Java) |"), (["--again", "Kafka"], "1,000/s |")):
         monkeypatch.setattr(sys, "argv", ["peers", *arguments])
         command.main()
         assert f"| produce 1 KiB | **83,100/s** | {kafka}" in section_of(pages / "README.md")

@@ -75,6 +75,15 @@ def test_goals_are_kept_apart_from_the_text_of_the_page() -> None:
     assert report.goals == "Goal of row 1 (what): 80 %\n"
 
 
+def test_a_row_that_another_table_has_is_only_on_the_terminal() -> None:
+    twice = Figure("produce", "how", "625/s", goal="600/s", is_published=False)
+    report = render([twice, Figure("replay", "how", "900/s")], QUICK)
+    assert "625/s" not in report.text
+    assert "| replay | how | 900/s |" in report.text
+    assert "| produce | how | 625/s |" in report.goals
+    assert report.goals.endswith("Goal of row 2 (produce): 600/s\n")
+
+
 def test_settings_are_not_repeated_and_empty_columns_are_left_out() -> None:
     settings = ["3 nodes, TLS; 1,000 B", "3 nodes, TLS; 1,000 B", "3 nodes, TLS"]
     report = render([Figure("put", each, "1 ms") for each in settings], QUICK)
