@@ -20,7 +20,7 @@ from upgrade.release import REFUSALS, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, REL
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(600)]
 
-PAGE = ROOT / "docs" / "operations" / "upgrade.md"
+PAGE = ROOT / "docs" / "operations" / "upgrade-older.md"
 
 with_earlier_releases = pytest.mark.parametrize("earlier", REFUSALS, ids=level_text)
 
