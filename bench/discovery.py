@@ -122,7 +122,7 @@ def _measure_nodes(directory: Path, scale: Scale) -> list[Figure]:
         Figure(
             "An idle node of five",
             f"{_MEMBERS} processes of `quorumlog serve`, no partitions: gossip, and the metadata's "
-            "group with its heartbeats",
+            "Raft group with its heartbeats",
             f"{', '.join(f'{share:.2f}' for share in sorted(shares))} % of a core",
             goal="< 1 %",
         ),
