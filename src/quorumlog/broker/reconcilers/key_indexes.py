@@ -1,4 +1,9 @@
-"""Keeps the key indexes of the partitions on this node, as the settings of their topics say."""
+"""Keeps the key indexes of the partitions on this node, as the settings of their topics say.
+
+A *key index* leads from a key to its records in one partition. It is not replicated: each replica
+builds its own from its log, and keeps it in a *store*, which is an SQLite file named after the
+partition's Raft group. The reconciler runs on every node, for leaders and followers alike.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -51,7 +56,7 @@ class KeyStores(Protocol):
 
 
 class SqliteKeyStores:
-    """One file for each group, in a directory of their own.
+    """The real :class:`KeyStores`: one SQLite file for each Raft group, in one directory.
 
     Args:
         prepare: called with the path of a file before SQLite opens it.
@@ -90,10 +95,11 @@ class SqliteKeyStores:
 
 
 class KeyIndexReconciler:
-    """Opens an index for each replica of a topic with the setting ``key_index``, closes the others,
-    and lets all of them follow their logs.
+    """The owner of this node's open key indexes, which are in ``indexes`` by their Raft group.
 
-    A failure affects only one partition. It is tried again at the next call.
+    It opens an index for each replica of a topic with the setting ``key_index``, closes the others,
+    and lets all of them follow their logs. A failure affects only one partition, which is tried
+    again at the next call.
     """
 
     def __init__(
@@ -126,6 +132,7 @@ class KeyIndexReconciler:
         self._pages = KeyPages()
         self._is_caught_up = is_caught_up
         self._stored: set[RaftGroupId] | None = None
+        """The Raft groups that have a store on disk; None: the directory was not listed yet."""
 
     async def reconcile(self) -> float | None:
         assigned = {
@@ -135,6 +142,7 @@ class KeyIndexReconciler:
         }
         replicas = {group: self._host.replicas.get(group) for group in assigned}
         for group, index in list(self.indexes.items()):
+            # An index belongs to one replica object, so a reopened replica needs a new index.
             if replicas.get(group) is not index.replica:
                 del self.indexes[group]
                 await index.close()
@@ -142,6 +150,7 @@ class KeyIndexReconciler:
             is_due = group not in self.indexes and self._has_descriptors(group)
             if is_due and replica is not None and _is_readable(replica):
                 await self._open(group, replica)
+        # Old metadata may lack a topic whose index is needed, and would take long to rebuild.
         if self._is_caught_up():
             await self._remove_unused(assigned)
         for index in self.indexes.values():
@@ -179,4 +188,5 @@ class KeyIndexReconciler:
 
 
 def _is_readable(replica: Replica) -> bool:
+    """Whether ``replica`` is open and not fenced, and is not about to install a leader's state."""
     return replica.takes_part and replica.pending_state is None

@@ -27,9 +27,11 @@ detector starts again: the process may have been paused."""
 
 
 class FailureDetector:
-    """Measures how long the metadata's leader has not heard from each node.
+    """The measurement of how long the metadata's leader has not heard from each node.
 
-    The owner calls :meth:`poll` about once a second while this node is the leader."""
+    The owner calls :meth:`poll` about once a second while this node is the leader. An *observation*
+    is an unbroken series of polls in one term. Only silence within it counts.
+    """
 
     def __init__(
         self,
@@ -40,8 +42,8 @@ class FailureDetector:
         has_contact: Callable[[NodeId], bool],
         clock: Clock,
     ) -> None:
-        """``replica`` returns the replica of group 0; ``has_contact`` tells whether this node has
-        heard from another one within an election timeout."""
+        """``replica`` returns the replica of the metadata; ``has_contact`` tells whether this node
+        has heard from another one within an election timeout."""
         self._node_id = node_id
         self._metadata = metadata
         self._replica = replica
@@ -134,8 +136,8 @@ class LivenessReconciler:
         propose: Callable[[metadata_pb2.Command], Awaitable[object]],
         clock: Clock,
     ) -> None:
-        """``replica`` returns the replica of group 0; ``propose`` applies a command at the leader,
-        which must be this node; no other object may use ``detector``."""
+        """``replica`` returns the replica of the metadata; ``propose`` applies a command at the
+        leader, which must be this node; no other object may use ``detector``."""
         self._metadata = metadata
         self._gossip = gossip
         self._replica = replica

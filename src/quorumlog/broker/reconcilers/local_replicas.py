@@ -1,4 +1,21 @@
-"""Opens and closes the replicas of this node according to the committed metadata."""
+"""Opens and closes the replicas of this node according to the committed metadata.
+
+The metadata only says which node should have which partition. This reconciler runs on every node
+and makes that true there. Each partition is one Raft group, and *group* in this file never means a
+consumer group. One call takes these steps:
+
+1. Once after the start, list the Raft groups on disk, to find those that were deleted or moved
+   while the node was down.
+2. Remove the partitions of deleted topics. If a topic can still be brought back, its replicas are
+   only closed.
+3. *Release* the replicas that have moved to other nodes: delete them once their Raft group no
+   longer relies on them.
+4. Open the assigned partitions, and reopen those whose settings have changed.
+
+A node also keeps a *group list* on disk, by which it notices that the directory of a replica was
+lost. Such a replica must not start again as if it were new, because it would vote without the
+batches that it has acknowledged.
+"""
 
 import asyncio
 from collections import deque
@@ -117,19 +134,24 @@ class LocalReplicaReconciler:
         self._new_machine = new_machine
         self._capacity = capacity
         self._stored: frozenset[RaftGroupId] = frozenset()
+        """The Raft groups that were on disk when the node started."""
         self._opened_with: dict[RaftGroupId, LogConfig] = {}
+        """The settings with which this process has last opened each partition, or tried to."""
         self._reserved: dict[RaftGroupId, int] = {}
         """The file descriptors of each partition that is open or being opened."""
         self._reserved_sum = 0
         self._elections = FirstElections(0)
         self._removed: list[RaftGroupId] = []
+        """The partitions of deleted topics that are still to be closed or removed."""
         self._leftovers: set[RaftGroupId] = set()
         """Groups that may have data on this node without an open replica."""
         self._failures: dict[RaftGroupId, _Failure] = {}
         self._has_listed_stored = False
         self._listing_error: str | None = None
         self._first_new: RaftGroupId | None = None
+        """If the group list was lost: the first Raft group that this node certainly never had."""
         self._list_is_complete = False
+        """Whether :meth:`complete_group_list` has ended."""
         self._waits_for_disk = False
 
     def record(self, change: Change) -> None:
@@ -222,7 +244,7 @@ class LocalReplicaReconciler:
         self._failures[group] = _Failure(reason, now + backoff.next_s(), backoff)
 
     def metadata_opened(self, metadata_replica: Replica) -> None:
-        """Call this in the turn of the event loop in which group 0 was opened."""
+        """Call this in the turn of the event loop in which the metadata's replica was opened."""
         if not self._host.is_group_list_complete:
             self._first_new = first_new_group(self._metadata, metadata_replica)
 
@@ -281,6 +303,7 @@ class LocalReplicaReconciler:
         return True
 
     async def _remove(self, group: RaftGroupId) -> None:
+        """Close a deleted partition, and delete its files unless its topic can be brought back."""
         self.machines.pop(group, None)
         if self._is_needed(group):
             if group in self._host.replicas:
@@ -319,6 +342,10 @@ class LocalReplicaReconciler:
         return partition is not None and self._node_id not in partition.holders
 
     async def _release(self, group: RaftGroupId) -> None:
+        """Delete a replica that has moved away, unless its Raft group may still rely on it.
+
+        Only the replica's log can tell that, so a closed replica is opened first.
+        """
         self._leftovers.add(group)
         if group not in self._host.replicas:
             if await self._host.is_replica_removed(group):
@@ -374,6 +401,8 @@ class LocalReplicaReconciler:
         await self._elections.end_round()
 
     async def _open_round(self, due: deque[tuple[RaftGroupId, LogConfig]]) -> None:
+        """Open the partitions in ``due``, ``_OPENED_AT_ONCE`` at a time."""
+
         async def open_due() -> None:
             while due:
                 group, config = due.popleft()
@@ -413,10 +442,12 @@ class LocalReplicaReconciler:
             return ""
         is_here = group in self._stored or group in self._opened_with
         used = self._reserved_sum - self._reserved.get(group, 0)
-        fits = used + needed <= (self._capacity.stored if is_here else self._capacity.new)
-        return "" if fits else self._capacity.refusal(used, needed)
+        # A partition whose data is here already has a higher limit than a new one.
+        limit = self._capacity.stored if is_here else self._capacity.new
+        return "" if used + needed <= limit else self._capacity.refusal(used, needed)
 
     def _reserve(self, group: RaftGroupId, descriptors: int) -> None:
+        """Replace the number of file descriptors that are reserved for ``group``."""
         self._reserved_sum += descriptors - self._reserved.pop(group, 0)
         if descriptors:
             self._reserved[group] = descriptors
@@ -442,5 +473,6 @@ class LocalReplicaReconciler:
             self._leftovers.add(group)
             del self.machines[group]
             raise
+        # The partition is new: its log is empty, and its members have never changed.
         if replica.log.last_index == 0 and not partition.config_index:
             self._elections.add(replica, is_preferred=partition.replicas[0] == self._node_id)

@@ -1,4 +1,11 @@
-"""The common shape of all reconcilers, and the loop that runs them."""
+"""The common shape of all reconcilers, and the loop that runs them.
+
+A *reconciler* compares how things are with how they should be, usually by the cluster's metadata,
+and takes the next step to bring the two together. It reacts to the state and not to single events,
+so a missed event or a failed step needs no special handling: the next call sees the same
+difference. The controller (``broker/controller.py``) runs the reconcilers of a node in these loops,
+and triggers a loop when something has changed.
+"""
 
 import asyncio
 from typing import Final, Protocol
@@ -28,7 +35,10 @@ class Reconciler(Protocol):
 
 
 class ReconcileLoop:
-    """Calls a reconciler after each :meth:`trigger`, and periodically."""
+    """The schedule of one reconciler: a call after each :meth:`trigger`, and periodic calls.
+
+    Calls never overlap. All triggers that arrive during a call cause one further call.
+    """
 
     def __init__(
         self,
@@ -76,6 +86,7 @@ class ReconcileLoop:
                 pass
             if self._delay_s:
                 await asyncio.sleep(self._delay_s)
+            # Cleared before the call, so that a change during the call causes another call.
             self._triggered.clear()
             wait_s = self._interval_s
             ended, self._next_call = self._next_call, None

@@ -1,4 +1,11 @@
-"""The open partitions of this node, for reconcilers that work on each of them in turn."""
+"""The open partitions of this node, for reconcilers that work on each of them in turn.
+
+Retention, compaction and uploads share three needs, which this module serves: a list of the
+replicas that can be worked on, the isolation of one partition's errors from the others, and a last
+check before records are deleted. That check is needed because a leader decides by its own copy of
+the topic's settings, which may be old. So a reconciler collects its decisions as :class:`Deletion`,
+and :meth:`OpenPartitions.propose_confirmed` proposes those that still hold.
+"""
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -26,7 +33,7 @@ _log = get_logger(__name__)
 
 
 class OpenPartition(NamedTuple):
-    """``name`` is ``topic/number``."""
+    """One open replica, with its topic's settings. ``name`` is ``topic/number``."""
 
     name: str
     config: TopicConfig
@@ -35,7 +42,10 @@ class OpenPartition(NamedTuple):
 
 
 class Deletion(NamedTuple):
-    """A command that deletes records by the settings of ``partition``, before it is proposed."""
+    """A command that deletes records by the settings of ``partition``, before it is proposed.
+
+    ``term`` is the term of the partition's Raft group in which this node has decided it.
+    """
 
     partition: OpenPartition
     term: int
@@ -54,7 +64,7 @@ class Cleaned:
 
 
 class OpenPartitions:
-    """Iterate over it to get the partitions whose replicas are open and not fenced."""
+    """A live view of the partitions whose replicas are open and not fenced. Iterate over it."""
 
     def __init__(
         self,
@@ -83,7 +93,7 @@ class OpenPartitions:
                     f"{topic.name}/{partition.partition}", topic.config, replica, machine
                 )
             else:
-                replica.fail(InvariantViolation(f"group {replica.group} is not a partition"))
+                replica.fail(InvariantViolation(f"Raft group {replica.group} is not a partition"))
 
     async def propose_confirmed(
         self, deletions: Sequence[Deletion], failed_event: str, *, is_urgent: bool = False
@@ -96,14 +106,18 @@ class OpenPartitions:
         if not deletions:
             return
         if not await self._confirm():
-            deletions = [each for each in deletions if not _has_uploaded(each.partition)]
+            deletions = [
+                deletion for deletion in deletions if not _has_uploaded(deletion.partition)
+            ]
             if not is_urgent or not deletions:
                 return
             _log.warning("retention_not_confirmed", partitions=len(deletions))
-        for (_, config, replica, _), term, propose in deletions:
+        for partition, term, propose in deletions:
+            replica = partition.replica
+            # During the wait, the topic may have been deleted, or another node may have led.
             if self._metadata.group(replica.group) is None or replica.core.term != term:
                 continue
-            if self._metadata.topic_of(replica.group).config == config:
+            if self._metadata.topic_of(replica.group).config == partition.config:
                 with self.isolated(replica, failed_event):
                     propose()
 

@@ -1,4 +1,13 @@
-"""Measures the recent traffic of this node and of its topics (decision 0058)."""
+"""Measures the recent traffic of this node and of its topics (decision 0058).
+
+Each partition counts its traffic. Once in each interval, the meter takes these counts, adds them up
+by topic and for the node, and divides them by the elapsed time. Reports of the node's usage carry
+the results to the command line and the console.
+
+A *series* is a flat array of rates per second: ``WIDTH`` kinds of rates for each interval, the
+oldest interval first, and at most ``KEPT_INTERVALS`` intervals. So ``series[-WIDTH:]`` is the
+newest interval. A topic is identified by the Raft group of its first partition.
+"""
 
 import asyncio
 from array import array
@@ -17,12 +26,18 @@ from quorumlog.types import RaftGroupId
 _PER_TURN: Final = 1000
 """Replicas or topics that are looked at before other tasks may run."""
 _STALE_S: Final = 3 * INTERVAL_S
+"""Older measurements are not reported."""
 _KEPT: Final = KEPT_INTERVALS * WIDTH
+"""The length of a full series."""
 _IDLE: Final[Counts] = (0,) * WIDTH
+"""The counts of an interval without traffic."""
 
 
 class RateMeter:
-    """A topic takes 1 kB while it has had traffic in a kept interval."""
+    """The reconciler that keeps the series of this node and of its topics.
+
+    A topic takes 1 kB while it has had traffic in a kept interval.
+    """
 
     def __init__(
         self,
@@ -36,10 +51,13 @@ class RateMeter:
         self._measured_at_s = clock.monotonic_s()
         self._node = array("f")
         self._topics: dict[RaftGroupId, array[float]] = {}
-        """By first group. A series begins with the first traffic."""
+        """The series of each topic that has had traffic. It begins with the first traffic."""
 
     def add_to(self, usage: Usage, topic: RaftGroupId | None) -> Usage:
-        """With the series of one topic, or else the newest interval of all that had traffic."""
+        """Return ``usage`` with the node's series and the series of ``topic``.
+
+        Without a ``topic``, it gets only the newest interval of each topic with traffic.
+        """
         if self._clock.monotonic_s() - self._measured_at_s > _STALE_S:
             return usage  # the node is idle, and does not measure
         if topic is None:
@@ -50,32 +68,46 @@ class RateMeter:
         return replace(usage, rates=self._node, topic_rates=topics)
 
     async def reconcile(self) -> float:
+        """End the present interval, unless it has just begun. Returns the time to its end."""
         now_s = self._clock.monotonic_s()
-        if (elapsed_s := now_s - self._measured_at_s) < INTERVAL_S / 2:
+        elapsed_s = now_s - self._measured_at_s
+        if elapsed_s < INTERVAL_S / 2:
             return INTERVAL_S - elapsed_s
         self._measured_at_s = now_s
-        counted, topics = await self._take_counts(), {}
-        for number, group in enumerate(self._topics.keys() | counted.keys(), 1):
+        counted = await self._take_counts()
+        topics: dict[RaftGroupId, array[float]] = {}
+        for number, topic in enumerate(self._topics.keys() | counted.keys(), 1):
             if number % _PER_TURN == 0:
                 await asyncio.sleep(0)
-            before = self._topics.get(group, array("f"))
-            if any(series := _continued(before, counted.get(group, _IDLE), elapsed_s)):
-                topics[group] = series
+            before = self._topics.get(topic, array("f"))
+            series = _continued(before, counted.get(topic, _IDLE), elapsed_s)
+            # A series of zeros is dropped, so idle and deleted topics take no memory.
+            if any(series):
+                topics[topic] = series
+        # Each kind of count is summed over the topics. `_IDLE` gives zeros if there is no topic.
         total = tuple(map(sum, zip(_IDLE, *counted.values(), strict=True)))
-        self._node, self._topics = _continued(self._node, total, elapsed_s), topics
+        self._node = _continued(self._node, total, elapsed_s)
+        self._topics = topics
         return INTERVAL_S
 
     async def _take_counts(self) -> dict[RaftGroupId, Counts]:
-        metadata, counted = self._metadata, dict[RaftGroupId, Counts]()
+        """The traffic since the last call, by topic. Topics without traffic are left out."""
+        metadata = self._metadata
+        counted: dict[RaftGroupId, Counts] = {}
+        # A copy, because partitions can be opened and closed while other tasks run.
         for number, (group, machine) in enumerate([*self._machines.items()], 1):
             if number % _PER_TURN == 0:
                 await asyncio.sleep(0)
-            if (counts := machine.traffic.take("rates")) and metadata.group(group) is not None:
+            counts = machine.traffic.take("rates")
+            if counts and metadata.group(group) is not None:
                 topic = metadata.topic_of(group).partitions[0].group
                 counted[topic] = tuple(map(add, counted.get(topic, _IDLE), counts))
         return counted
 
 
 def _continued(series: "array[float]", counts: Counts, elapsed_s: float) -> "array[float]":
-    """A new array, because reports share the old one."""
-    return series[WIDTH - _KEPT :] + array("f", [each / elapsed_s for each in counts])
+    """Return ``series`` with one more interval, and without the oldest one if it was full.
+
+    The result is a new array, because reports share the old one.
+    """
+    return series[WIDTH - _KEPT :] + array("f", [count / elapsed_s for count in counts])

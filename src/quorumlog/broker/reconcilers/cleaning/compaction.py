@@ -12,6 +12,12 @@ A partition has one horizon at a time. Otherwise new tombstones would postpone t
 
 The last record of a partition stays, also if it is a tombstone (docs/decisions/0066). The horizon
 then remains, so that the tombstone can be removed as soon as another record follows.
+
+A *tombstone* is a record without a value, which deletes its key. It must stay while any replica has
+an older record of the key, or that record would count again. The *clean point* of a replica is the
+offset up to which it has compacted. A *checkpoint* is a position that a client has stored in the
+partition. Cleanup ``scavenge`` removes only the records of truncated and deleted keys, and has no
+horizon.
 """
 
 import asyncio
@@ -50,7 +56,7 @@ class _Records(NamedTuple):
 
 
 class CompactionReconciler:
-    """Proposes one command at a time for each partition."""
+    """The leader's side of compaction. It proposes one command at a time for each partition."""
 
     def __init__(
         self,
@@ -80,7 +86,9 @@ class CompactionReconciler:
         self._busy_interval_s = min(interval_s, BUSY_INTERVAL_S)
         self._on_committed = on_committed
         self._proposed: set[RaftGroupId] = set()
+        """The Raft groups whose last command has no outcome yet."""
         self._decided: list[Deletion] = []
+        """The decisions of the present call. They wait for the confirmation of the settings."""
 
     async def reconcile(self) -> float | None:
         """Take the next step in each partition. The next call is due soon if there was one."""
@@ -103,6 +111,7 @@ class CompactionReconciler:
         return self._busy_interval_s if is_busy else None
 
     async def _step(self, partition: OpenPartition) -> bool:
+        """Take the next step in one partition, and return whether there was one."""
         segments, _ = await partition.replica.trimmer.segments_before_damage()
         state = partition.machine.compaction
         if partition.config.cleanup == SCAVENGE:
@@ -119,19 +128,23 @@ class CompactionReconciler:
 
     def _advance(self, partition: OpenPartition, segments: Sequence[SegmentInfo]) -> bool:
         """Let the replicas compact more records, if that is due."""
-        _, config, replica, machine = partition
-        state, end = machine.compaction, replica.high_watermark.value
+        config = partition.config
+        replica = partition.replica
+        state = partition.machine.compaction
+        end = replica.high_watermark.value
+        # The first offset that was never compacted.
         first = max(state.compacted_to, state.scavenged_to, start_of(replica))
         if first >= end or not replica.serving:
             return False
         parts = self._sealed_parts(partition, segments)
-        is_late = self._ages.is_older(replica, "max lag", _seconds(config.max_compaction_lag_ms))(
-            _Records(Offset(first + 1), _timestamp_at(replica, parts, first))
-        )
+        max_lag_s = _seconds(config.max_compaction_lag_ms)
+        exceeds_max_lag = self._ages.is_older(replica, "max lag", max_lag_s)
+        is_late = exceeds_max_lag(_Records(Offset(first + 1), _timestamp_at(replica, parts, first)))
         if is_late and replica.log.active_base_offset <= first:
+            # Only sealed segments are compacted, so seal the one with the late record.
             replica.trimmer.roll()
             return True
-        ready = list(takewhile(lambda each: each.next_offset <= end, parts))
+        ready = list(takewhile(lambda part: part.next_offset <= end, parts))
         if config.min_compaction_lag_ms > 0:
             age_s = _seconds(config.min_compaction_lag_ms)
             ready = list(takewhile(self._ages.is_older(replica, "min lag", age_s), ready))
@@ -161,8 +174,11 @@ class CompactionReconciler:
 
     async def _set_horizon(self, partition: OpenPartition, segments: Sequence[SegmentInfo]) -> bool:
         """Commit a new horizon, if there are tombstones whose older records no member has."""
-        _, config, replica, machine = partition
+        config = partition.config
+        replica = partition.replica
+        machine = partition.machine
         before = machine.compaction.horizon_offset
+        # The leader checks its own segments first, so that it does not ask the members in vain.
         if config.tombstone_retention_ms == UNSET or not _has_new_tombstones(
             segments, before, clean_point_of(segments)
         ):
@@ -180,19 +196,21 @@ class CompactionReconciler:
 
     def _release_tombstones(self, partition: OpenPartition) -> bool:
         """Let the replicas remove the tombstones before the horizon, if that is due."""
-        _, config, replica, machine = partition
-        state = machine.compaction
+        config = partition.config
+        replica = partition.replica
+        state = partition.machine.compaction
         offset = min(state.horizon_offset, _first_kept_offset(partition))
         if offset <= state.tombstones_before:
             return False
         horizon = _Records(state.horizon_offset, state.horizon_ms)
-        is_old, is_overdue = (
-            self._ages.is_older(replica, limit, _seconds(age_ms), state.horizon_offset)(horizon)
-            for limit, age_ms in (
-                ("tombstones", config.tombstone_retention_ms),
-                ("max tombstones", config.max_tombstone_retention_ms),
-            )
-        )
+
+        def is_horizon_older(limit: str, age_ms: int) -> bool:
+            is_older = self._ages.is_older(replica, limit, _seconds(age_ms), state.horizon_offset)
+            return is_older(horizon)
+
+        is_old = is_horizon_older("tombstones", config.tombstone_retention_ms)
+        is_overdue = is_horizon_older("max tombstones", config.max_tombstone_retention_ms)
+        # A client whose checkpoint is before a tombstone would never learn of the deletion.
         behind = _checkpoints_before(partition, offset)
         if not is_old or (behind and not is_overdue):
             return False
@@ -209,6 +227,7 @@ class CompactionReconciler:
     def _propose(
         self, partition: OpenPartition, state: CompactionState, unread_by: Sequence[str] = ()
     ) -> None:
+        """Propose ``state``. ``unread_by`` names the checkpoints that may miss tombstones."""
         replica, before = partition.replica, state.tombstones_before
         if not set(_checkpoints_before(partition, before)) <= set(unread_by):
             return  # a checkpoint was set since the decision
@@ -243,7 +262,7 @@ def _seconds(setting_ms: int) -> float | None:
 
 
 def _timestamp_at(replica: Replica, parts: Sequence[SegmentExtent], offset: int) -> int:
-    """For a record in the bucket, the time of the end of its part."""
+    """The time of the batch with ``offset``; for a record in the bucket, of the end of its part."""
     log = replica.log
     if offset < log.start_offset:
         return next(each.last_timestamp_ms for each in parts if each.next_offset > offset)
@@ -267,5 +286,6 @@ def _has_new_tombstones(segments: Sequence[SegmentInfo], horizon_offset: int, of
 
 
 def _checkpoints_before(partition: OpenPartition, offset: int) -> list[str]:
+    """The names of the clients' checkpoints that have not reached ``offset``."""
     checkpoints = partition.machine.latest_client_state.checkpoints_of_clients
     return sorted(name for name, position in checkpoints.items() if position < offset)

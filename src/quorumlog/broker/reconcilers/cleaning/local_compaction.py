@@ -2,6 +2,14 @@
 
 The leader decides (:mod:`.compaction`). Each replica removes the same records from its own
 segments, at its own pace. One pass runs at a time.
+
+The committed state says how far to compact, and how far to *scavenge*, which removes only the
+records of truncated and deleted keys. For each replica:
+
+1. Turn the first part of that state that is not carried out into an *order*.
+2. Seal the active segment if the order covers it, because only sealed segments are rewritten.
+3. Wait until the key index, if there is one, has seen all records that may be removed.
+4. Run one *pass* over the segments in each call, until the order is carried out.
 """
 
 from collections.abc import Mapping, Sequence
@@ -51,7 +59,7 @@ class _Work:
 
 
 class LocalCompactionReconciler:
-    """A partition that fails is tried again in the next turn."""
+    """The replicas' side of compaction. A partition that fails is tried again in the next call."""
 
     def __init__(
         self,
@@ -76,6 +84,7 @@ class LocalCompactionReconciler:
         """Run at most one pass in each partition. The next call is due soon if there is more."""
         is_busy = False
         replicas = self._host.replicas
+        # A replica that was closed or reopened begins again.
         self._work = {
             group: work for group, work in self._work.items() if replicas.get(group) is work.replica
         }
@@ -93,6 +102,7 @@ class LocalCompactionReconciler:
         return min(self._config.interval_s, BUSY_INTERVAL_S) if is_busy else None
 
     async def _step(self, partition: OpenPartition, work: _Work) -> bool:
+        """Take the steps above for one replica. Returns whether it had an order."""
         if work.order is None and work.done != partition.machine.compaction:
             await self._choose_order(partition, work)
         order = work.order

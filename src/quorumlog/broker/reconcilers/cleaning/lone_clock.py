@@ -4,6 +4,10 @@ No second wall clock can confirm this node's. But the monotonic clock of a machi
 two processes, and so confirms the time between two starts. After a reboot, a suspension or a step
 of the wall clock, some time remains that only the wall clock has seen: a *gap*. The first hour of
 that time counts at once. The rest counts after a day, in which a wrong clock can be corrected.
+
+For example, a node stops at 10:00, and its clock shows 18:00 after a reboot. The gap is from about
+11:00 to 18:00. A record of 09:00 then counts as two hours old, and gets its full age at 18:00 on
+the next day. Retention and the purge of deleted topics use these ages.
 """
 
 from typing import Final, NamedTuple
@@ -43,8 +47,10 @@ class ClockState(NamedTuple):
 
 
 class LoneClock:
-    """Measures how much time has certainly passed. ``before`` is the state of an earlier process,
-    or else the newest time that the node has stored."""
+    """A clock that measures how much time has certainly passed.
+
+    ``before`` is the state of an earlier process, or else the newest time that the node has stored.
+    """
 
     def __init__(self, clock: Clock, before: ClockState) -> None:
         self._clock = SteadyClock(clock)
@@ -67,6 +73,7 @@ class LoneClock:
         return now_ms - sum(gap.end_ms - gap.start_ms for gap in self._doubted(now_ms))
 
     def _doubted(self, now_ms: int) -> tuple[Gap, ...]:
+        """The gaps that do not count yet, oldest first."""
         doubted: list[Gap] = []
         ignored_ms = 0  # of the gaps after the one at hand
         for gap in reversed(self._gaps):
@@ -81,6 +88,7 @@ class LoneClock:
 
 
 def _gaps_until(wall_ms: int, monotonic_ms: int, before: ClockState) -> list[Gap]:
+    """The gaps of ``before``, and a new one if the time since then is not confirmed."""
     # If the wall clock was set back, the gaps end at the present.
     gaps = [
         Gap(gap.start_ms, min(gap.end_ms, wall_ms)) for gap in before.gaps if gap.start_ms < wall_ms

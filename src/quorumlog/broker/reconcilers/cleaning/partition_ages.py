@@ -20,19 +20,22 @@ _log = get_logger(__name__)
 
 
 class PartitionAges:
-    """Call :meth:`update` before each turn over the partitions."""
+    """The source of ages for retention, compaction and uploads on one node.
+
+    Call :meth:`update` before each turn over the partitions.
+    """
 
     def __init__(self, host: GroupHost, clock: Clock) -> None:
         """``clock`` must be the clock that timestamps the batches: ``host.clock``."""
         self.lone_clock: LoneClock | None = None
-        """That of a node without a network, which knows how much time has passed between its runs.
-        """
+        """The clock of a node without a network, which knows the time between its runs; or None."""
         self.first_due_ms: int | None = None
-        """The first time at which records reach an age that they did not have when it was asked
-        for. A caller that wants to know it sets it to None before a turn."""
+        """The earliest wall time at which records that were too young reach their age, so that an
+        idle node knows when to look again. A caller that needs it sets it to None before a turn."""
         self._host = host
         self._clock = clock
         self._ages: dict[RaftGroupId, dict[str, RecordAges]] = {}
+        """By Raft group, and by the name of the limit."""
         self._steady: SteadyClock | None = None
         """Starts when a majority first agrees on the time. It ignores later steps forward, because
         all clocks may be set forward together."""
@@ -102,6 +105,8 @@ class PartitionAges:
     def _is_older(
         self, replica: Replica, limit: str, age_s: float, seen_offset: int | None
     ) -> IsOlder:
+        """Choose the best clock that is known: the cluster's, a lone node's, or the monotonic
+        one."""
         ages = self.of(replica, limit)
         ages.observe(replica.high_watermark.value if seen_offset is None else seen_offset, age_s)
         if self._now_ms is not None:

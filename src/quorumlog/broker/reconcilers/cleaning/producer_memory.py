@@ -2,6 +2,10 @@
 
 Every command that deletes, uploads or compacts repeats these batches (decision 0064). So their
 number is limited where large commands would do harm.
+
+A partition recognises a producer's repeated batch by its sequence number, which it reads from the
+log. When the batch leaves the log, the command has to carry that knowledge instead. Otherwise a
+late retry could be appended a second time.
 """
 
 from typing import Final
@@ -14,6 +18,7 @@ MOST_BATCHES: Final = 5000
 BATCHES_ON_FULL_DISK: Final = 500
 """The commands of all partitions have to fit into the reserve."""
 FEWEST_BATCHES: Final = 50
+"""A partition remembers this many, however small its segments are."""
 
 _SEGMENT_BYTES_PER_BATCH: Final = 1024
 """Commands count against a limit of bytes, and there are two for each deleted segment. If they

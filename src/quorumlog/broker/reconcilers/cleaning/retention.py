@@ -5,6 +5,9 @@ start on every replica (:mod:`quorumlog.broker.partition.machine`). Each replica
 its own segments. The command also names the batches that no replica needs any more: the leader
 waits for a follower that is behind, unless it has not heard from it for ``max_lag_s``. Until then
 the records are deleted for readers, but the files remain.
+
+So a ``LogStart`` has two parts. Readers get no record before its ``offset``, and no replica needs
+the batches through its ``free_index``. A segment is removed when it is before both.
 """
 
 import asyncio
@@ -55,6 +58,8 @@ SEGMENTS_PER_TURN: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class RetentionConfig:
+    """A node's settings for retention, compaction and uploads. The limits are the topics' own."""
+
     interval_s: float = 30.0
     """How often the partitions are checked. A shorter interval deletes records closer to the
     configured limits, and costs a check of each partition that has limits."""
@@ -107,6 +112,7 @@ class RetentionReconciler:
         self._config = config
         self._oldest_objects = oldest_objects
         self._proposed: dict[RaftGroupId, asyncio.Future[object]] = {}
+        """The commands that have no outcome yet, at most one for each Raft group."""
 
     async def reconcile(self) -> float:
         """Check every partition of this node; the next call is due soon if it deleted something."""
@@ -136,6 +142,7 @@ class RetentionReconciler:
         return is_busy
 
     async def _delete_due_in(self, partition: OpenPartition, deletions: list[Deletion]) -> bool:
+        """Seal, decide and remove in one partition. Returns whether there was a step."""
         name, config, replica, machine = partition
         limits = config.retention
         if not limits.is_limited and machine.log_start.offset == 0:
@@ -196,9 +203,13 @@ class RetentionReconciler:
     ) -> bool:
         """At the leader: add a later start of the log to ``deletions``, or propose the removal of
         more files, if due."""
-        _, config, replica, machine = partition
-        start, limits = machine.log_start, config.retention
-        first, expired = machine.first_offset, Deletable(machine.first_offset, ())
+        replica = partition.replica
+        machine = partition.machine
+        limits = partition.config.retention
+        # `start` is that of the log on disk. `first` is lower if older records are in the bucket.
+        start = machine.log_start
+        first = machine.first_offset
+        expired = Deletable(first, ())
         parts: Sequence[SegmentExtent] = segments
         if limits.is_limited:
             if machine.catalog is not None and machine.catalog.has_records:
@@ -215,6 +226,7 @@ class RetentionReconciler:
         if offset > first:
             deletions.append(Deletion(partition, replica.core.term, propose))
         elif frees_segments:
+            # This deletes no further record, so the settings need no confirmation.
             propose()
         return offset > first or frees_segments
 
@@ -225,8 +237,11 @@ class RetentionReconciler:
         after: LogStart,
         expired: Deletable,
     ) -> None:
+        """Propose the start ``after``, and log the deleted records when it is committed."""
         name, _, replica, machine = partition
-        first, offset = machine.first_offset, after.offset
+        first = machine.first_offset
+        offset = after.offset
+        # A full disk must not stop the command that frees it, so it may use the disk's reserve.
         outcome = replica.propose(machine.start_draft(offset, after.free_index), uses_reserve=True)
         self._proposed[replica.group] = outcome
 

@@ -8,7 +8,7 @@ because that is better than no leader.
 
 from collections import Counter
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import QuorumlogError
@@ -23,10 +23,20 @@ _MAX_TRANSFERS: Final = 16
 _log = get_logger(__name__)
 
 
-class DrainReconciler:
-    """Begins the transfers, some at a time.
+class _Successor(NamedTuple):
+    """A voter that could take over. The fields are compared in order, and the smallest is best."""
 
-    It runs after each change of the metadata, of a leader, or of the unreachable nodes."""
+    is_poor: bool
+    negated_match_index: int
+    place_in_replicas: int
+    voter: NodeId
+
+
+class DrainReconciler:
+    """The reconciler that hands this node's Raft groups to other leaders, some at a time.
+
+    It runs after each change of the metadata, of a leader, or of the unreachable nodes.
+    """
 
     def __init__(
         self,
@@ -88,7 +98,7 @@ class DrainReconciler:
         order = partition.replicas if partition is not None else ()
         # This node transfers only because it is unreachable. Another such node would be no better.
         needs_reachable = self._metadata.may_lead(self._node_id) and not must_lead
-        found: list[tuple[bool, int, int, NodeId]] = []
+        successors: list[_Successor] = []
         for voter in replica.core.members.voters:
             progress = leadership.progress_of(voter)
             takes_part = self._is_alive(voter) and replica.answers(voter)
@@ -103,5 +113,5 @@ class DrainReconciler:
                 continue  # it would decline, and each attempt delays producers
             place = order.index(voter) if voter in order else len(order)
             is_poor = is_draining or is_unreachable or is_unfit
-            found.append((is_poor, -progress.match_index, place, voter))
-        return min(found)[3] if found else None
+            successors.append(_Successor(is_poor, -progress.match_index, place, voter))
+        return min(successors).voter if successors else None

@@ -1,10 +1,12 @@
 """Starts the first elections of new partitions, so that their preferred leaders win them.
 
 All nodes open new partitions in the same order, but at their own speed. A replica that is not open
-cannot vote, and a group sends heartbeats until all of its replicas have answered. So the nodes work
-in rounds, and keep in step: a node starts the elections of a round when it has opened the next
+cannot vote, and a Raft group sends heartbeats until all of its replicas have answered. So the nodes
+work in rounds, and keep in step: a node starts the elections of a round when it has opened the next
 round, and the previous round has leaders. These leaders show that their nodes have opened this
 round, too.
+
+The *preferred leader* of a partition is its first replica. :mod:`..local_replicas` calls this.
 """
 
 import asyncio
@@ -27,6 +29,8 @@ _POLL_S: Final = 0.01
 
 
 class _New(NamedTuple):
+    """The replica of a new partition. ``is_preferred``: this node is its preferred leader."""
+
     replica: Replica
     is_preferred: bool
 
@@ -36,6 +40,7 @@ class FirstElections:
 
     def __init__(self, count: int) -> None:
         self._has_rounds = count > ROUND_SIZE
+        # The present round, the one before it, and the one whose elections have begun.
         self._opening: list[_New] = []
         self._opened: list[_New] = []
         self._electing: list[_New] = []

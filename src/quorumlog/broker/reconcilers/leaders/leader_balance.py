@@ -1,12 +1,14 @@
 """Transfers leaderships back to the preferred leader of each partition, its first replica.
 
-Every node does this for the groups that it leads, so no node needs to know all groups. A node that
+Every node does this for the Raft groups that it leads, so no node needs to know all. A node that
 has restarted leads no group, and a draining node must not lead any. A leadership transfer costs the
 producers of the group one round trip, and only a few run at a time.
 
 A failed transfer is retried with increasing delays. If many transfers to a node fail, the node is a
 poor leader (its disk is slow or full), and it gets no transfers for a while. A few failures are
 normal on a busy machine.
+
+A leadership is *returned* if this node leads again after a transfer, or has never ceased to.
 """
 
 from collections.abc import Callable
@@ -43,6 +45,8 @@ MAX_BACKOFF_S: Final = 600.0
 
 @dataclass(frozen=True, slots=True)
 class BalanceConfig:
+    """The timing of leadership transfers. A *turn* is one call of the reconciler."""
+
     interval_s: float = 0.04
     """The time to the next turn after one that began a transfer. The timeout slack is added:
     each transfer is an election, and nodes that answer slowly have too many of them already.
@@ -156,6 +160,7 @@ class LeaderBalanceReconciler:
         return begun
 
     def _update_candidates(self, now: float) -> None:
+        """Note which nodes are up, active and reachable, and since when they are heard."""
         alive = {
             member.tags.get("id")
             for member in self._membership.members()
@@ -240,5 +245,6 @@ class LeaderBalanceReconciler:
         candidate = self._candidates[target]
         if now - candidate.last_transfer_at >= self._config.settle_s:
             candidate.transfers = candidate.returned = 0
-        candidate.transfers, candidate.last_transfer_at = candidate.transfers + 1, now
+        candidate.transfers += 1
+        candidate.last_transfer_at = now
         return True

@@ -47,29 +47,36 @@ async def objection_to(
         return f"{claim.address!r} must have the form HOST:PORT"
     try:
         async with asyncio.timeout(IDENTIFY_TIMEOUT_S):
-            found = await identify(claim.address)
+            introduction = await identify(claim.address)
     except TimeoutError:
         return f"no node answers at {claim.address} within {IDENTIFY_TIMEOUT_S:g} s"
     except QuorumlogError as error:
         return f"no node answers at {claim.address}: {error}"
-    if found.node != claim.id:
-        return f"the node at {claim.address} is {found.node}"
+    if introduction.node != claim.id:
+        return f"the node at {claim.address} is {introduction.node}"
     # The id is empty while the node is joining: it has asked this cluster.
-    if found.cluster_id not in ("", cluster_id):
-        return f"the node at {claim.address} belongs to cluster {found.cluster_id}"
-    if found.address != claim.address:
-        return f"node {claim.id} answers at {claim.address}, but advertises {found.address}"
+    if introduction.cluster_id not in ("", cluster_id):
+        return f"the node at {claim.address} belongs to cluster {introduction.cluster_id}"
+    if introduction.address != claim.address:
+        return f"node {claim.id} answers at {claim.address}, but advertises {introduction.address}"
     return ""
 
 
 @dataclass(frozen=True, slots=True)
 class _Refusal:
+    """Why a claim was last refused, and when it is checked again."""
+
     reason: str
     backoff: Backoff
     retry_at_s: float
 
 
 class ClaimCheck:
+    """The checker of *claims*: what gossip says about the id, name and address of a node.
+
+    It remembers its refusals, so that a false claim is checked less and less often.
+    """
+
     def __init__(
         self, cluster_id: str, identify: Callable[[str], Awaitable[Introduction]], clock: Clock
     ) -> None:

@@ -100,7 +100,7 @@ class _Observed:
 
 
 class MetadataVoterReconciler:
-    """Chooses the voters of the metadata group. It acts only at the metadata's leader."""
+    """The reconciler that chooses the voters of the metadata's Raft group, at its leader."""
 
     def __init__(
         self,
@@ -115,7 +115,7 @@ class MetadataVoterReconciler:
     ) -> None:
         """
         Args:
-            replica: returns the replica of group 0.
+            replica: returns the replica of the metadata.
             propose: applies a command at the leader, which must be this node.
             is_unreachable: tells whether the other nodes cannot reach a node. Such a node gets no
                 vote, because it could not lead.

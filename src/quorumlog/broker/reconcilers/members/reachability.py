@@ -94,12 +94,16 @@ class _Probe:
 
 @dataclass(frozen=True, slots=True)
 class _Report:
+    """The nodes that another node could not reach when this node probed it, at the time ``at``."""
+
     at: float
     unreachable: Mapping[NodeId, Unreachable]
 
 
 @dataclass(slots=True)
 class _Logged:
+    """The last log entry about an unreachable node, and the time at which it is repeated."""
+
     what: Unreachable
     again_at: float
 
@@ -120,7 +124,10 @@ class _Verdict:
 
 
 class Reachability:
-    """A reconciler that runs about once a second."""
+    """This node's knowledge of which nodes are reachable, and the reconciler that probes them.
+
+    It runs about once a second. A *probe* connects to a node's address and asks for its identity.
+    """
 
     def __init__(
         self,
@@ -350,7 +357,11 @@ class Reachability:
         ``is_by_most``: more than half of the others cannot reach the node."""
         before = self._logged.get(node)
         is_own = node == self._node_id
-        if not (verdict.failed if is_own else is_by_most or self._node_id in verdict.failed):
+        if is_own:
+            is_worth_logging = bool(verdict.failed)
+        else:
+            is_worth_logging = is_by_most or self._node_id in verdict.failed
+        if not is_worth_logging:
             if before is not None:
                 del self._logged[node]
                 event = "reachable_again" if is_own else "node_reachable_again"

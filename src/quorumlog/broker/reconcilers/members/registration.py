@@ -2,8 +2,9 @@
 
 A new node, address or release becomes a command once the process at that address has confirmed it
 (:mod:`quorumlog.broker.reconcilers.members.claim_check`); a suspicion changes nothing. The same
-leader keeps the members of the metadata group equal to the node list: every node is a member, the
-chosen nodes are voters, and a removed node without replicas is deleted from the list.
+leader keeps the members of the metadata's Raft group, group 0, equal to the node list: every node
+is a member, the chosen nodes are voters, and a removed node without replicas is deleted from the
+list.
 """
 
 from collections.abc import Awaitable, Callable

@@ -2,6 +2,15 @@
 
 The metadata's leader makes a plan, and begins a few of its reassignments at a time. The leaders of
 the partitions carry them out as those of an operator.
+
+This module decides when to plan and what to begin; :mod:`.balance_plan` chooses the moves.
+
+1. Wait until the same nodes have been up for a while, so that a restart moves nothing.
+2. Make a plan, unless a node with replicas is down or a partition is moving already.
+3. In each later call, take the next moves of the plan, check that they are still safe, and propose
+   them as one command. When none is left, begin again with step 1.
+
+The *preferred leader* is the first replica of a partition, so changing it copies no data.
 """
 
 import asyncio
@@ -41,14 +50,14 @@ _log = get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """``obstacle`` tells why no plan can be made now."""
+    """The result of planning: the moves, or else the ``obstacle`` that prevents a plan now."""
 
     moves: Sequence[Move] = ()
     obstacle: str = ""
 
 
 class BalanceReconciler:
-    """Any node can :meth:`plan`. Only the metadata's leader acts."""
+    """The reconciler for balancing. Any node can :meth:`plan`; only the metadata's leader acts."""
 
     def __init__(
         self,
@@ -65,11 +74,13 @@ class BalanceReconciler:
         calm_s: float,
         bucket_access: Callable[[], BucketAccess] = BucketAccess,
     ) -> None:
-        """
-        Args:
-            calm_s: the time for which the same nodes have to be up, and between two plans.
-            The others: as in
-            :class:`~quorumlog.broker.reconcilers.placement.growth.GrowthReconciler`.
+        """Args:
+        usage: asks nodes for the sizes of their replicas and disks.
+        replica: returns the replica of the metadata.
+        is_unreachable: tells whether other nodes, and so clients, cannot reach a node.
+        led_groups: asks nodes for the Raft groups that they lead.
+        propose: applies a command at the leader, which must be this node.
+        calm_s: the time for which the same nodes have to be up, and between two plans.
         """
         self._node_id = node_id
         self._metadata = metadata
@@ -83,16 +94,25 @@ class BalanceReconciler:
         self._clock = clock
         self._calm_s = calm_s
         self._nodes: list[NodeId] = []
+        """The nodes that were up and active at the last call."""
         self._changed_at_s = 0.0
+        """When these nodes last changed, or this reconciler last planned or had moves to begin."""
         self._planned_at_s = 0.0
         self._balanced_at = -1
         """An index of the metadata at which no partition had to move."""
         self._due: deque[Move] = deque()
+        """The moves of the plan that have not begun."""
         self._begun: list[RaftGroupId] = []
+        """The partitions whose moves copy data, and were not seen complete yet."""
 
     async def plan(self) -> Plan:
-        metadata, gossip, up = self._metadata, self._gossip, self._nodes_up()
-        topics, holders, moving = metadata.topics(), set[NodeId](), 0
+        """Compute the moves that would balance the cluster now. This changes nothing."""
+        metadata = self._metadata
+        gossip = self._gossip
+        up = self._nodes_up()
+        topics = metadata.topics()
+        holders: set[NodeId] = set()
+        moving = 0
         for topic in topics:
             for partition in topic.partitions:
                 holders.update(partition.replicas)
@@ -107,6 +127,8 @@ class BalanceReconciler:
             return Plan(obstacle=f"nodes do not report their sizes: {names_of(metadata, silent)}")
         limits, bucket = gossip.descriptor_limits(), self._bucket_access()
         steps = BalancePlanner(topics, usage, gossip.racks(), limits, bucket).plan()
+        # The planner is a generator that pauses, so that a large plan does not block the event
+        # loop.
         while True:
             try:
                 next(steps)
@@ -119,8 +141,12 @@ class BalanceReconciler:
         metadata, now_s = self._metadata, self._clock.monotonic_s()
         is_on = metadata.settings.balance and self._replica().serving
         up = self._nodes_up() if is_on else []
-        if (nodes := self._active(up)) != self._nodes:
-            self._nodes, self._changed_at_s, self._balanced_at = nodes, now_s, -1
+        nodes = self._active(up)
+        if nodes != self._nodes:
+            # The plan was made for other nodes. Drop it, and wait until they are steady.
+            self._nodes = nodes
+            self._changed_at_s = now_s
+            self._balanced_at = -1
             self._due.clear()
         if len(nodes) < 2:
             return None
@@ -130,11 +156,12 @@ class BalanceReconciler:
             is_idle = self._balanced_at == metadata.applied_index
             if now_s - self._changed_at_s < self._calm_s * (_IDLE_PLANS if is_idle else 1):
                 return None
-            index, plan = metadata.applied_index, await self.plan()
+            index = metadata.applied_index
+            plan = await self.plan()
             self._changed_at_s = self._planned_at_s = now_s
             self._balanced_at = -1 if plan.moves or plan.obstacle else index
             self._due.extend(plan.moves)
-            # The nodes may have changed meanwhile.
+            # The nodes may have changed meanwhile. The next call checks that, and begins the moves.
             return _BUSY_INTERVAL_S if plan.moves else None
         await self._begin(self._take_next(), up)
         self._changed_at_s = now_s
@@ -151,23 +178,30 @@ class BalanceReconciler:
 
     def _active(self, up: Sequence[NodeId]) -> list[NodeId]:
         nodes = self._metadata.nodes()
-        return [it.id for it in nodes if it.status is MembershipStatus.ACTIVE and it.id in up]
+        return [
+            node.id for node in nodes if node.status is MembershipStatus.ACTIVE and node.id in up
+        ]
 
     def _take_next(self) -> list[Move]:
-        found = map(self._metadata.group, self._begun)
-        self._begun = [each.group for each in found if each and each.pending_replicas]
+        """Remove as many moves from the plan as may begin now, and return them."""
+        partitions = map(self._metadata.group, self._begun)
+        self._begun = [
+            partition.group for partition in partitions if partition and partition.pending_replicas
+        ]
         taken: list[Move] = []
         while self._due and len(self._begun) < MAX_COPYING and len(taken) < MAX_REORDERED:
-            taken.append(move := self._due.popleft())
+            move = self._due.popleft()
+            taken.append(move)
             if move.copies:
                 self._begun.append(move.partition.group)
         return taken
 
     async def _begin(self, moves: Sequence[Move], up: Sequence[NodeId]) -> None:
-        """A move that is unsafe now is left to the next plan."""
+        """Propose the ``moves`` that are safe now. The others are left to the next plan."""
         if not moves:
             return
-        metadata, safe = self._metadata, []
+        metadata = self._metadata
+        safe: list[Move] = []
         led = await self._led_groups([move.partition.group for move in moves], up)
         for move in moves:
             new_nodes = set(move.target).difference(move.partition.replicas)
@@ -185,7 +219,9 @@ class BalanceReconciler:
         if safe:
             await self._propose(metadata_pb2.Command(balance_replicas=message))
         for move in safe:
-            if (now := metadata.group(move.partition.group)) and now.target == move.target:
+            # The metadata ignores the move of a partition that has changed since the plan.
+            current = metadata.group(move.partition.group)
+            if current and current.target == move.target:
                 _log.info(
                     "balance_move_ordered",
                     topic=move.topic.name,

@@ -2,10 +2,19 @@
 
 It runs at the metadata's leader, and begins a few reassignments at a time. The leaders of the
 partitions carry them out as those of an operator. It never removes or moves a replica.
+
+The *target* of a topic is the number of replicas that it should have. A topic that was created in a
+smaller cluster has fewer. Each call takes these steps:
+
+1. Find the partitions that could have more replicas with the present nodes.
+2. Choose nodes for some of them (:mod:`.new_replicas`).
+3. Ask the leaders of these partitions for the state of their Raft groups, and leave out the changes
+   that are not safe.
+4. Propose the others to the metadata.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.bucket_access import BucketAccess
@@ -47,8 +56,18 @@ _BUSY_INTERVAL_S: Final = 0.25
 _log = get_logger(__name__)
 
 
+class _FailedCheck(NamedTuple):
+    """When and why the safety check of a partition's growth has last failed."""
+
+    at_s: float
+    reason: str
+
+
+_NEVER_FAILED: Final = _FailedCheck(0.0, "")
+
+
 class GrowthReconciler:
-    """It acts only at the metadata's leader."""
+    """The reconciler that adds missing replicas. It acts only at the metadata's leader."""
 
     def __init__(
         self,
@@ -67,11 +86,11 @@ class GrowthReconciler:
     ) -> None:
         """
         Args:
-            replica: returns the replica of group 0.
+            replica: returns the replica of the metadata.
             has_contact: tells whether this node has heard from another one within an election
                 timeout.
             is_unreachable: tells whether other nodes, and so clients, cannot reach a node.
-            led_groups: asks nodes for the groups that they lead.
+            led_groups: asks nodes for the Raft groups that they lead.
             pick_by_room: asks nodes for their disks, to prefer those that have room.
             propose: applies a command at the leader, which must be this node.
         """
@@ -91,8 +110,7 @@ class GrowthReconciler:
         self._complete_at = -1
         """An index of the metadata at which no partition had to grow."""
         self._moving_since_s: dict[RaftGroupId, float] = {}
-        self._unsafe: dict[RaftGroupId, tuple[float, str]] = {}
-        """When and why the last check of a partition has failed."""
+        self._unsafe: dict[RaftGroupId, _FailedCheck] = {}
         self._waiting = Condition("replicas_not_added", "replicas_can_be_added", clock, WAITING_S)
 
     async def reconcile(self) -> float | None:
@@ -106,7 +124,8 @@ class GrowthReconciler:
         alive = self._alive_nodes()
         room = MAX_MOVING - self._count_moving(alive)
         if room > 0:
-            # The nodes are not asked in vain, because a partition can lack a node for days.
+            # Plan once without asking the nodes for their disks. A partition can lack a node for
+            # days, and they would be asked in vain all that time.
             if not self._plan(due, alive, room, pick_first):
                 return None
             pick = await self._pick_by_room(alive)
@@ -141,7 +160,12 @@ class GrowthReconciler:
         if not due:
             self._complete_at = metadata.applied_index
             self._unsafe.clear()
-        return sorted(due, key=lambda each: self._unsafe.get(each[1].group, (0.0, "")))
+
+        def last_failure(entry: tuple[Topic, PartitionInfo]) -> _FailedCheck:
+            _, partition = entry
+            return self._unsafe.get(partition.group, _NEVER_FAILED)
+
+        return sorted(due, key=last_failure)
 
     def _alive_nodes(self) -> list[NodeId]:
         states = self._gossip.states()
@@ -153,6 +177,7 @@ class GrowthReconciler:
         ]
 
     def _count_moving(self, alive: Sequence[NodeId]) -> int:
+        """The number of reassignments that count towards ``MAX_MOVING``."""
         now, up = self._clock.monotonic_s(), set(alive)
         self._moving_since_s = {
             partition.group: self._moving_since_s.get(partition.group, now)
@@ -191,7 +216,7 @@ class GrowthReconciler:
                 )
                 continue
             if partition.group in self._unsafe:
-                waiting[name] = self._unsafe[partition.group][1]
+                waiting[name] = self._unsafe[partition.group].reason
             added = new.choose(topic, partition, present, missing)
             planned.append((topic, partition, (*present, *added)))
             if len(planned) == room:
@@ -204,16 +229,22 @@ class GrowthReconciler:
     ) -> list[Reassignment]:
         led = await self._led_groups([partition.group for _, partition, _ in planned], alive)
         safe: list[Reassignment] = []
-        for each in planned:
+        for reassignment in planned:
             try:
-                check_reassignments(self._metadata, [each], alive, led)
+                check_reassignments(self._metadata, [reassignment], alive, led)
             except UnsafeChange as error:
-                self._unsafe[each[1].group] = self._clock.monotonic_s(), str(error)
+                _, partition, _ = reassignment
+                self._unsafe[partition.group] = _FailedCheck(self._clock.monotonic_s(), str(error))
             else:
-                safe.append(each)
+                safe.append(reassignment)
         return safe
 
     async def _begin(self, reassignments: Sequence[Reassignment]) -> None:
+        """Propose the reassignments, and log those that the metadata has accepted.
+
+        Topics with a stored target share one command. An implicit topic without one is altered as
+        an operator would do it.
+        """
         metadata = self._metadata
         with_target = [
             metadata_pb2.AssignReplicas(group=partition.group, wanted=target)
@@ -233,7 +264,8 @@ class GrowthReconciler:
                     first_group=metadata.first_group(topic.name, metadata.topic_id(topic.name)),
                 )
                 await self._propose(metadata_pb2.Command(alter_topic=alter))
-            if (now := metadata.group(partition.group)) is not None and now.target == target:
+            current = metadata.group(partition.group)
+            if current is not None and current.target == target:
                 _log.info(
                     "replicas_added",
                     topic=topic.name,

@@ -2,6 +2,10 @@
 
 :mod:`quorumlog.broker.reconcilers.placement.reassignment` asks it before a new replica begins to
 copy, and for as long as it copies.
+
+A *move* is a reassignment that copies a partition to other nodes, its *receivers*. A copy that
+fills a disk would stop the writes of all partitions there. So the leader asks the nodes for their
+sizes once a second, and keeps a :class:`Verdict` on each of its moves.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -126,6 +130,7 @@ class MoveRoom:
             if obstacle:
                 waiting[name] = obstacle
             elif unreported and set(up).issuperset(unreported) and not self._has_learners(group):
+                # The copy has not begun, and only the report of a running node is missing.
                 unreported_since_s[group] = self._unreported_since_s.get(group, now_s)
                 if now_s - unreported_since_s[group] >= _SILENT_S:
                     nodes = names_of(self._metadata, unreported)
@@ -139,7 +144,10 @@ class MoveRoom:
         return _INTERVAL_S if led else None
 
     def _unfit_receiver(self, partition: PartitionInfo) -> str:
-        """Why a new node cannot read the objects; or empty. That may be found after the order."""
+        """Why a receiver cannot read the topic's objects in the bucket; or empty.
+
+        That may become known only after the move was ordered.
+        """
         bucket, topic = self._bucket_access(), self._metadata.topic_of(partition.group)
         unfit = (node for node in receivers_of(partition) if bucket.is_unfit_for(topic, node))
         return next((bucket.unfit[node] for node in unfit), "")

@@ -9,6 +9,11 @@ Before its first step, a leader confirms that its metadata is not older than tha
 
 A new replica copies only while its disk has room. Otherwise the leader takes it out of the group,
 has its partial copy deleted, and waits (docs/decisions/0074).
+
+A *configuration* (``Members``) lists the voters and learners of a partition's Raft group. A
+*learner* gets the log, but does not vote. A move from node C to node D has these::
+
+    voters A B C  ->  voters A B C, learner D  ->  joint: A B C and A B D  ->  voters A B D
 """
 
 import asyncio
@@ -82,7 +87,12 @@ _log = get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class _MoveState:
-    """The state of the reassignment of one group."""
+    """The state of the reassignment of one Raft group.
+
+    Attributes:
+        is_catching_up: it counts towards ``MAX_CATCHING_UP``.
+        report: its completion, if the metadata still has to be told.
+    """
 
     is_complete: bool = True
     """The final configuration is committed."""
@@ -127,12 +137,16 @@ class ReassignmentReconciler:
         self._requeue = requeue
         self._reporting: asyncio.Task[None] | None = None
         self._reported: dict[RaftGroupId, tuple[int, int]] = {}
+        """For each Raft group, the last completion that the metadata has accepted: the index of the
+        reassignment in the metadata, and that of the configuration in the partition's log."""
 
     async def reconcile(self) -> float | None:
         """Take the next possible step of every reassignment."""
         progress: dict[RaftGroupId, _MoveState] = {}
         waiting: list[tuple[Replica, PartitionInfo]] = []
-        replicas, leader = self._host.replicas, Role.LEADER
+        replicas = self._host.replicas
+        leader = Role.LEADER
+        # Moves that are copying come first, because their number decides how many may begin.
         for group in sorted(
             [group for group, each in replicas.items() if each.core.role is leader]
         ):
@@ -166,11 +180,16 @@ class ReassignmentReconciler:
     def _reconcile_group(
         self, replica: Replica, partition: PartitionInfo, may_begin: bool = True
     ) -> _MoveState:
+        """Propose the next configuration of one Raft group, if that is possible now.
+
+        Without ``may_begin``, a move that has no learners yet does not get any.
+        """
         core = replica.core
         leadership = core.leadership
         if not replica.serving or leadership is None or leadership.is_transferring:
             return _MoveState(is_complete=False)
         members = core.members
+        # Raft allows one change at a time, and the previous change is not committed.
         if members.outgoing or core.commit_index < core.members_index:
             return _MoveState(is_complete=False)
         target = partition.target
@@ -186,6 +205,7 @@ class ReassignmentReconciler:
             return self._completed(replica, partition)
         if not self._is_confirmed(replica.group, core.term):
             return _MoveState(is_complete=False)
+        # The switch makes voters of the learners. They have their copies, and need no more room.
         is_switch = step is not None and set(step.voters) != set(members.voters)
         if new_voters and not is_switch:
             verdict = self._verdict_on(partition)
@@ -218,6 +238,7 @@ class ReassignmentReconciler:
         elif verdict.obstacle:
             for node in partition.holders:
                 if node not in members.voters and node not in partition.replicas:
+                    # The question also makes the node delete what it has of the log.
                     self._host.clean_points.is_empty(replica, node)
 
     def _may_join(self, replica: Replica, step: Members) -> bool:
@@ -232,6 +253,7 @@ class ReassignmentReconciler:
         return all(answers)
 
     def _completed(self, replica: Replica, partition: PartitionInfo) -> _MoveState:
+        """The state of a move whose final configuration is committed. It is reported once."""
         key = (partition.reassignment_index, replica.core.members_index)
         if self._reported.get(partition.group) == key:
             return _REPORTED

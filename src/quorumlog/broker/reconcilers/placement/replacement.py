@@ -7,6 +7,15 @@ prevent a replacement, but never cause one. The commands are the same as an oper
 (``AssignReplicas``, ``SetVoters``), for a few partitions at a time, each after a safety check. The
 leaders of the partitions carry them out. The node remains a member: when it returns, the metadata
 tells it which replicas it no longer has.
+
+For each silent node, the replacement has one of these stages, which operators can see:
+
+- ``COUNTING``: the node has been silent for less than the configured time, ``grace_s``.
+- ``REFUSED``: the time is over, but no step is safe or possible.
+- ``MOVING``: its replicas or its vote are going to other nodes.
+- ``REPLACED``: it has no replica and no vote left.
+
+If the node returns, the reassignments that are not complete are reverted.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -66,6 +75,7 @@ class _Begun:
     """The failed node."""
     reassignment_index: int
     before: tuple[NodeId, ...]
+    """The target of the partition before this reassignment."""
     begun_at_s: float
 
     def is_under_way(self, partition: PartitionInfo | None) -> bool:
@@ -97,7 +107,7 @@ class ReplacementReconciler:
     ) -> None:
         """
         Args:
-            replica: returns the replica of group 0.
+            replica: returns the replica of the metadata.
             has_contact: tells whether this node has heard from another one within an election
                 timeout.
             is_unreachable: tells whether other nodes, and so clients, cannot reach a node.
@@ -119,6 +129,7 @@ class ReplacementReconciler:
         self._clock = clock
         self._begun: dict[RaftGroupId, _Begun] = {}
         self._retry_at_s: dict[NodeId, float] = {}
+        """For failed nodes whose last plan had no step: when to plan again."""
         self._found: dict[NodeId, Replacement] = {}
 
     @property
@@ -180,26 +191,27 @@ class ReplacementReconciler:
     ) -> Replacement:
         """Take the next steps to replace ``node``, and return the state of its replacement."""
         metadata, voting = self._metadata, replica.core.members.voting
-        found = Replacement(
+        state = Replacement(
             node.id, Stage.REPLACED, silent[node.id], partitions=len(metadata.groups_of(node.id))
         )
         if not has_replica_or_vote(metadata, voting, node.id):
-            return found
+            return state
         others_down = [
-            each
-            for each in silent
-            if machine_of(each) != machine_of(node.id)
-            and has_replica_or_vote(metadata, voting, each)
+            other
+            for other in silent
+            if machine_of(other) != machine_of(node.id)
+            and has_replica_or_vote(metadata, voting, other)
         ]
         obstacle = find_obstacle(metadata, node, others_down, self._gossip.states())
         if obstacle:
-            return replace(found, stage=Stage.REFUSED, reason=obstacle)
+            return replace(state, stage=Stage.REFUSED, reason=obstacle)
         moving = self._count_moving(now)
         refusals: tuple[str, ...] = ()
         if moving < MAX_MOVING and now >= self._retry_at_s.get(node.id, now):
             steps = self._plan(replica, node.id, MAX_MOVING - moving, pick_first)
+            # The first plan asks no node for its disk, because a replacement can be refused for
+            # days.
             if steps.reassignments:
-                # Only now, because a replacement can be refused for days.
                 pick = await self._pick_by_room(self._alive_nodes())
                 steps = self._plan(replica, node.id, MAX_MOVING - moving, pick)
             moving += await self._begin(node.id, steps)
@@ -207,12 +219,13 @@ class ReplacementReconciler:
             if not moving:
                 self._retry_at_s[node.id] = now + REFUSED_S
         elif not moving:
-            return replace(self._found[node.id], silent_s=found.silent_s)
+            # It is too early for another plan, so the last refusal still holds.
+            return replace(self._found[node.id], silent_s=state.silent_s)
         is_under_way = moving or not refusals
         reason = refusals[0] if refusals else ""
         if len(refusals) > 1:
             reason += f" (and {len(refusals) - 1} more like this)"
-        return replace(found, stage=Stage.MOVING if is_under_way else Stage.REFUSED, reason=reason)
+        return replace(state, stage=Stage.MOVING if is_under_way else Stage.REFUSED, reason=reason)
 
     def _alive_nodes(self) -> list[NodeId]:
         gossip = self._gossip.states()
@@ -303,6 +316,7 @@ class ReplacementReconciler:
         return sum(now - begun.begun_at_s < STALLED_S for begun in self._begun.values())
 
     def _report(self, found: Replacement) -> None:
+        """Keep the state for operators, and log it if its stage or reason has changed."""
         before = self._found.get(found.node)
         self._found[found.node] = found
         if before is None or (before.stage, before.reason) != (found.stage, found.reason):

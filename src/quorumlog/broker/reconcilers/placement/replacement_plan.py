@@ -113,7 +113,7 @@ def find_steps(
         for partition in topic.partitions:
             if node not in partition.target or len(reassignments) == max_reassignments:
                 continue
-            kept = [each for each in partition.target if each != node]
+            kept = [other for other in partition.target if other != node]
             able = new_replicas.able(topic, partition, kept)
             try:
                 if not able:
@@ -123,6 +123,7 @@ def find_steps(
                 refusals.append(str(error))
                 continue
             (successor,) = new_replicas.choose(topic, partition, kept, 1)
+            # The successor takes the place of the failed node in the order of the replicas.
             target = tuple(successor if each == node else each for each in partition.target)
             reassignments.append((topic, partition, target))
     return ReplacementSteps(tuple(reassignments), voters, tuple(refusals))
