@@ -20,7 +20,6 @@ from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.access.checked_call import CANCELLED, CheckedCall, reason_of
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.quotas.connections import Peer
-from quorumlog.broker.quotas.costs import COSTS
 from quorumlog.broker.quotas.tenants import Tenants
 from quorumlog.errors import InvalidArgument, QuorumlogError
 from quorumlog.runtime.logger import get_logger
@@ -77,7 +76,7 @@ class Method:
         self._requests = requests
         self._tenants = tenants or Tenants(gate)
         self._rates = self._tenants.rates
-        self._costs = COSTS.get(path)
+        self._costs = self._rule.cost
         self._is_for_clients = self._rule.callers in (Callers.IDENTIFIED, Callers.KNOWN)
 
     async def unary(self, encoded: bytes, caller: Caller) -> bytes:

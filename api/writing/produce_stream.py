@@ -21,10 +21,10 @@ from typing import Final
 from quorumlog.api.convert import draft_of, fill_response
 from quorumlog.api.writing.pipeline import Answer, ProducePipeline, Submission
 from quorumlog.api.writing.produce_request import bad_pack
+from quorumlog.broker.access.call_rules import produce_cost
 from quorumlog.broker.access.checked_call import CheckedCall
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.quotas.costs import produce_cost
 from quorumlog.broker.quotas.rates import Rates
 from quorumlog.broker.values import ProduceAck
 from quorumlog.errors import QuorumlogError

@@ -6,7 +6,6 @@ from contextlib import contextmanager
 from quorumlog import Overloaded
 from quorumlog.broker.access.call_rules import RULES, Callers
 from quorumlog.broker.access.callers import LOCAL_CALLER
-from quorumlog.broker.quotas.costs import COSTS
 from quorumlog.permissions.rules import CLUSTER
 from quorumlog.protocol._pb import plain_pb2, proglog_pb2
 from support.coordinators import on_nodes
@@ -30,7 +29,7 @@ def method_of(cluster, path):
 def test_each_call_of_clients_has_a_cost_unless_it_is_about_the_cluster():
     for path, rule in RULES.items():
         is_free = any(kind == CLUSTER for _, kind, _ in rule.always)
-        assert (path in COSTS) == (rule.callers is Callers.KNOWN and not is_free), path
+        assert (rule.cost is not None) == (rule.callers is Callers.KNOWN and not is_free), path
 
 
 @on_nodes(1)

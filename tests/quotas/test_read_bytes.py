@@ -6,7 +6,7 @@ import pytest
 import pytest_asyncio
 
 from quorumlog import AsyncClient
-from quorumlog.broker.quotas.rates import Bucket
+from quorumlog.broker.quotas.rates import TokenBucket
 from quorumlog.http.routes import ROUTES
 from quorumlog.net.channels import open_channel
 from quorumlog.protocol._pb import plain_pb2
@@ -49,13 +49,13 @@ async def nodes(tmp_path_factory):
 @pytest.fixture
 def booked(monkeypatch):
     """The amounts that all nodes together have booked, by limit."""
-    amounts, book = Counter(), Bucket.book
+    amounts, book = Counter(), TokenBucket.book
 
     def counting_book(bucket, amount, now_s):
         amounts[bucket.name] += amount
         book(bucket, amount, now_s)
 
-    monkeypatch.setattr(Bucket, "book", counting_book)
+    monkeypatch.setattr(TokenBucket, "book", counting_book)
     return amounts
 
 

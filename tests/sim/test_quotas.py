@@ -5,7 +5,7 @@ from unittest.mock import patch
 import pytest
 
 from quorumlog.broker.metadata.quotas import Quotas
-from quorumlog.broker.quotas.rates import Bucket
+from quorumlog.broker.quotas.rates import TokenBucket
 from quorumlog.broker.quotas.storage import Storage
 from sim.campaign import SeedFailed
 from sim.quotas import QUOTA_SEEDS
@@ -21,7 +21,7 @@ def test_all_promises_hold_under_quotas(seed):
 
 
 @pytest.mark.parametrize(
-    ("kind", "name"), [(Bucket, "book"), (Storage, "admit"), (Quotas, "check_growth")]
+    ("kind", "name"), [(TokenBucket, "book"), (Storage, "admit"), (Quotas, "check_growth")]
 )
 def test_a_limit_that_is_not_enforced_is_found(kind, name):
     with patch.object(kind, name, lambda *arguments: None), pytest.raises(SeedFailed):

@@ -7,7 +7,8 @@ A request is carried out at once. Its response has the time that pays for it in
 import math
 from typing import Any, Final
 
-from quorumlog.broker.quotas.costs import HOLD_S, Cost, charged
+from quorumlog.broker.access.call_rules import charged
+from quorumlog.broker.access.costs import HOLD_S, Cost
 from quorumlog.broker.quotas.rates import Rates, Turn
 from quorumlog.kafka.call import Call
 from quorumlog.kafka.wire.messages.fetch import FetchRequest, FetchResponse

@@ -1,6 +1,11 @@
-"""The permissions that each gRPC method needs. Only nodes may call a method that is not here.
+"""One table with the rule of each gRPC method: who may call it, and what a request costs.
 
-``docs/reference/permissions.md`` is generated from this table.
+``api/serving/methods.py`` looks up the rule when a node starts, and ``CheckedCall`` applies it to
+each call. A *need* is one permission that a request requires, such as writing to the topic that it
+names. ``needs.py`` decides whether the caller has that permission.
+
+Only nodes may call a method that is missing here, so a forgotten row opens nothing to clients.
+``make pages`` generates ``docs/reference/permissions.md`` from the table.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -8,6 +13,7 @@ from enum import Enum
 from typing import Any, Final
 
 from quorumlog._dataclasses import dataclass
+from quorumlog.broker.access import costs
 from quorumlog.permissions.rules import (
     CLUSTER,
     CREATE,
@@ -20,20 +26,22 @@ from quorumlog.permissions.rules import (
     TOPIC,
     WRITE,
 )
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol._pb.quorumlog_pb2 import CreateTopicRequest
 from quorumlog.protocol.group_keys import DEAD
 from quorumlog.protocol.names import QUEUE_TABLE, dead_letter_topic, is_internal_table
-from quorumlog.types import DEFAULT_TOPIC
+from quorumlog.types import DEFAULT_TOPIC, MAX_PACKED_REQUESTS
 
 Need = tuple[str, str, str]
-"""An operation, a kind of resource, and a name. Besides the kinds of rules, there are these:"""
+"""``(operation, kind, name)``, such as ``(WRITE, TABLE, "locks")``. The kind is one that rules of
+permissions name, or one of the four below. It is a plain tuple, because each request makes one."""
 
 STORED: Final = "stored"
-"""The topic or the table that has the name now."""
+"""The topic or the table that has the name now. The request does not say which of the two it is."""
 MISSING_TOPIC: Final = "missing topic"
 """The topic with this name, but only while it does not exist."""
 SOME_TOPIC: Final = "some topic"
-"""Any one topic."""
+"""At least one topic, whichever it is."""
 NODES_KEY: Final = "key of nodes"
 """A key of a table that only nodes write. No rule allows it."""
 
@@ -42,30 +50,32 @@ _READS: Final = (READ, DESCRIBE)
 
 
 class Callers(Enum):
-    """The callers whose requests are looked at."""
+    """The callers that a method admits, before the needs of their requests are checked."""
 
     ALL = "all"
-    """Not even a token is checked."""
+    """Every caller. Not even a token is checked."""
     IDENTIFIED = "identified"
-    """Those with a principal, which may be ``anonymous``."""
+    """Callers with valid credentials, and callers without any, who are ``anonymous``."""
     KNOWN = "known"
-    """The same, but ``anonymous`` only if a rule allows it anything."""
+    """As ``IDENTIFIED``, but ``anonymous`` is admitted only if some rule allows it something."""
     NODES = "nodes"
 
 
 @dataclass(frozen=True, slots=True)
 class CallRule:
-    """
+    """The permissions that one method requires, and how the node treats its calls.
+
     Attributes:
         needs: returns the needs of a request. They are checked one by one, so a caller without the
-            first one cannot make the node read long lists.
-        always: the needs of the call itself.
-        waits: the call can wait for data, so it ends when it loses a permission.
-        is_audited: it is administrative.
-        is_about_permissions: it is audited even while permissions are off.
+            first permission cannot make the node read long lists.
+        always: the needs of every call, which are checked before a request is decoded.
+        waits: the call can wait for data, so the node ends it when the caller loses a permission.
+        is_audited: the call is administrative, and its outcome goes to the audit log.
+        is_about_permissions: the call is audited even while permissions are off.
         lists_topics: the topics that the caller may not describe are removed from the response.
         checks_itself: the service checks each request, so that a refusal does not end the stream.
-        only_reads: a user that can only read a shared directory may call it.
+        only_reads: a user who can only read a shared directory may call the method.
+        cost: what a request counts against quotas. None if no rate applies.
     """
 
     needs: Callable[[Any], Iterable[Need]] = lambda request: ()
@@ -77,13 +87,36 @@ class CallRule:
     lists_topics: bool = False
     checks_itself: bool = False
     only_reads: bool = False
+    cost: costs.CostRule | None = None
 
 
 def rule_of(method: str) -> CallRule:
+    """``method`` is a path: ``/package.Service/Name``."""
     return RULES.get(method, _NODES)
 
 
+def charged(allows: Callable[[Need], bool], operation: str, topic: str) -> str:
+    """Return the name under which a request is charged before its permission was checked.
+
+    The name is empty if the caller lacks the permission. Otherwise that caller could use up the
+    rates of another tenant's prefix.
+    """
+    return topic if allows((operation, STORED, topic)) else ""
+
+
+def produce_cost(message: Any, allows: Callable[[Need], bool]) -> costs.Cost:
+    """The cost of a message of ``ProduceStream``, which may hold several requests."""
+    requests = message, *message.more[:MAX_PACKED_REQUESTS]
+    return costs.Cost(
+        [(charged(allows, WRITE, request.topic), len(request.batch.body)) for request in requests]
+    )
+
+
+# -- rules that several methods share ----------------------------------------------------------
+
+
 def _topic(operation: str, **options: Any) -> CallRule:
+    """The rule for requests that name a topic or table in their field ``topic``."""
     return CallRule(
         lambda request: ((operation, STORED, request.topic),),
         only_reads=operation in _READS,
@@ -92,6 +125,7 @@ def _topic(operation: str, **options: Any) -> CallRule:
 
 
 def _named(operation: str, **options: Any) -> CallRule:
+    """The rule for requests that name a topic or table in their field ``name``."""
     return CallRule(
         lambda request: ((operation, STORED, request.name),),
         only_reads=operation in _READS,
@@ -113,6 +147,9 @@ def _default_topic(operation: str, **options: Any) -> CallRule:
     return CallRule(always=needs, **options)
 
 
+# -- the needs of requests ---------------------------------------------------------------------
+
+
 def _create_topic(request: Any) -> Sequence[Need]:
     if request.config.table:
         return ((CREATE, TABLE, request.name),)
@@ -122,14 +159,15 @@ def _create_topic(request: Any) -> Sequence[Need]:
 
 
 def _deleted_topic(request: Any) -> Sequence[Need]:
-    """Tables are not kept, so it does not matter what has the name now."""
+    """Only topics are kept after a deletion, so a table with this name does not matter."""
     return ((MANAGE, TOPIC, request.name),)
 
 
 def _undelete_topic(request: Any) -> Iterator[Need]:
     yield from _deleted_topic(request)
     if request.new_name not in ("", request.name):
-        yield READ, TOPIC, request.name  # the caller may read the other name
+        # The caller may be allowed to read the new name, and would then see the old records.
+        yield READ, TOPIC, request.name
     yield from _create_topic(CreateTopicRequest(name=request.new_name or request.name))
 
 
@@ -173,6 +211,7 @@ def _table_write(request: Any) -> Iterator[Need]:
 
 
 def _transaction(table: str, transaction: Any) -> Iterator[Need]:
+    """A comparison with a value reveals that value, so it needs the permission to read."""
     yield from _queue_changes(table, transaction.changes)
     if any(comparison.HasField("value") for comparison in transaction.comparisons[:]):
         yield READ, TABLE, table
@@ -182,7 +221,8 @@ def _transaction(table: str, transaction: Any) -> Iterator[Need]:
 
 
 def _queue_changes(table: str, changes: Sequence[Any]) -> Iterator[Need]:
-    """Such a key makes the node copy a record of any topic to a dead-letter topic."""
+    """A dead letter's key makes the node copy a record of any topic to a dead-letter topic. So
+    clients must not write such keys."""
     if table.startswith(QUEUE_TABLE) and any(change.key.startswith(DEAD) for change in changes):
         yield WRITE, NODES_KEY, f"{DEAD} in {table}"
 
@@ -198,17 +238,20 @@ def _queue(request: Any) -> Sequence[Need]:
 
 
 def _decide(request: Any) -> Sequence[Need]:
+    """Every caller may ask about itself. A question about another principal reveals rules."""
     return ((GRANT, CLUSTER, ""),) if request.principal else ()
 
 
 def _list_clients(request: Any) -> Sequence[Need]:
-    """Their number is no secret, but their addresses and principals are."""
+    """The number of clients is no secret, but their addresses and principals are."""
     return ((MANAGE, CLUSTER, ""),) if request.limit or request.principal else ()
 
 
+# -- the table ---------------------------------------------------------------------------------
+
 _OPEN: Final = CallRule(callers=Callers.ALL)
 _NODES: Final = CallRule(callers=Callers.NODES)
-_PRODUCER_ID: Final = CallRule(always=((WRITE, SOME_TOPIC, ""),))
+_PRODUCER_ID: Final = CallRule(always=((WRITE, SOME_TOPIC, ""),), cost=costs.VITAL)
 _MANAGE_CLUSTER: Final = _cluster(MANAGE, is_audited=True)
 _GRANT: Final = _cluster(GRANT, is_audited=True, is_about_permissions=True)
 _COPY_CLUSTER: Final = (MANAGE, CLUSTER, ""), (GRANT, CLUSTER, "")
@@ -217,45 +260,46 @@ _BACKUP: Final = CallRule(always=_COPY_CLUSTER, is_audited=True)
 
 _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
     "quorumlog.v1.Log": {
-        "Produce": _topic(WRITE),
-        "ProduceAt": _topic(WRITE),
-        "ProduceStream": _topic(WRITE, checks_itself=True),
-        "Fetch": _topic(READ, waits=True),
-        "Consume": _topic(READ, waits=True),
-        "Tail": CallRule(_subscription, waits=True, only_reads=True),
-        "ConsumeSelected": _topic(READ, waits=True),
-        "ListOffsets": _topic(DESCRIBE),
+        "Produce": _topic(WRITE, cost=costs.WRITES),
+        "ProduceAt": _topic(WRITE, cost=costs.WRITES),
+        "ProduceStream": _topic(WRITE, checks_itself=True, cost=costs.PACED_BY_SERVICE),
+        "Fetch": _topic(READ, waits=True, cost=costs.READS),
+        # The service paces the responses of Consume and Tail, and sends heartbeats meanwhile.
+        "Consume": _topic(READ, waits=True, cost=costs.REQUEST),
+        "Tail": CallRule(_subscription, waits=True, only_reads=True, cost=costs.SUBSCRIPTION),
+        "ConsumeSelected": _topic(READ, waits=True, cost=costs.READS),
+        "ListOffsets": _topic(DESCRIBE, cost=costs.REQUEST),
         "InitProducer": _PRODUCER_ID,
-        "Fence": _topic(WRITE),
-        "SetCheckpoint": CallRule(_checkpoint),
-        "SetFencedCheckpoint": CallRule(_checkpoint),
-        "ForgetCheckpoint": CallRule(_checkpoint),
-        "GetNotes": _topic(DESCRIBE),
-        "AppendKeyed": CallRule(_append),
-        "AppendKeyedGroup": CallRule(_appends),
-        "ReadKey": _topic(READ),
-        "AppendKeyedStream": CallRule(_append),
-        "AppendKeyedGroupStream": CallRule(_appends),
-        "ReadKeyStream": _topic(READ),
-        "ListKeys": _topic(READ),
-        "TruncateKey": _topic(WRITE),
+        "Fence": _topic(WRITE, cost=costs.VITAL_FOR_TOPIC),
+        "SetCheckpoint": CallRule(_checkpoint, cost=costs.VITAL_FOR_TOPIC),
+        "SetFencedCheckpoint": CallRule(_checkpoint, cost=costs.VITAL_FOR_TOPIC),
+        "ForgetCheckpoint": CallRule(_checkpoint, cost=costs.VITAL_FOR_TOPIC),
+        "GetNotes": _topic(DESCRIBE, cost=costs.REQUEST),
+        "AppendKeyed": CallRule(_append, cost=costs.WRITES),
+        "AppendKeyedGroup": CallRule(_appends, cost=costs.WRITES),
+        "ReadKey": _topic(READ, cost=costs.READS),
+        "AppendKeyedStream": CallRule(_append, cost=costs.WRITES),
+        "AppendKeyedGroupStream": CallRule(_appends, cost=costs.WRITES),
+        "ReadKeyStream": _topic(READ, cost=costs.READS),
+        "ListKeys": _topic(READ, cost=costs.READS),
+        "TruncateKey": _topic(WRITE, cost=costs.REQUEST),
     },
     "quorumlog.v1.Records": {
-        "Append": _topic(WRITE),
-        "Read": _topic(READ, waits=True),
-        "ReadFiltered": _topic(READ, waits=True),
+        "Append": _topic(WRITE, cost=costs.PLAIN_WRITES),
+        "Read": _topic(READ, waits=True, cost=costs.PLAIN_READS),
+        "ReadFiltered": _topic(READ, waits=True, cost=costs.PLAIN_READS),
         "NewProducer": _PRODUCER_ID,
     },
     "quorumlog.v1.Admin": {
-        "CreateTopic": CallRule(_create_topic, is_audited=True),
-        "AlterTopic": _named(MANAGE, is_audited=True),
-        "DeleteTopic": _named(MANAGE, is_audited=True),
-        "UndeleteTopic": CallRule(_undelete_topic, is_audited=True),
-        "PurgeTopic": CallRule(_deleted_topic, is_audited=True),
-        "DescribeTopic": _named(DESCRIBE),
-        "ListTopics": CallRule(lists_topics=True, only_reads=True),
-        "GetMetadata": CallRule(_metadata, lists_topics=True, only_reads=True),
-        "DeleteBefore": _topic(MANAGE, is_audited=True),
+        "CreateTopic": CallRule(_create_topic, is_audited=True, cost=costs.CREATION),
+        "AlterTopic": _named(MANAGE, is_audited=True, cost=costs.VITAL),
+        "DeleteTopic": _named(MANAGE, is_audited=True, cost=costs.VITAL),
+        "UndeleteTopic": CallRule(_undelete_topic, is_audited=True, cost=costs.VITAL),
+        "PurgeTopic": CallRule(_deleted_topic, is_audited=True, cost=costs.VITAL),
+        "DescribeTopic": _named(DESCRIBE, cost=costs.VITAL),
+        "ListTopics": CallRule(lists_topics=True, only_reads=True, cost=costs.VITAL),
+        "GetMetadata": CallRule(_metadata, lists_topics=True, only_reads=True, cost=costs.VITAL),
+        "DeleteBefore": _topic(MANAGE, is_audited=True, cost=costs.VITAL),
         "Status": _cluster(DESCRIBE),
         "CanStop": _cluster(DESCRIBE),
         "PlanBalance": _cluster(DESCRIBE),
@@ -269,17 +313,17 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "RaiseFeatureLevel": _MANAGE_CLUSTER,
     },
     "quorumlog.tables.v1.Tables": {
-        "Get": _read_table(),
-        "GetStream": _read_table(),
-        "List": _read_table(),
-        "History": _read_table(),
-        "Watch": _read_table(waits=True),
-        "ReadLock": _read_table(waits=True),
-        "ListLocks": _read_table(),
-        "Write": CallRule(_table_write),
-        "WriteStream": CallRule(_table_write),
-        "Receive": CallRule(_queue, waits=True),
-        "Settle": CallRule(_queue),
+        "Get": _read_table(cost=costs.TABLE_READS),
+        "GetStream": _read_table(cost=costs.TABLE_READS),
+        "List": _read_table(cost=costs.TABLE_READS),
+        "History": _read_table(cost=costs.TABLE_READS),
+        "Watch": _read_table(waits=True, cost=costs.TABLE_READS),
+        "ReadLock": _read_table(waits=True, cost=costs.VITAL_FOR_TABLE),
+        "ListLocks": _read_table(cost=costs.TABLE_READS),
+        "Write": CallRule(_table_write, cost=costs.TABLE_WRITES),
+        "WriteStream": CallRule(_table_write, cost=costs.TABLE_WRITES),
+        "Receive": CallRule(_queue, waits=True, cost=costs.READS),
+        "Settle": CallRule(_queue, cost=costs.VITAL_FOR_TABLE),
         "Deliver": _NODES,
         "Seal": _NODES,
     },
@@ -315,23 +359,17 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "NodeClients": _NODES,
     },
     "log.v1.Log": {
-        "Produce": _default_topic(WRITE),
-        "ProduceStream": _default_topic(WRITE),
-        "Consume": _default_topic(READ),
-        "ConsumeStream": _default_topic(READ, waits=True),
-        "GetServers": CallRule(always=((DESCRIBE, STORED, DEFAULT_TOPIC),)),
+        "Produce": _default_topic(WRITE, cost=costs.PROGLOG_WRITES),
+        "ProduceStream": _default_topic(WRITE, cost=costs.PROGLOG_WRITES),
+        "Consume": _default_topic(READ, cost=costs.PROGLOG_READS),
+        "ConsumeStream": _default_topic(READ, waits=True, cost=costs.PROGLOG_READS),
+        "GetServers": CallRule(always=((DESCRIBE, STORED, DEFAULT_TOPIC),), cost=costs.VITAL),
     },
     "grpc.health.v1.Health": {"Check": _OPEN, "List": _OPEN, "Watch": _OPEN},
     "grpc.reflection.v1alpha.ServerReflection": {"ServerReflectionInfo": _OPEN},
     "quorumlog.peer.v1.Replication": {"Stream": _NODES},
     "quorumlog.peer.v1.Peer": dict.fromkeys(
-        (
-            *("Announce", "Identify", "Join", "Propose", "RequireLevel"),
-            *("BootstrapPrepare", "BootstrapDecide", "BootstrapAbort", "BootstrapStatus"),
-            *("Replacements", "LedGroups", "ReplicaStates", "Backlogs", "Problems", "Usage"),
-            "Metrics",
-        ),
-        _NODES,
+        peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name, _NODES
     ),
 }
 

@@ -14,10 +14,11 @@ from quorumlog.protocol.quotas import CONNECTIONS, PRINCIPAL
 
 LINGER_S: Final = 10.0
 _MAX_IDLE: Final = 10_000
+"""Beyond this number, idle connections are forgotten before ``LINGER_S`` has passed."""
 
 
 class Peer(NamedTuple):
-    """``principal`` is empty while permissions are off."""
+    """One connection of a client. ``principal`` is empty while permissions are off."""
 
     protocol: str
     address: str
@@ -29,7 +30,8 @@ def peer_at(protocol: str, host: str, port: int, principal: str) -> Peer:
 
 
 class Connections:
-    """
+    """The register of the connections at one node, for ``ListClients`` and for the quota.
+
     Attributes:
         busy: by principal, the connections with a request in progress. The limit applies to these,
             so that a process that has ended does not keep its place.
@@ -40,12 +42,15 @@ class Connections:
         self._metadata = metadata
         self._clock = clock
         self._since_ms: dict[Peer, int] = {}
+        """All known connections. Each is also in exactly one of the next two."""
         self._requests: dict[Peer, int] = {}
+        """The busy connections, with their numbers of requests in progress."""
         self._idle: dict[Peer, float] = {}
-        """When their last requests have ended, the earliest first."""
+        """The idle connections, with the end of their last request. The earliest is first."""
 
     def enter(self, peer: Peer, *, is_limited: bool = True) -> None:
-        """Call this before a request, and :meth:`leave` after it. Raises QuotaExceeded."""
+        """Call this before a request, and :meth:`leave` after it. Raises QuotaExceeded, unless
+        ``is_limited`` is false."""
         requests = self._requests.get(peer, 0)
         if not requests:
             if is_limited and peer.principal and self._metadata.quotas.by_subject:
@@ -57,7 +62,10 @@ class Connections:
         self._requests[peer] = requests + 1
 
     def leave(self, peer: Peer, *, is_closed: bool = False) -> None:
-        if requests := self._requests.pop(peer) - 1:
+        """End a request. With ``is_closed``, the caller knows that the connection has ended, so it
+        is forgotten at once."""
+        requests = self._requests.pop(peer) - 1
+        if requests:
             self._requests[peer] = requests
             return
         self.busy[peer.principal] -= 1
@@ -69,7 +77,8 @@ class Connections:
             self._idle[peer] = self._clock.monotonic_s()
 
     def all(self) -> list[tuple[Peer, int]]:
-        """Each with the time of its first request in ms since 1970, the oldest first."""
+        """Return each connection with the time of its first request, in ms since 1970. The oldest
+        is first."""
         self._forget_idle()
         return list(self._since_ms.items())
 

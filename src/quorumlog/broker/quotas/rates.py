@@ -1,11 +1,20 @@
 """Slows callers down to the rates of their quotas, on one node.
 
-A request books its cost in advance, and waits until all earlier bookings are paid off (the generic
-cell rate algorithm). So requests get their turns in the order of their arrival, and no request is
-too large for its rate: it delays those after it.
+A *subject* is what a quota applies to: a principal, or a prefix of names. Each rate of each subject
+has a ``TokenBucket``. The gRPC services, the Kafka port and HTTP do the same with each request:
 
-Streams wait for any time, and so they can book far ahead. A single call cannot wait that long. So
-calls may pass them at up to half of the rate, and the streams pay for that later.
+1. ``Rates.book`` books its cost in the buckets of all subjects that it concerns.
+2. The request waits for the resulting ``Turn``, until all *earlier* bookings are paid off.
+3. If the request reads, ``Rates.book_read`` books the size of its response, which delays later
+   reads.
+
+This is the generic cell rate algorithm. Requests get their turns in the order of their arrival, and
+no request is too large for its rate: it only delays those after it. At 1,000 bytes per second, a
+request of 5,000 bytes passes at once, and the next one waits for up to 5 s.
+
+Streams wait for any time, and so they can book far ahead. A single call cannot wait that long,
+because its client gives up. So calls may pass the streams at up to half of the rate, and the
+streams pay for that later.
 """
 
 import asyncio
@@ -13,8 +22,8 @@ import math
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+from quorumlog.broker.access.costs import Cost
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.quotas.costs import Cost
 from quorumlog.errors import Overloaded
 from quorumlog.protocol.quotas import PRINCIPAL, READ_BYTES_S, REQUESTS_S, WRITE_BYTES_S
 
@@ -30,16 +39,25 @@ _VITAL: Final = "vital_requests_s"
 _STEP_S: Final = 0.5
 """After this time, a waiting request notices a change of its quota."""
 _AVERAGE_S: Final = 5.0
+"""The time constant of the moving average that reports the use of a rate."""
+_CALLS_SHARE: Final = 0.5
+"""The part of a rate at which single calls may pass the streams that wait."""
+_BYTES_PER_VITAL_REQUEST: Final = 1024
 _MAX_SUBJECTS: Final = 10_000
 """Beyond this number, subjects without bookings are forgotten."""
 
 
-class Bucket:
-    """One rate of one subject. Times are those of the event loop.
+class TokenBucket:
+    """The limit on one rate of one subject.
+
+    It does not count tokens. It keeps the time at which all bookings will be paid off at ``rate``,
+    so it needs no timer. Times are those of the event loop.
 
     Attributes:
-        waited_s: the sum of the delays that it has caused.
-        is_replaced: the limit has changed, so its bookings are void.
+        name: that of the limit, such as ``write_bytes_s``.
+        rate: bytes or requests per second.
+        waited_s: the sum of the delays that this bucket has caused.
+        is_replaced: the quota has changed, so the bookings in this bucket are void.
     """
 
     __slots__ = (
@@ -55,26 +73,37 @@ class Bucket:
     )
 
     def __init__(self, subject: str, name: str, rate: int) -> None:
-        self.subject, self.name, self.rate = subject, name, rate
+        self.subject = subject
+        self.name = name
+        self.rate = rate
         self.waited_s = 0.0
         self.is_replaced = False
-        self._paid_s = self._calls_paid_s = self._recent_s = -math.inf
+        self._paid_s = -math.inf
+        """When all bookings are paid off."""
+        self._calls_paid_s = -math.inf
+        """When the bookings of single calls are paid off. It is never after ``_paid_s``."""
         self._recent = 0.0
+        """For :meth:`used`: the booked amounts at ``_recent_s``, of which older ones count less."""
+        self._recent_s = -math.inf
 
     def wait_s(self, now_s: float, *, is_call: bool = False) -> float:
+        """The time until a stream or a call that arrives now may pass."""
         return max((self._calls_paid_s if is_call else self._paid_s) - now_s, 0.0)
 
     def book_call(self, amount: float, now_s: float) -> float:
-        """Call this after :meth:`book`. Returns the time by which later calls are delayed."""
+        """Also book a single call in the queue of the calls, after :meth:`book`. Returns the time
+        by which later calls are delayed."""
         before_s = max(self._calls_paid_s, now_s)
-        self._calls_paid_s = min(before_s + 2 * amount / self.rate, self._paid_s)
+        self._calls_paid_s = min(before_s + amount / (_CALLS_SHARE * self.rate), self._paid_s)
         return max(self._calls_paid_s - before_s, 0.0)
 
     def take_back(self, amount: float, calls_s: float, now_s: float) -> None:
+        """Undo a booking. ``calls_s`` is what :meth:`book_call` has returned, or 0."""
         self.book(-amount, now_s)
         self._calls_paid_s = min(self._calls_paid_s - calls_s, self._paid_s)
 
     def book(self, amount: float, now_s: float) -> None:
+        # Time without bookings is credit, but only up to `BURST_S`.
         self._paid_s = max(self._paid_s, now_s - BURST_S) + amount / self.rate
         self._recent = max(self._faded(now_s) + amount, 0.0)
         self._recent_s = now_s
@@ -88,30 +117,34 @@ class Bucket:
 
 
 class Turn:
-    """The bookings of one message.
+    """The place of one message in the queues of its token buckets. Creating it books the amounts.
 
     Attributes:
-        wait_s: from the booking until the message may pass.
+        wait_s: the time that is left until the message may pass.
     """
 
     __slots__ = ("_amounts", "_calls_s", "_follow_changes", "_slowest", "wait_s")
 
     def __init__(
         self,
-        amounts: dict[Bucket, float],
+        amounts: dict[TokenBucket, float],
         follow_changes: Callable[[], None],
         is_call: bool = False,
     ) -> None:
-        """``follow_changes`` marks the buckets that are replaced."""
+        """``amounts`` has the bytes or requests to book in each bucket. ``follow_changes`` marks
+        the buckets whose quota has changed. ``is_call`` is false for a message of a stream."""
         self._follow_changes = follow_changes
         now_s = asyncio.get_running_loop().time()
         self._amounts = amounts
-        self._calls_s: dict[Bucket, float] = {}
-        self._slowest: Bucket | None = None
+        self._calls_s: dict[TokenBucket, float] = {}
+        self._slowest: TokenBucket | None = None
         self.wait_s = 0.0
         for bucket, amount in amounts.items():
-            if (wait_s := bucket.wait_s(now_s, is_call=is_call)) > self.wait_s:
-                self._slowest, self.wait_s = bucket, wait_s
+            # Before the booking: a message waits for the earlier ones, and not for its own cost.
+            wait_s = bucket.wait_s(now_s, is_call=is_call)
+            if wait_s > self.wait_s:
+                self._slowest = bucket
+                self.wait_s = wait_s
             bucket.book(amount, now_s)
             if is_call:
                 self._calls_s[bucket] = bucket.book_call(amount, now_s)
@@ -171,29 +204,35 @@ class Turn:
 
 
 class Rates:
-    """In all methods, ``principal`` is empty for a node, and while permissions are off."""
+    """The token buckets of all subjects on one node.
+
+    In all methods, ``principal`` is empty for a node, and while permissions are off. A ``name`` is
+    that of a topic, a table or a consumer group, and selects the quotas of prefixes.
+    """
 
     def __init__(self, metadata: MetadataState) -> None:
         self._metadata = metadata
-        self._quotas, self._policy = metadata.quotas, metadata.policy
-        self._buckets: dict[str, dict[str, Bucket]] = {}
+        self._quotas = metadata.quotas
+        self._policy = metadata.policy
+        self._buckets: dict[str, dict[str, TokenBucket]] = {}
+        """By subject, and then by the name of the limit."""
 
     @property
     def are_set(self) -> bool:
-        """False: no request has to wait."""
+        """Whether there is any quota. Without one, callers skip all booking."""
         return bool(self._metadata.quotas.by_subject)
 
     def book(self, principal: str, cost: Cost, *, is_call: bool = False) -> Turn:
-        """Book a request. One that reads waits for the earlier responses."""
-        amounts: dict[Bucket, float] = {}
+        """Book a request. A request that reads also waits until earlier responses are paid off."""
+        amounts: dict[TokenBucket, float] = {}
         for name, size_bytes in cost.parts if self.are_set else ():
             wanted = {REQUESTS_S: 1.0}
             if cost.is_vital:
-                wanted = {_VITAL: 1 + size_bytes / 1024}
+                wanted = {_VITAL: 1 + size_bytes / _BYTES_PER_VITAL_REQUEST}
             elif size_bytes:
                 wanted[WRITE_BYTES_S] = size_bytes
             if cost.reads:
-                wanted[READ_BYTES_S] = 0
+                wanted[READ_BYTES_S] = 0  # only wait: the size of the response is not known yet
             for bucket in self._buckets_of(principal, name):
                 if bucket.name in wanted:
                     amounts[bucket] = amounts.get(bucket, 0) + wanted[bucket.name]
@@ -202,8 +241,8 @@ class Rates:
     def book_read(
         self, principal: str, parts: Iterable[tuple[str, int]], *, is_call: bool = False
     ) -> Turn:
-        """Book a response, which has these numbers of bytes of topics or tables."""
-        amounts: dict[Bucket, float] = {}
+        """Book a response. ``parts`` has the names that were read, each with its bytes."""
+        amounts: dict[TokenBucket, float] = {}
         for name, size_bytes in parts:
             for bucket in self._buckets_of(principal, name):
                 if bucket.name == READ_BYTES_S and size_bytes:
@@ -212,20 +251,27 @@ class Rates:
 
     def next_read(self, principal: str, name: str) -> Turn:
         """The turn of a call that waits for the earlier responses, and books nothing itself."""
-        buckets = (it for it in self._buckets_of(principal, name) if it.name == READ_BYTES_S)
+        buckets = (
+            bucket for bucket in self._buckets_of(principal, name) if bucket.name == READ_BYTES_S
+        )
         return Turn(dict.fromkeys(buckets, 0), self._follow_changes, is_call=True)
 
     def read_size(self, principal: str, name: str, max_bytes: int) -> int:
-        """Lower the size of a response, so that the pause after it is short."""
-        rates = [it.rate for it in self._buckets_of(principal, name) if it.name == READ_BYTES_S]
+        """Lower ``max_bytes`` to what the rates allow in a second, so that the pause after the
+        response is short."""
+        rates = [
+            bucket.rate
+            for bucket in self._buckets_of(principal, name)
+            if bucket.name == READ_BYTES_S
+        ]
         return min([max_bytes, *rates])
 
-    def buckets(self) -> list[Bucket]:
-        """Those of the subjects that have sent requests to this node."""
+    def buckets(self) -> list[TokenBucket]:
+        """The buckets of the subjects that have sent requests to this node."""
         self._follow_changes()
-        return [bucket for each in self._buckets.values() for bucket in each.values()]
+        return [bucket for by_name in self._buckets.values() for bucket in by_name.values()]
 
-    def _buckets_of(self, principal: str, name: str) -> Iterator[Bucket]:
+    def _buckets_of(self, principal: str, name: str) -> Iterator[TokenBucket]:
         self._follow_changes()
         subjects = self._quotas.prefixes_of(name) if name else []
         for subject in [PRINCIPAL + principal, *subjects] if principal else subjects:
@@ -235,13 +281,19 @@ class Rates:
             yield from buckets.values()
 
     def _follow_changes(self) -> None:
+        """Bring the buckets in line with the quotas. The metadata replaces its objects for quotas
+        and policy with each change, so comparing their identities is enough."""
         metadata = self._metadata
         if self._quotas is not metadata.quotas or self._policy is not metadata.policy:
             self._quotas, self._policy = metadata.quotas, metadata.policy
-            updated = {each: self._updated(each, old) for each, old in self._buckets.items()}
-            self._buckets = {subject: each for subject, each in updated.items() if each}
+            updated = {
+                subject: self._updated(subject, old) for subject, old in self._buckets.items()
+            }
+            self._buckets = {subject: buckets for subject, buckets in updated.items() if buckets}
 
-    def _updated(self, subject: str, old: dict[str, Bucket]) -> dict[str, Bucket]:
+    def _updated(self, subject: str, old: dict[str, TokenBucket]) -> dict[str, TokenBucket]:
+        """The buckets of ``subject`` by the name of the limit. A bucket of ``old`` is kept, with
+        its bookings, if its rate has not changed."""
         limits = self._quotas.limits_of(subject, self._policy)
         rates = {name: limit for name, limit in limits.items() if name in _RATES}
         if rates:
@@ -249,7 +301,9 @@ class Rates:
         for bucket in old.values():
             bucket.is_replaced = bucket.rate != rates.get(bucket.name)
         kept = {name: bucket for name, bucket in old.items() if not bucket.is_replaced}
-        return {name: kept.get(name) or Bucket(subject, name, rate) for name, rate in rates.items()}
+        return {
+            name: kept.get(name) or TokenBucket(subject, name, rate) for name, rate in rates.items()
+        }
 
     def _make_room(self) -> None:
         if len(self._buckets) >= _MAX_SUBJECTS:
@@ -257,5 +311,5 @@ class Rates:
             self._buckets = {
                 subject: buckets
                 for subject, buckets in self._buckets.items()
-                if any(each.wait_s(now_s) for each in buckets.values())
+                if any(bucket.wait_s(now_s) for bucket in buckets.values())
             }

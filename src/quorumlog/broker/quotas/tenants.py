@@ -1,4 +1,8 @@
-"""What all protocols of a node share to enforce quotas."""
+"""What all protocols of a node share to enforce quotas.
+
+The gRPC services, the Kafka port and HTTP use one ``Tenants``, so a client cannot multiply its
+quota by using several protocols. A *subject* is a principal or a prefix of names that has a quota.
+"""
 
 import asyncio
 from collections import Counter
@@ -13,6 +17,8 @@ from quorumlog.protocol.quotas import CONNECTIONS, LOWEST, PRINCIPAL, STORED_BYT
 
 
 class Tenants:
+    """The rates and the connections of all clients of one node."""
+
     def __init__(self, gate: Gate, metadata: MetadataState | None = None) -> None:
         self.metadata = metadata or gate.metadata
         self.rates = Rates(self.metadata)
@@ -20,7 +26,7 @@ class Tenants:
         self.gate = gate
 
     def connect(self, peer: Peer, call: str, *, is_limited: bool = True) -> None:
-        """As :meth:`Connections.enter`, and write a refusal to the audit log."""
+        """Begin a request with :meth:`Connections.enter`, and write a refusal to the audit log."""
         try:
             self.connections.enter(peer, is_limited=is_limited)
         except QuotaExceeded as error:
@@ -30,11 +36,15 @@ class Tenants:
     def use_here(self) -> dict[tuple[str, str], int]:
         """The rates and connections on this node, by subject and limit."""
         now_s = asyncio.get_running_loop().time()
-        buckets = (each for each in self.rates.buckets() if each.name in LOWEST)
-        busy = self.connections.busy
-        return {(each.subject, each.name): each.used(now_s) for each in buckets} | {
-            (PRINCIPAL + principal, CONNECTIONS): busy[principal] for principal in busy if principal
+        used = {
+            (bucket.subject, bucket.name): bucket.used(now_s)
+            for bucket in self.rates.buckets()
+            if bucket.name in LOWEST  # leaves out the internal rate of vital requests
         }
+        for principal, count in self.connections.busy.items():
+            if principal:
+                used[PRINCIPAL + principal, CONNECTIONS] = count
+        return used
 
     def use_in_cluster(self, stored: Counter[str]) -> dict[tuple[str, str], int]:
         """The partitions, groups and ``stored`` bytes, by subject and limit."""
