@@ -18,11 +18,9 @@ trap 'rm -rf "$out"' EXIT
   -I quorumlog/log/_pb/record.proto=api/_pb/record.proto \
   -I quorumlog/log/_pb/columns.proto=log/_pb/columns.proto \
   -I quorumlog/protocol/_pb=api/_pb -I quorumlog/broker/_pb=src/quorumlog/broker/_pb -I quorumlog/tables/_pb=src/quorumlog/tables/_pb \
-  --python_out="$out" --pyi_out="$out" --grpc_python_out="$out" \
+  --python_out="$out" --pyi_out="$out" \
   api/_pb/{record,quorumlog,plain,peer,proglog,table,permissions,backup,quotas}.proto log/_pb/columns.proto \
   src/quorumlog/broker/_pb/metadata.proto src/quorumlog/tables/_pb/stored.proto
-# Only the services in api/ use stubs.
-rm -f "$out"/quorumlog/{log,broker,tables}/_pb/*_grpc.py "$out"/quorumlog/protocol/_pb/{table,backup,quotas}_pb2_grpc.py
 status=0
 for pair in log/_pb:log/_pb protocol/_pb:src/quorumlog/protocol/_pb broker/_pb:src/quorumlog/broker/_pb tables/_pb:src/quorumlog/tables/_pb; do
   for file in "$out/quorumlog/${pair%%:*}"/*; do

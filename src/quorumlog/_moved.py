@@ -38,6 +38,12 @@ MOVED: Final = {
 """Modules and packages that the examples or guides of a release have imported, or that had a public
 class. A pickle of an instance names the module of its class."""
 
+STUBS: Final = frozenset(
+    f"quorumlog.protocol._pb.{name}_pb2_grpc"
+    for name in ("quorumlog", "plain", "proglog", "permissions", "peer")
+)
+"""Generated modules that releases up to 0.3 contained. An import now builds them."""
+
 _PREFIXES: Final = tuple(f"quorumlog.{old}" for old in MOVED)
 
 
@@ -45,6 +51,8 @@ class MovedModules:
     """A finder and loader for ``sys.meta_path``. Both paths lead to the same module object."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if name in STUBS:
+            return ModuleSpec(name, self)  # type: ignore[arg-type]
         if name.startswith(_PREFIXES):  # every import of the program passes here
             for old, new in MOVED.items():
                 if f"{name}.".startswith(f"quorumlog.{old}."):
@@ -57,4 +65,9 @@ class MovedModules:
         return None
 
     def exec_module(self, module: ModuleType) -> None:
+        if module.__name__ in STUBS:
+            messages = import_module(module.__name__.removesuffix("_grpc"))
+            stubs = import_module("quorumlog.net.grpc_stubs").stubs_of(messages.DESCRIPTOR)
+            vars(module).update(stubs)
+            return
         sys.modules[module.__name__] = import_module(vars(module)["__spec__"].origin)

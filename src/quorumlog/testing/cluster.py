@@ -302,11 +302,16 @@ def _partition_at(
     import grpc
 
     from quorumlog.net.channels import open_blocking_channel
-    from quorumlog.protocol._pb import quorumlog_pb2, quorumlog_pb2_grpc
+    from quorumlog.protocol._pb import quorumlog_pb2
 
     with open_blocking_channel(node.address, node.tls) as channel:
+        get_metadata = channel.unary_unary(
+            "/quorumlog.v1.Admin/GetMetadata",
+            quorumlog_pb2.MetadataRequest.SerializeToString,
+            quorumlog_pb2.Metadata.FromString,
+        )
         try:
-            found = quorumlog_pb2_grpc.AdminStub(channel).GetMetadata(
+            found = get_metadata(
                 quorumlog_pb2.MetadataRequest(topics=[topic]), timeout=_REQUEST_TIMEOUT_S
             )
         except grpc.RpcError:
