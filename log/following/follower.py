@@ -34,13 +34,13 @@ from quorumlog.log.opening.completeness import (
     check_start,
     end_behind,
 )
-from quorumlog.log.opening.interrupted_operations import is_obsolete_compaction
+from quorumlog.log.opening.interrupted_operations import has_header, pending_compactions
 from quorumlog.log.opening.segment_list import Listed, load_list
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.reading.view import STREAM_BYTES, LogView
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.mark import Mark
-from quorumlog.log.segments.paths import compacted_range_of, first_indexes_of, segment_paths
+from quorumlog.log.segments.paths import first_indexes_of, segment_paths
 from quorumlog.log.segments.segment import Segment, header_at_mark
 from quorumlog.log.segments.segment_files import (
     OpenSegment,
@@ -435,31 +435,13 @@ def segments_among(
     """
     firsts = first_indexes_of(names)
     paths = dict(zip(firsts, segment_paths(directory, firsts), strict=True))
-    for name in names:
-        replaced = compacted_range_of(name)
-        path = f"{directory}/{name}"
-        if (
-            replaced is not None
-            and not is_obsolete_compaction(tuple(paths), replaced[1])
-            and _is_complete(disk, path, replaced[0])
-        ):
-            # It is replacing these segments. Some of them may already be removed.
-            paths = {
-                first: path
-                for first, path in paths.items()
-                if not replaced[0] <= first < replaced[1]
-            }
-            paths[replaced[0]] = path
+    for pending in pending_compactions(disk, directory, names):
+        if pending.is_valid:
+            replaced = range(pending.first_index, pending.next_index)
+            paths = {first: path for first, path in paths.items() if first not in replaced}
+            paths[pending.first_index] = pending.path
     is_being_made = False
-    while paths and not _is_complete(disk, paths[max(paths)], max(paths)):
+    while paths and not has_header(disk, paths[max(paths)], max(paths)):
         del paths[max(paths)]
         is_being_made = True
     return paths, is_being_made
-
-
-def _is_complete(disk: Disk, path: str, first_index: Index) -> bool:
-    """Whether the file has the header of segment ``first_index``."""
-    try:
-        return header_in(disk, path).first_index == first_index
-    except Corrupt:
-        return False

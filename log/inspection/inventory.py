@@ -11,8 +11,8 @@ from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
 from quorumlog.log.opening.install import DRAFT_NAME, find_damage, install_index_of, is_emptied
 from quorumlog.log.opening.interrupted_operations import (
     indexed_end,
-    is_obsolete_compaction,
     is_unfinished_segment,
+    pending_compactions,
 )
 from quorumlog.log.segments.paths import (
     AGGREGATES_NAME,
@@ -20,7 +20,6 @@ from quorumlog.log.segments.paths import (
     compacted_range_of,
     first_index_of,
     first_index_of_index,
-    first_indexes_of,
     index_path_of,
     is_remade_name,
     is_times_name,
@@ -224,18 +223,12 @@ def _sort_in(
 def _sort_compacted(disk: Disk, inventory: Inventory, names: list[str], *, is_open: bool) -> None:
     """Add the compacted files, judged as by the next open. This is needed for an open log too,
     because some segments are already removed while a compacted file replaces them."""
-    firsts = first_indexes_of(names)
-    for name in names:
-        compacted = compacted_range_of(name)
-        if compacted is None:
-            continue
-        path = f"{inventory.directory}/{name}"
-        first_index, next_index = compacted
-        header = header_in(disk, path)
-        is_complete = header is not None and header.first_index == first_index
-        if is_complete and not is_obsolete_compaction(firsts, next_index):
-            target = f"{inventory.directory}/{segment_name(first_index)}"
-            inventory.compactions.append(SegmentFile(first_index, path, target, next_index))
+    for pending in pending_compactions(disk, inventory.directory, names, _has_readable_header):
+        path = pending.path
+        if pending.is_valid:
+            target = f"{inventory.directory}/{segment_name(pending.first_index)}"
+            compacted = SegmentFile(pending.first_index, path, target, pending.next_index)
+            inventory.compactions.append(compacted)
             found = "a complete compacted file: the next open replaces its segments with it"
         else:
             inventory.attempts.append(path)
@@ -243,6 +236,12 @@ def _sort_compacted(disk: Disk, inventory: Inventory, names: list[str], *, is_op
         if not is_open:
             expected = "no compaction in progress"
             inventory.findings.append(_note(Flaw.UNFINISHED, path, expected, found))
+
+
+def _has_readable_header(disk: Disk, path: str, first_index: Index) -> bool:
+    """An inspection has to continue after a file that cannot be read."""
+    header = header_in(disk, path)
+    return header is not None and header.first_index == first_index
 
 
 def _place_by_header(

@@ -12,13 +12,16 @@ An empty last segment is replaced by way of ``<first index>.remade``. The file i
 the rename, which is the commit point.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from typing import NamedTuple
 
 from quorumlog.errors import Corrupt
 from quorumlog.log.segments.index_files import remove_time_index
 from quorumlog.log.segments.mark import Mark, MarkPages
 from quorumlog.log.segments.paths import (
+    COMPACTED_SUFFIX,
+    REMADE_SUFFIX,
     compacted_name,
     compacted_range_of,
     first_indexes_of,
@@ -41,6 +44,60 @@ from quorumlog.ports import Disk, File
 from quorumlog.types import Index
 
 
+class PendingCompaction(NamedTuple):
+    """A compacted file that has not got the name of its first segment yet.
+
+    Attributes:
+        first_index, next_index: it is meant to have the batches ``[first_index, next_index)``.
+        is_valid: it is complete and not obsolete, so it counts in place of the segments of its
+            range. Some of these may be removed already. False: it is to be ignored or removed.
+        segments: the first indexes of the segments in its range that still exist.
+    """
+
+    path: str
+    first_index: Index
+    next_index: Index
+    is_valid: bool
+    segments: list[Index]
+
+
+def has_header(disk: Disk, path: str, first_index: Index) -> bool:
+    """Whether the file has a valid header of the segment ``first_index``. Raises OSError."""
+    file = disk.open_readonly(path)
+    try:
+        return decode_segment_header(file.read_at(0, HEADER_BYTES), path).first_index == first_index
+    except Corrupt:
+        return False
+    finally:
+        file.close()
+
+
+def pending_compactions(
+    disk: Disk,
+    directory: str,
+    names: Sequence[str],
+    is_complete: Callable[[Disk, str, Index], bool] = has_header,
+) -> Iterator[PendingCompaction]:
+    """Judge the compacted files among ``names``, the files in ``directory``. Changes nothing.
+
+    Opening a log, following it and inspecting it all decide here which segments the log has after
+    an interrupted compaction, so that they cannot disagree.
+
+    Raises:
+        OSError: from ``is_complete``, which is a parameter for callers that tolerate bad disks.
+    """
+    for name in [name for name in names if name.endswith(COMPACTED_SUFFIX)]:
+        indexes = compacted_range_of(name)
+        if indexes is None:
+            continue
+        first_index, next_index = indexes
+        path = f"{directory}/{name}"
+        firsts = first_indexes_of(names)
+        is_valid = not _is_obsolete(firsts, next_index) and is_complete(disk, path, first_index)
+        segments = [first for first in firsts if first_index <= first < next_index]
+        yield PendingCompaction(path, first_index, next_index, is_valid, segments)
+
+
 def finish_interrupted(disk: Disk, directory: str) -> tuple[list[str], int]:
     """Finish or undo all interrupted operations in ``directory``.
 
@@ -48,27 +105,25 @@ def finish_interrupted(disk: Disk, directory: str) -> tuple[list[str], int]:
         The file names afterwards, and the number of finished compactions.
     """
     names = disk.list_directory(directory)
-    # First select the few names that are neither segments nor indexes.
-    unusual = [name for name in names if name[-4:] != ".log" and name[-6:] != ".index"]
-    remade = [name for name in unusual if is_remade_name(name)]
+    # The suffix is tested first, because that is fast and a log can have thousands of files.
+    remade = [name for name in names if name.endswith(REMADE_SUFFIX) and is_remade_name(name)]
     for name in remade:
         disk.remove(f"{directory}/{name}")
-    ranges = [each for name in unusual if (each := compacted_range_of(name)) is not None]
+    has_changed = bool(remade)
     finished = 0
-    for first_index, next_index in ranges:
-        path = f"{directory}/{compacted_name(first_index, next_index)}"
-        firsts = first_indexes_of(names)
-        if not is_obsolete_compaction(firsts, next_index) and _is_complete(disk, path, first_index):
-            _make_durable(disk, path)
-            others = [first for first in firsts if first_index < first < next_index]
-            replace_segments(disk, directory, first_index, next_index, others)
+    for pending in pending_compactions(disk, directory, names):
+        has_changed = True
+        if pending.is_valid:
+            _make_durable(disk, pending.path)
+            others = [first for first in pending.segments if first != pending.first_index]
+            replace_segments(disk, directory, pending.first_index, pending.next_index, others)
             finished += 1
         else:
-            disk.remove(path)
-    return (disk.list_directory(directory) if ranges or remade else names), finished
+            disk.remove(pending.path)
+    return (disk.list_directory(directory) if has_changed else names), finished
 
 
-def is_obsolete_compaction(firsts: Sequence[Index], next_index: Index) -> bool:
+def _is_obsolete(firsts: Sequence[Index], next_index: Index) -> bool:
     """Whether the segments of a compacted file were deleted before it could replace them.
 
     In that case, segments after its range were deleted too. If the file were put in place, batches
@@ -177,15 +232,5 @@ def _make_durable(disk: Disk, path: str) -> None:
     try:
         file.write_at(0, [file.read_at(0, HEADER_BYTES)])
         file.sync()
-    finally:
-        file.close()
-
-
-def _is_complete(disk: Disk, path: str, first_index: Index) -> bool:
-    file = disk.open_readonly(path)
-    try:
-        return decode_segment_header(file.read_at(0, HEADER_BYTES), path).first_index == first_index
-    except Corrupt:
-        return False
     finally:
         file.close()
