@@ -20,7 +20,8 @@ from typing import Final
 
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.log.segments.key_ring import check_trust
-from quorumlog.runtime.system import SystemDisk, absolute_path, sync_descriptor
+from quorumlog.runtime.durable_files import replace_private_file
+from quorumlog.runtime.system import absolute_path
 
 KEY_SIZES: Final = (16, 24, 32)
 MAX_KEYS: Final = 16
@@ -200,12 +201,6 @@ def _write(path: str, keys: Sequence[bytes]) -> None:
         with suppress(FileNotFoundError):
             # A process that died during a write has left this file. No other process writes here.
             os.remove(new_path)
-        file = os.open(new_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-        with os.fdopen(file, "wb") as stream:
-            stream.write(text.encode())
-            stream.flush()
-            sync_descriptor(file)
-        os.rename(new_path, path)
-        SystemDisk().sync_directory(os.path.dirname(path))
+        replace_private_file(path, text.encode(), draft=new_path)
     except OSError as error:
         raise ConfigError(f"gossip key file {path} cannot be written: {error.strerror}") from error

@@ -35,7 +35,6 @@ configuration:
 """
 
 import struct
-from contextlib import suppress
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -44,6 +43,7 @@ from quorumlog.errors import StorageError
 from quorumlog.log.format.batch import MAX_BODY_BYTES
 from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.ports import Disk
+from quorumlog.runtime.durable_files import replace_file
 from quorumlog.types import Index, Offset, Term
 
 MAX_STATE_BYTES: Final = 64 * 1024 * 1024
@@ -127,17 +127,9 @@ def save_snapshot(
         OSError: from the disk. The earlier snapshots are still valid.
     """
     encoded = encode_snapshot(snapshot, directory)
-    draft = f"{directory}/{_DRAFT_NAME}"
-    try:
-        _write(disk, draft, encoded)
-        disk.rename(draft, f"{directory}/{snapshot_name(snapshot.index)}")
-    except OSError:
-        # The disk is probably full, and an incomplete file has no use.
-        with suppress(OSError):
-            disk.remove(draft)
-        raise
-    disk.sync_directory(directory)
-    # Only after the sync, because a power failure could have undone the rename.
+    path = f"{directory}/{snapshot_name(snapshot.index)}"
+    replace_file(disk, path, encoded, draft=f"{directory}/{_DRAFT_NAME}")
+    # Only now, because until the new snapshot is durable a power failure could remove it too.
     indexes = _indexes_in(disk, directory)
     usable = [index for index in indexes if index <= min(snapshot.index, durable_index)]
     kept = {snapshot.index, *usable[-KEPT_SNAPSHOTS:]}
@@ -276,16 +268,6 @@ def _decode_start(checked: memoryview, path: str, numbers: list[int]) -> LogOrig
         prev_timestamp_ms,
         Offset(start_offset),
     )
-
-
-def _write(disk: Disk, path: str, encoded: bytes) -> None:
-    file = disk.open(path, create=True)
-    try:
-        file.truncate(0)
-        file.write_at(0, [encoded])
-        file.sync()
-    finally:
-        file.close()
 
 
 def _damaged(path: str, expected: str, got: str) -> StorageError:

@@ -35,9 +35,9 @@ from fastcrc.crc32 import iscsi as crc32c
 from quorumlog.errors import DiskFull, ProtocolError, StorageError
 from quorumlog.log.hard_state import read_hard_state
 from quorumlog.log.segments.disk_errors import is_full, shortage_of
-from quorumlog.log.segments.paths import parent_of
 from quorumlog.ports import Disk
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
+from quorumlog.runtime.durable_files import replace_file
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import RaftGroupId, Term
 
@@ -221,17 +221,8 @@ class GroupList:
 
     def _change(self, bounds: dict[RaftGroupId, Term], known_from: RaftGroupId) -> None:
         """Write the list. It is used once it is durable. Requires ``_writing``."""
-        draft = f"{self._path}.new"
         try:
-            file = self._disk.open(draft, create=True)
-            try:
-                file.truncate(0)
-                file.write_at(0, [encode_list(known_from, bounds)])
-                file.sync()
-            finally:
-                file.close()
-            self._disk.rename(draft, self._path)
-            self._disk.sync_directory(parent_of(self._path))
+            replace_file(self._disk, self._path, encode_list(known_from, bounds))
         except OSError as error:
             if is_full(error):
                 raise DiskFull(f"{self._path}: {shortage_of(error)}") from error

@@ -1,6 +1,7 @@
 """Known bugs of snapshots and of deletion, which the simulator must find."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any, Final
 
 from quorumlog.broker.broker import Broker
@@ -38,19 +39,21 @@ def _snapshot_index_too_high(take: Any) -> Any:
     return mutant
 
 
-def _snapshot_not_synced(write: Any) -> Any:
-    def mutant(disk: Any, path: str, encoded: bytes) -> None:
-        file = disk.open(path, create=True)
-        file.truncate(0)
-        file.write_at(0, [encoded])
-        file.close()
+def _snapshot_not_synced(replace_file: Any) -> Any:
+    def mutant(disk: Any, path: str, encoded: bytes, *, draft: str) -> None:
+        def create(name: str) -> Any:
+            file = disk.open(name, create=True)
+            file.truncate(0)
+            return SimpleNamespace(write_at=file.write_at, sync=lambda: None, close=file.close)
+
+        replace_file(disk, path, encoded, draft=draft, create=create)
 
     return mutant
 
 
-def _corrupted_snapshot(write: Any) -> Any:
-    def mutant(disk: Any, path: str, encoded: bytes) -> None:
-        write(disk, path, encoded[:-1] + bytes((encoded[-1] ^ 1,)))
+def _corrupted_snapshot(replace_file: Any) -> Any:
+    def mutant(disk: Any, path: str, encoded: bytes, *, draft: str) -> None:
+        replace_file(disk, path, encoded[:-1] + bytes((encoded[-1] ^ 1,)), draft=draft)
 
     return mutant
 
@@ -215,7 +218,11 @@ STATE_MUTANTS: Final = (
     ),
     Mutant("snapshot with a later index", StateSaver, "_take", _snapshot_index_too_high, 20),
     Mutant(
-        "snapshot renamed before it is synced", state_snapshot, "_write", _snapshot_not_synced, 100
+        "snapshot renamed before it is synced",
+        state_snapshot,
+        "replace_file",
+        _snapshot_not_synced,
+        100,
     ),
     Mutant(
         "damaged snapshot restored",
@@ -223,7 +230,7 @@ STATE_MUTANTS: Final = (
         "crc32c",
         _snapshot_not_checked,
         50,
-        also=Mutant("", state_snapshot, "_write", _corrupted_snapshot, 0),
+        also=Mutant("", state_snapshot, "replace_file", _corrupted_snapshot, 0),
     ),
     Mutant(
         "start moved before the commit",

@@ -8,7 +8,6 @@ It has the paths of tokens and keys, not their contents::
 import json
 import os
 import stat
-import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -19,7 +18,8 @@ from typing import Any, Final
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.protocol.names import check_name
-from quorumlog.runtime.system import SystemLock, lock_file, sync_descriptor
+from quorumlog.runtime.durable_files import replace_private_file
+from quorumlog.runtime.system import SystemLock, lock_file
 
 _VERSION: Final = 1
 _MAX_NAME_CHARACTERS: Final = 64
@@ -116,14 +116,7 @@ def _lock(path: Path) -> SystemLock:
 def _save(path: Path, contexts: Contexts) -> None:
     named = {name: asdict(each) for name, each in sorted(contexts.by_name.items())}
     document = {"version": _VERSION, "current": contexts.current, "contexts": named}
-    descriptor, new = tempfile.mkstemp(".new", path.name, path.parent)  # with mode 600
-    try:
-        with open(descriptor, "w", encoding="utf-8") as file:
-            print(json.dumps(document, indent=2), file=file, flush=True)
-            sync_descriptor(descriptor)
-        os.replace(new, path)
-    finally:
-        Path(new).unlink(missing_ok=True)
+    replace_private_file(path, f"{json.dumps(document, indent=2)}\n".encode())
 
 
 def _decoded(document: Any) -> Contexts:

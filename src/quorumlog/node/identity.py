@@ -20,6 +20,7 @@ from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.ports import Disk
 from quorumlog.protocol.releases import Level, level_text
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.runtime.durable_files import replace_file
 from quorumlog.types import NodeId
 
 _FORMAT = 1
@@ -153,16 +154,7 @@ class IdentityFile:
         if tree.pop("in_recovery"):
             tree["format"] = _IN_RECOVERY
         raw = json.dumps(tree, indent=2).encode()
-        temporary = f"{self._path}.new"
-        file = self._disk.open(temporary, create=True)
-        try:
-            file.truncate(0)
-            file.write_at(0, [raw])
-            file.sync()
-        finally:
-            file.close()
-        self._disk.rename(temporary, self._path)
-        self._disk.sync_directory(self._directory)
+        replace_file(self._disk, self._path, raw)
 
 
 def _text(raw: Any) -> str:

@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 from quorumlog.errors import Unavailable
 from quorumlog.ports import Bucket, Disk, Executor, File, StoredObject, transfer_limit_s
+from quorumlog.runtime.durable_files import replace_file
 
 T = TypeVar("T")
 
@@ -32,19 +33,9 @@ class FolderBucket:
     async def put(self, name: str, data: bytes) -> None:
         def write() -> None:
             path = self._path(name)
-            folder = posixpath.dirname(path)
             # Several machines may write the same object.
             partial = f"{path}.{os.urandom(6).hex()}{_PARTIAL}"
-            try:
-                with closing(self._create(partial)) as file:
-                    file.write_at(0, [data])
-                    file.sync()
-                self._disk.rename(partial, path)
-            except OSError:
-                with suppress(OSError):
-                    self._disk.remove(partial)
-                raise
-            self._disk.sync_directory(folder)
+            replace_file(self._disk, path, data, draft=partial, create=self._create)
 
         await self._run("write", name, write, transfer_limit_s(len(data)))
 

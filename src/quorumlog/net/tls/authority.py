@@ -4,10 +4,8 @@ This is the only module of TLS that needs the package ``cryptography``.
 """
 
 import ipaddress
-import os
 import re
 import secrets
-import tempfile
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -17,7 +15,7 @@ from quorumlog.errors import ConfigError
 from quorumlog.net.tls.grpc_trial import try_as_node
 from quorumlog.net.tls.pem import Pem, certificates_in, joined, key_in
 from quorumlog.net.tls.settings import NODE_NAME, Tls
-from quorumlog.runtime.system import sync_descriptor
+from quorumlog.runtime.durable_files import replace_private_file
 
 try:
     from cryptography import x509
@@ -169,26 +167,11 @@ def _save(
     path: Path, key_path: Path, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey
 ) -> None:
     cert_pem, key_pem = _encode(certificate, key)
-    _replace(key_path, key_pem, 0o600)
-    _replace(path, cert_pem, 0o644)
+    replace_private_file(key_path, key_pem)
+    replace_private_file(path, cert_pem, permissions=0o644)
 
 
 def _encode(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> tuple[bytes, bytes]:
     pem = serialization.Encoding.PEM
     plain = serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     return certificate.public_bytes(pem), key.private_bytes(pem, *plain)
-
-
-def _replace(path: Path, contents: bytes, permissions: int) -> None:
-    """A running node never reads half a file."""
-    descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
-    try:
-        with open(descriptor, "wb") as file:
-            file.write(contents)
-            file.flush()
-            os.chmod(temporary, permissions)
-            sync_descriptor(descriptor)
-        os.replace(temporary, path)
-    except BaseException:
-        os.unlink(temporary)
-        raise
