@@ -8,14 +8,16 @@ time. A message that depends on durable data is sent after the flush of that dat
 import asyncio
 from collections.abc import Callable, Sequence
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from quorumlog.errors import DiskFull
 from quorumlog.log.hard_state import HardStateFile
+from quorumlog.log.log import Log
 from quorumlog.log.writing.flusher import Flushed
 from quorumlog.ports import Clock, Executor
 from quorumlog.replication.config import ReplicationConfig
-from quorumlog.replication.core.raft import Role
+from quorumlog.replication.core.raft import RaftCore, Role
+from quorumlog.replication.core.ready import Event
 from quorumlog.replication.disk_latency import MAX_SLACK_S, SLOW_S, DiskLatencyMonitor
 from quorumlog.replication.flush_place import FlushPlace
 from quorumlog.replication.persister import Outgoing, Persister
@@ -23,9 +25,6 @@ from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.wire import encode
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index, NodeId, RaftGroupId
-
-if TYPE_CHECKING:
-    from quorumlog.replication.replica import Replica
 
 _MIN_SPEEDUP: Final = 8
 """Leadership moves from one slow disk to another only if the other is faster by this factor.
@@ -38,15 +37,38 @@ its time has come."""
 _log = get_logger(__name__)
 
 
+class DrivenReplica(Protocol):
+    """What a driver needs from the :class:`~quorumlog.replication.replica.Replica` that owns it."""
+
+    group: RaftGroupId
+    core: RaftCore
+    log: Log
+    takes_part: bool
+    failure: Exception | None
+
+    @property
+    def serving(self) -> bool: ...
+
+    @property
+    def transferring(self) -> bool: ...
+
+    def handle(self, event: Event) -> None: ...
+
+    def outputs_handled(self) -> None: ...
+
+    def fail(self, error: Exception) -> None: ...
+
+
 class CoreDriver:
-    """Created and closed with its replica. Called in the event loop.
+    """The part of a replica that sends the messages of its Raft core, has its data written, and
+    runs its timer. It is created and closed with its replica, and called in the event loop.
 
     ``persister`` writes term, vote and log to disk.
     """
 
     def __init__(
         self,
-        replica: "Replica",
+        replica: DrivenReplica,
         *,
         hard_state_file: HardStateFile,
         config: ReplicationConfig,

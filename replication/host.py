@@ -29,9 +29,7 @@ from quorumlog.replication.disk_latency import (
     DiskLatencyMonitor,
     write_something,
 )
-from quorumlog.replication.group_files import (
-    GroupFiles,
-)
+from quorumlog.replication.group_files import GroupFiles
 from quorumlog.replication.opening import GroupSpec, Opener
 from quorumlog.replication.quiescence.heartbeat import HEARTBEAT_GROUP
 from quorumlog.replication.quiescence.quiescer import Quiescer
@@ -64,8 +62,9 @@ class HostCounts:
 
 
 class GroupHost:
-    """Replicas are stored in ``directory/<group>/``: segments, indexes, saved states,
-    ``hard-state``.
+    """The owner of all replicas of Raft groups on one node, and of what they share: heartbeats, the
+    comparison of clocks, the reserve of space and the rate of catching up. A replica is stored in
+    ``directory/<group>/``: segments, indexes, saved states, ``hard-state``.
 
     All calls are made in one event loop. ``events`` receives the events of the cores: elections,
     leaders, configurations.
@@ -152,7 +151,7 @@ class GroupHost:
             executor=executor,
             replicas=self.replicas,
             send=transport.send,
-            reopen=lambda replica: self._reopener.begin(replica, _nothing),
+            reopen=lambda group: self._reopener.begin(self.replicas[group], _nothing),
         )
         """Handles a full disk."""
         pacer = CatchUpPacer(self._config.catch_up_bytes_s, clock.monotonic_s)

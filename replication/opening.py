@@ -1,4 +1,15 @@
-"""Opens one group: its files, its saved states, its core and its replica."""
+"""Turns the directory of one Raft group into a running replica.
+
+The host calls :meth:`Opener.open` when it opens a group, and again after it has changed the files
+of a closed replica. The steps are:
+
+1. Open the log and the file with term and vote, on the executor.
+2. Find the newest saved state that fits the log, and restore the state machine from it. A state
+   that is ahead of the log is *pending*: it takes effect when the log reaches it.
+3. Find the members of the group, and the changes of membership in the log.
+4. Create the Raft core and the replica. This step does not wait, so the node cannot begin to close
+   between the last check and the return.
+"""
 
 import asyncio
 import random
@@ -38,7 +49,8 @@ class GroupSpec:
 
 
 class Opener:
-    """Creates replicas from what is on disk. Called in the event loop."""
+    """A factory for the replicas of one host. It holds what all of them share, and is called in the
+    event loop."""
 
     def __init__(
         self,
@@ -77,6 +89,7 @@ class Opener:
         self._config = config
         self._pacer = pacer
         self._place = FlushPlace(config.loop_flush_s, is_alone=config.is_alone)
+        """Decides for all replicas whether a flush may run in the event loop."""
         self._last_contact_at = last_contact_at
         self._timeout_slack_s = timeout_slack_s
         self._disk_monitor = disk_monitor
@@ -97,6 +110,8 @@ class Opener:
             Closed, DiskFull, UnusableDirectory, OSError.
         """
         open_files = partial(self._files.open, group, spec.log_config)
+        # A cancellation cannot stop the executor. `finish` puts the files here even then, so that
+        # they are closed below.
         taken: list[OpenedFiles] = []
         try:
             # A node with a full disk has to open its groups, because only they can free space.
@@ -152,7 +167,8 @@ class Opener:
         members: Members,
         configurations: ConfigEntries,
     ) -> Replica:
-        restored, state_machine = found.restored, spec.state_machine
+        restored = found.restored
+        state_machine = spec.state_machine
         if restored is not None:
             # A saved state contains only committed batches.
             opened.log.advance_commit_floor(restored.index)
@@ -182,6 +198,8 @@ class Opener:
             durable_index=lambda: opened.log.durable_index,
         )
         has_state = restored is not None or found.pending_state is not None
+        # The log has lost its beginning, and this state machine can do without a saved state. So
+        # its state begins where the log does.
         if opened.log.start_index > 1 and not has_state and not state_machine.needs_saved_state:
             saver.start_at(opened.log.origin, members)
         return Replica(

@@ -1,9 +1,17 @@
-"""Writes term, vote and log to disk, and holds back the messages that depend on these writes."""
+"""Writes term, vote and log to disk, and holds back the messages that depend on these writes.
+
+Raft lets a node promise only what it will still know after a crash. So a vote waits for a *save*,
+which syncs term and vote (the *hard state*), and an acknowledgement waits for a *flush*, which
+syncs the new batches of the log.
+
+The driver of a replica hands over both with ``enqueue``, and then calls ``start``. When a write
+ends, the persister gives the messages that waited for it back to the driver, which sends them.
+"""
 
 import asyncio
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from quorumlog.errors import DiskFull
 from quorumlog.log.format.batch import Kind
@@ -18,14 +26,28 @@ from quorumlog.replication.flush_place import FlushPlace
 from quorumlog.replication.space_reserve import Purpose, SpaceReserve
 from quorumlog.types import NodeId
 
-if TYPE_CHECKING:
-    from quorumlog.replication.driver import CoreDriver
-
 Outgoing = tuple[NodeId, Message]
+"""A message with the node that is to receive it."""
+
+
+class WriteListener(Protocol):
+    """The receiver of the results of writes. :class:`~quorumlog.replication.driver.CoreDriver`
+    implements and explains these methods."""
+
+    def hard_state_saved(self, messages: Sequence[Outgoing]) -> None: ...
+
+    def durable(self, messages: Sequence[Outgoing], flushed: Flushed | None) -> None: ...
+
+    def disk_full(self, error: DiskFull) -> None: ...
+
+    def disk_idle(self) -> None: ...
+
+    def disk_failed(self, error: Exception) -> None: ...
 
 
 class Persister:
-    """Runs at most one save of term and vote at a time, and at most one flush of the log.
+    """The writer of one replica. It runs at most one save of term and vote at a time, and at most
+    one flush of the log.
 
     A save does not wait for a flush, because a slow disk would delay votes by seconds. A flush
     waits for a save, so that no batch is on disk before its term. Both run on an executor. A small
@@ -49,7 +71,7 @@ class Persister:
         reserve: SpaceReserve,
         config: ReplicationConfig,
         clock: Clock,
-        driver: "CoreDriver",
+        driver: WriteListener,
         hard_state_executor: Executor | None = None,
     ) -> None:
         """``hard_state_executor`` saves term and vote; None: ``executor`` does."""
@@ -67,8 +89,11 @@ class Persister:
         self._clock = clock
         self._driver = driver
         self._hard_state: HardState | None = None
+        """Term and vote that wait for the next save."""
         self._hard_state_messages: list[Outgoing] = []
+        """They wait for the next save."""
         self._messages: list[Outgoing] = []
+        """They wait for the next flush. A running write has taken its own messages with it."""
         self._saving: asyncio.Future[Any] | None = None
         self._is_save_refused = False
         """There was no space for term and vote. That is rare, because the file already exists."""
@@ -76,6 +101,7 @@ class Persister:
         self._flush: asyncio.Future[Any] | None = None
         self._scheduled_flush: asyncio.Handle | None = None
         self._slow_from_s = 0.0
+        """From when the running flush counts as slow, on the monotonic clock."""
 
     @property
     def sync_due_s(self) -> float | None:
@@ -179,6 +205,7 @@ class Persister:
                 return
             error = done.exception()
             if isinstance(error, DiskFull):
+                # Try again later, unless a newer term or vote has replaced this one.
                 if self._hard_state is None:
                     self._hard_state = hard_state
                 self._hard_state_messages[:0] = messages
@@ -294,7 +321,7 @@ class Persister:
         if self._scheduled_flush is not None:
             self._scheduled_flush.cancel()
             self._scheduled_flush = None
-        under_way = [each for each in (self._saving, self._flush) if each is not None]
+        under_way = [write for write in (self._saving, self._flush) if write is not None]
         if under_way:
             await asyncio.wait(under_way)
         await self._executor.run(lambda: self._close_files(usable))

@@ -58,7 +58,12 @@ _log = get_logger(__name__)
 
 
 class Replica:
-    """Created by :class:`~quorumlog.replication.host.GroupHost`."""
+    """This node's copy of one Raft group: its log, its Raft core and its state machine.
+
+    :class:`~quorumlog.replication.host.GroupHost` creates it. A replica is *fenced* after an error
+    that leaves its state unknown, such as a failed fsync. It then takes no further part in its
+    group.
+    """
 
     def __init__(
         self,
@@ -410,7 +415,8 @@ class Replica:
     def stop(self) -> "asyncio.Task[None]":
         """Take no further part from now on. Returns the task that :meth:`close` waits for."""
         if self._closing is None:
-            self._closed, self.takes_part = True, False
+            self._closed = True
+            self.takes_part = False
             self._end_quiescence()
             self._closing = asyncio.create_task(self._close())
         return self._closing

@@ -22,19 +22,19 @@ import asyncio
 import struct
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from quorumlog.errors import Closed, QuorumlogError
+from quorumlog.log.log import Log
 from quorumlog.ports import Clock, Disk, Executor
+from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.core.role import Role
 from quorumlog.replication.space_reserve import SpaceReserve
-from quorumlog.replication.state_machine import LogStart
+from quorumlog.replication.state_machine import LogStart, StateMachine
+from quorumlog.replication.trimmer import Trimmer
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import Index, NodeId, Offset, RaftGroupId
-
-if TYPE_CHECKING:
-    from quorumlog.replication.replica import Replica
 
 _log = get_logger(__name__)
 
@@ -43,6 +43,9 @@ SPACE_GROUP: Final = RaftGroupId((1 << 64) - 4)
 
 _VERSION: Final = 1
 _MESSAGE: Final = struct.Struct("<BBQQQ")
+_QUESTION: Final = 0
+_ANSWER: Final = 1
+_ANSWER_WITH_COMMAND: Final = 2
 
 _LOG_INTERVAL_S: Final = 60.0
 """If the disk is full repeatedly, that is logged once in this time."""
@@ -60,8 +63,34 @@ _CHECKS_BEFORE_TRANSFER: Final = 3
 leaderships."""
 
 
+class MonitoredReplica(Protocol):
+    """What the monitor needs from a :class:`~quorumlog.replication.replica.Replica`."""
+
+    group: RaftGroupId
+    core: RaftCore
+    log: Log
+    state_machine: StateMachine
+    trimmer: Trimmer
+    takes_part: bool
+
+    @property
+    def serving(self) -> bool: ...
+
+    @property
+    def needs_space(self) -> bool: ...
+
+    @property
+    def has_uncommitted_urgent(self) -> bool: ...
+
+    def expect_command(self) -> None: ...
+
+    def give_up_leadership(self) -> None: ...
+
+
 class SpaceMonitor:
-    """Owned by a :class:`~quorumlog.replication.host.GroupHost`. Called in its event loop.
+    """The keeper of a node's *reserve*: a file that only takes space, and is given up when the disk
+    is full so that the commands that free space can still be written. A
+    :class:`~quorumlog.replication.host.GroupHost` owns it, and calls it in its event loop.
 
     Any thread may use ``reserve``.
     """
@@ -76,9 +105,9 @@ class SpaceMonitor:
         retry_s: float,
         clock: Clock,
         executor: Executor,
-        replicas: Mapping[RaftGroupId, "Replica"],
+        replicas: Mapping[RaftGroupId, MonitoredReplica],
         send: Callable[[NodeId, RaftGroupId, bytes], None],
-        reopen: Callable[["Replica"], None],
+        reopen: Callable[[RaftGroupId], None],
     ) -> None:
         """Does nothing before :meth:`start`.
 
@@ -87,7 +116,7 @@ class SpaceMonitor:
             reserve_bytes: its size; 0: no reserve.
             grows: it begins small, and grows to that size with the data.
             retry_s: the interval of checks while the disk is short of space.
-            reopen: closes a replica and opens it with what is on disk.
+            reopen: closes the replica of a group and opens it with what is on disk.
         """
         loop = asyncio.get_running_loop()
         self.reserve = SpaceReserve(
@@ -202,7 +231,7 @@ class SpaceMonitor:
             # The leader learns which part was written, and sends the rest again.
             self.drop_unwritten(group)
         elif core.leader_id is not None:
-            question = _MESSAGE.pack(_VERSION, 0, replica.group, 0, 0)
+            question = _MESSAGE.pack(_VERSION, _QUESTION, replica.group, 0, 0)
             self._send(core.leader_id, SPACE_GROUP, question)
 
     def drop_unwritten(self, group: RaftGroupId) -> bool:
@@ -211,7 +240,7 @@ class SpaceMonitor:
         if not self._has_reserve or replica is None or not replica.log.unflushed_bytes:
             return False
         _log.warning("unwritten_batches_given_up", group=group)
-        self._reopen(replica)
+        self._reopen(replica.group)
         return True
 
     def receive(self, sender: NodeId, payload: memoryview) -> None:
@@ -222,21 +251,21 @@ class SpaceMonitor:
         replica = self._replicas.get(RaftGroupId(number))
         if replica is None or not replica.takes_part:
             return
-        if kind == 0 and replica.core.role is Role.LEADER:
+        if kind == _QUESTION and replica.core.role is Role.LEADER:
             self._step_down_if_blocked(replica)
-        if kind == 0 and replica.serving:
+        if kind == _QUESTION and replica.serving:
             start = replica.state_machine.log_start
-            kind = 2 if replica.has_uncommitted_urgent else 1
+            kind = _ANSWER_WITH_COMMAND if replica.has_uncommitted_urgent else _ANSWER
             answer = _MESSAGE.pack(_VERSION, kind, number, start.offset, start.free_index)
             self._send(sender, SPACE_GROUP, answer)
-        elif kind > 0 and sender == replica.core.leader_id:
-            if kind > 1:
+        elif kind != _QUESTION and sender == replica.core.leader_id:
+            if kind >= _ANSWER_WITH_COMMAND:
                 replica.expect_command()
             start = LogStart(Offset(start_offset), Index(free_index))
             task = asyncio.ensure_future(replica.trimmer.delete_before(start))
-            task.add_done_callback(partial(_note, replica.group))
+            task.add_done_callback(partial(_log_failed_deletion, replica.group))
 
-    def _step_down_if_blocked(self, replica: "Replica") -> None:
+    def _step_down_if_blocked(self, replica: MonitoredReplica) -> None:
         """Step down if the followers cannot write this leader's log, which prevents commits.
 
         The followers that lack the end of the log are a majority, and can continue without it.
@@ -250,10 +279,10 @@ class SpaceMonitor:
         ):
             del self._blocked[replica.group]
             _log.warning("leadership_given_up", group=replica.group, reason="followers are full")
-            self._reopen(replica)
+            self._reopen(replica.group)
 
 
-def _note(group: RaftGroupId, done: "asyncio.Future[int]") -> None:
+def _log_failed_deletion(group: RaftGroupId, done: "asyncio.Future[int]") -> None:
     error = None if done.cancelled() else done.exception()
     if isinstance(error, Closed) or error is None:
         return

@@ -4,7 +4,6 @@ import asyncio
 import random
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from quorumlog.errors import ProtocolError
 from quorumlog.log.state_snapshot import StateSnapshot
@@ -18,6 +17,7 @@ from quorumlog.replication.catch_up.messages import (
     decode,
     encode,
 )
+from quorumlog.replication.catch_up.owner import Owner
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.catch_up.recovery import Recovery
 from quorumlog.replication.catch_up.rejoin import Rejoin
@@ -27,18 +27,21 @@ from quorumlog.replication.catch_up.state_sender import StateSender
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index, NodeId, RaftGroupId
 
-if TYPE_CHECKING:
-    from quorumlog.replication.replica import Replica
-
 _log = get_logger(__name__)
 
 
 class CatchUp:
-    """Created and closed with its replica. Called in the event loop."""
+    """The part of a replica that handles the messages of catching up, and drives the other parts.
+
+    On a leader these are the feeder, which reads old batches for followers, and the sender of
+    states. On a follower they are the receiver of states, and the check that lets it vote again
+    after it has lost its log. It is created and closed with its replica, and called in the event
+    loop.
+    """
 
     def __init__(
         self,
-        replica: "Replica",
+        replica: Owner,
         *,
         node_id: NodeId,
         disk: Disk,

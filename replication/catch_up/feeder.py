@@ -2,17 +2,15 @@
 
 import asyncio
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorumlog.errors import Closed, IndexOutOfRange, LogFenced
 from quorumlog.log.format.batch import Batch
 from quorumlog.ports import Executor
+from quorumlog.replication.catch_up.owner import Owner
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.core.leadership import ColdRead, Leadership
 from quorumlog.types import Index, NodeId, Term
-
-if TYPE_CHECKING:
-    from quorumlog.replication.replica import Replica
 
 MAX_READ_BYTES: Final = 64 * 1024
 """The limit of one read. It is small so that followers and groups take turns, and so that producers
@@ -27,7 +25,7 @@ class Feeder:
     follower that keeps up.
     """
 
-    def __init__(self, replica: "Replica", executor: Executor, pacer: CatchUpPacer) -> None:
+    def __init__(self, replica: Owner, executor: Executor, pacer: CatchUpPacer) -> None:
         self._replica = replica
         self._executor = executor
         self._pacer = pacer

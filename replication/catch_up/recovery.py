@@ -27,14 +27,12 @@ running: batches that only these voters acknowledged may be lost, and no replica
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorumlog.replication.catch_up.messages import EndAnswer, EndQuestion
+from quorumlog.replication.catch_up.owner import Owner
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index, NodeId, Term
-
-if TYPE_CHECKING:
-    from quorumlog.replication.replica import Replica
 
 RETRY_S: Final = 0.5
 """A question without an answer is repeated after this time."""
@@ -54,7 +52,7 @@ class Recovery:
     def __init__(
         self,
         node_id: NodeId,
-        replica: "Replica",
+        replica: Owner,
         now_s: float,
         draw_nonce: Callable[[], int],
         ask: Callable[[NodeId, EndQuestion], None],

@@ -19,26 +19,23 @@ contains R. Then:
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from quorumlog.replication.catch_up.messages import EndAnswer
+from quorumlog.replication.catch_up.owner import Owner
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index, NodeId
-
-if TYPE_CHECKING:
-    from quorumlog.replication.replica import Replica
 
 _log = get_logger(__name__)
 
 
 class Rejoin:
-    """Replaces :class:`~quorumlog.replication.catch_up.recovery.Recovery`. It asks no other
-    member."""
+    """The check that lets a replica vote again after it was removed and added. It takes the place
+    of :class:`~quorumlog.replication.catch_up.recovery.Recovery`, and asks no other member."""
 
     def __init__(
         self,
         node_id: NodeId,
-        replica: "Replica",
+        replica: Owner,
         settled_index: Index,
         on_recovered: Callable[[], None],
     ) -> None:

@@ -4,12 +4,6 @@ from graphlib import TopologicalSorter
 
 import grimp
 
-FOR_ANNOTATIONS = {
-    "quorumlog.replication.driver",
-    "quorumlog.replication.replica",
-}
-"""The parts of these classes name their owner in annotations."""
-
 
 def test_the_modules_have_no_import_circles():
     everything = grimp.build_graph("quorumlog", cache_dir=None)
@@ -17,5 +11,5 @@ def test_the_modules_have_no_import_circles():
     imports = {name: executed.find_modules_directly_imported_by(name) for name in executed.modules}
     # The package itself imports its names only when they are used.
     for name in imports.keys() - {"quorumlog"}:
-        imports[name] |= everything.find_modules_directly_imported_by(name) - FOR_ANNOTATIONS
+        imports[name] |= everything.find_modules_directly_imported_by(name)
     TopologicalSorter(imports).prepare()  # its CycleError lists the modules
