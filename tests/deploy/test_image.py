@@ -14,6 +14,7 @@ def test_the_build_context_has_what_the_package_is_built_from_and_nothing_else()
     project, wheel = pyproject["project"], pyproject["tool"]["hatch"]["build"]["targets"]["wheel"]
     needed = {"pyproject.toml", project["readme"], *project["license-files"]}
     needed |= {path.split("/")[0] for path in wheel["only-include"]}
+    needed.add(wheel["hooks"]["custom"]["path"])
     _, first, *rules = (ROOT / ".dockerignore").read_text("utf-8").splitlines()
     assert first == "*"
     assert {rule[1:] for rule in rules if rule.startswith("!")} == needed

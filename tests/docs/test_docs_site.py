@@ -2,10 +2,13 @@
 
 from pathlib import Path
 
+import pytest
+
 from docs.test_links import links
-from tools.docs_site import sections, write_pages
+from tools.docs_site import ROOT, sections, write_pages
 
 
+@pytest.mark.skipif(not (ROOT / ".git").exists(), reason="git lists the files: use a clone")
 def test_links_to_source_files_and_directories_lead_to_their_pages(tmp_path: Path) -> None:
     write_pages(tmp_path)
     page = tmp_path / "docs" / "operations" / "durability.md"

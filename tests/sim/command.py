@@ -4,6 +4,7 @@ import argparse
 import json
 import math
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -76,7 +77,9 @@ def main(run: Run, target: str, description: str, arguments: list[str] | None = 
 
 def _record(target: str, seeds: range, tally: Tally) -> None:
     """Add the result to the list of all campaigns of this user, so that it is not lost."""
-    commit = subprocess.run(("git", "rev-parse", "HEAD"), capture_output=True, text=True).stdout
+    commit = ""
+    if shutil.which("git"):
+        commit = subprocess.run(("git", "rev-parse", "HEAD"), capture_output=True, text=True).stdout
     line = {
         "time": datetime.now(UTC).isoformat(timespec="seconds"),
         "target": target,

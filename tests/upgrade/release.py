@@ -1,5 +1,6 @@
 """Extracts the data of an earlier release, and its source from the history of this repository."""
 
+import shutil
 import subprocess
 import tarfile
 import tempfile
@@ -39,6 +40,8 @@ def source_of(commit: str) -> Path:
     """
     target = _ROOT / ".cache" / f"source-{commit}"
     if not target.exists():
+        if shutil.which("git") is None:
+            pytest.skip(f"git is not installed, so the source of release {commit} is missing")
         packed = subprocess.run(
             ["git", "-C", str(_ROOT), "archive", commit, *_PARTS],
             capture_output=True,
