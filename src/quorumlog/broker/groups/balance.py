@@ -1,4 +1,13 @@
-"""Decides which member of a group reads which partition. It does no I/O."""
+"""Decides which member of a consumer group reads which partition. It does no I/O.
+
+Partitions are assigned to *seats*. A seat is a member, or the name of a static member, which
+outlasts its restarts. A *source* is one partition of a topic, and the *load* of a seat is its
+number of partitions in all topics.
+
+1. Each partition stays with its owner, if that still subscribes to the topic.
+2. The other partitions go to the subscribers with the smallest load.
+3. Partitions move one by one from heavy to light seats, until no move makes the loads more even.
+"""
 
 import heapq
 from collections.abc import Collection, Mapping, Sequence
@@ -28,8 +37,10 @@ def balanced(
             seat: [] for seat, topics in subscriptions.items() if topic in topics
         }
         if seats:
-            held[topic], free[topic] = seats, []
+            held[topic] = seats
+            free[topic] = []
             for source in sources:
+                # It stays with its owner if that is a subscriber. Otherwise it is free.
                 seats.get(owners.get(source, ""), free[topic]).append(source)
             for seat, kept in seats.items():
                 loads[seat] += len(kept)
@@ -47,6 +58,11 @@ def balanced(
 
 
 def _distribute(free: list[Source], seats: dict[str, list[Source]], loads: dict[str, int]) -> None:
+    """Give each ``free`` partition of one topic to the seat with the smallest load.
+
+    Among equal seats, the one with the fewest partitions of this topic gets it.
+    """
+    # A sorted list is a heap.
     lightest = sorted((loads[seat], len(kept), seat) for seat, kept in seats.items())
     for source in free:
         load, count, seat = lightest[0]
@@ -59,6 +75,7 @@ def _move_one(seats: dict[str, list[Source]], loads: dict[str, int], min_load: i
     """Move a partition of one topic, from a seat with at least ``min_load`` partitions."""
     lightest = min(seats, key=loads.__getitem__)
     heaviest = max((seat for seat in seats if seats[seat]), key=loads.__getitem__, default=lightest)
+    # With a difference of one, the move would only exchange the two loads.
     if loads[heaviest] < max(loads[lightest] + 2, min_load):
         return False
     seats[lightest].append(seats[heaviest].pop())

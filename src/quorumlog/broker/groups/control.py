@@ -1,4 +1,11 @@
-"""Runs a duty of a group's leader whenever the group's table has changed."""
+"""Runs a duty of a consumer group's or a queue's leader whenever its table has changed.
+
+Each group stores its state as keys in a table of its own, and the node that leads this table acts
+for the group. A *duty* is something that it does without a request, such as assigning partitions.
+The loop for a duty runs at every replica, so a new leader continues by itself.
+
+The functions at the end read the keys of such a table.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
@@ -20,6 +27,7 @@ POLL_S: Final = 0.1
 _REST_S: Final = 0.02
 """Between two steps, so that one step covers many changes of a busy table."""
 _RETRY_S: Final = 0.5
+_WARNING_INTERVAL_S: Final = 10.0
 _PAGE_KEYS: Final = 64
 
 
@@ -34,10 +42,13 @@ async def control(
     ``step`` returns the time after which it is due again, unless the table changes before.
     None: nothing is due until it changes.
     """
-    log, warnings = replica.log, RateLimit(10.0)
+    log = replica.log
+    warnings = RateLimit(_WARNING_INTERVAL_S)
     while True:
         try:
+            # Read before the step, so that a change during the step ends the wait below.
             end = log.end
+            # This node leads, and its state has caught up with the log.
             if log.term and replica.advance() and replica.term:
                 due_s = await step()
                 if due_s is None:
@@ -60,6 +71,7 @@ async def control(
 
 
 def _may_have_work(replica: TableReplica) -> bool:
+    """Whether the table has unread changes, members, or dead letters that wait."""
     state = replica.state
     return bool(state.end < replica.log.end or state.leases or any(rows_of(state, keys.DEAD, 1)))
 

@@ -1,4 +1,13 @@
-"""Moves the records that a queue has given up to their dead-letter topic."""
+"""Moves the records that a queue has given up to their dead-letter topic.
+
+When a record is rejected or has had its last attempt, the queue writes a key ``dead/`` with its
+partition, its offset and the reason. The leader of the queue's table then:
+
+1. reads the records of some such keys again from their topic,
+2. adds headers with their origin and the reason, and
+3. commits one transaction that deletes the keys, and has the records as *parts* for the dead-letter
+   topics. The table delivers each part exactly once (``tables/courier.py``).
+"""
 
 from typing import Final
 
@@ -19,13 +28,19 @@ from quorumlog.tables.rows import Row
 MAX_BACKLOG: Final = 10_000
 """If this number of records waits for the dead-letter topic, the queue delivers no more."""
 
+# The limits of one transaction.
 _RECORDS: Final = 1000
 _BYTES: Final = 256 * 1024
 _MAX_TRANSACTIONS: Final = 20
+"""No further transaction begins while this number has undelivered parts."""
 
 
 class DeadLetters:
-    """One transaction deletes the keys of records and appends them, so each arrives once."""
+    """The task that moves the dead letters of one queue, while its replica leads.
+
+    Attributes:
+        is_backed_up: ``MAX_BACKLOG`` records wait, so the queue must deliver no more.
+    """
 
     def __init__(self, table: str, replica: TableReplica, topics: Topics) -> None:
         self.is_backed_up = False
@@ -48,6 +63,7 @@ class DeadLetters:
             if len(letters.moved) == _RECORDS or not await letters.add(key, row):
                 break
         await replica.lead()
+        # The keys may have changed while the records were read. Then the next step begins again.
         if all(replica.state.rows.get(key) is row for key, row in letters.moved.items()):
             for part in letters.parts.values():
                 self._topics.resolve(part)
@@ -57,6 +73,7 @@ class DeadLetters:
                 changes.write(moved_key, None)
             write_parts(changes, list(letters.parts.values()))
             replica.append(changes)
+        # Only now, after the other records have moved. The caller logs it, and tries again.
         for error in letters.errors.values():
             raise error
         return POLL_S
@@ -66,6 +83,8 @@ class _Letters:
     """The contents of one transaction.
 
     Attributes:
+        moved: the keys that it deletes, with the rows that they had when they were read.
+        parts: the records that it appends, by dead-letter topic.
         errors: of partitions that cannot be read, are deleted but kept, or whose dead-letter topic
             is missing. Their records wait, and hold up no others.
     """
@@ -81,18 +100,23 @@ class _Letters:
 
     async def add(self, key: str, row: Row) -> bool:
         """Returns False if the transaction has no room for the record of this key."""
-        parsed, death = keys.parse_numbered(key, keys.DEAD), keys.decode(Death, row.value)
+        parsed = keys.parse_numbered(key, keys.DEAD)
+        death = keys.decode(Death, row.value)
+        # A malformed key is only deleted, and so is one whose record no longer exists.
         if parsed is not None and death:
             source, offset = parsed
             if (source, death.topic) in self.errors:
                 return True
             topic = dead_letter_topic(death.topic, self._group)
             try:
-                if (name := self._topics.present_name(source)) is None:
+                name = self._topics.present_name(source)
+                if name is None:
                     self.moved[key.encode()] = row
                     return True
-                if (part := self.parts.get(topic)) is None:
-                    self._topics.resolve(part := pb.Part(topic=topic))
+                part = self.parts.get(topic)
+                if part is None:
+                    part = pb.Part(topic=topic)
+                    self._topics.resolve(part)  # raises if the dead-letter topic is missing
                 content = await self._reader.read(source._replace(topic=name), offset)
             except InvariantViolation:
                 raise
@@ -105,12 +129,14 @@ class _Letters:
                 self._size_bytes += len(content.encoded) + len(row.value or b"")
                 if self.parts and self._size_bytes > _BYTES:
                     return False
-                _fill(self.parts.setdefault(topic, part).records.add(), content, *parsed, death)
+                letter = self.parts.setdefault(topic, part).records.add()
+                _fill(letter, content, source, offset, death)
         self.moved[key.encode()] = row
         return True
 
 
 def _fill(record: pb.Record, content: Content, source: Source, offset: int, death: Death) -> None:
+    """Make ``record`` the dead letter: the original ``content``, with headers about its end."""
     record.MergeFromString(content.encoded)
     added = {headers.ATTEMPTS: death.attempts, headers.REASON: death.reason}
     if source.topic == death.topic:  # a record that was redriven has its origin already

@@ -2,6 +2,11 @@
 
 There can be millions of them. So they stay encoded as in the keys ``pending``, and there is one
 timer for each chunk and clock, not one for each record.
+
+A *state* is what the queue stores about one unfinished record, and a *chunk* has the states of 64
+consecutive offsets (``protocol/pending_jobs.py``). There are two clocks. The delay before another
+attempt counts by the table's clock. A time that the producer has scheduled counts by the wall
+clock, and its state has the flag ``IS_SCHEDULED``.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,26 +25,33 @@ from quorumlog.protocol.pending_jobs import (
 from quorumlog.tables.containers import SortedSet
 
 Times = tuple[int, int]
-"""By the table's clock, and by the wall clock. ``clock_of`` is the index."""
+"""The present time in ms by the table's clock, and by the wall clock. :func:`clock_of` is the
+index."""
+
+_TABLE_CLOCK: Final = 0
+_WALL_CLOCK: Final = IS_SCHEDULED
 
 _CHUNK_BITS: Final = 64
 
 
 def clock_of(state: State) -> int:
+    """The clock by which ``state`` is due, as an index into ``Times``."""
     return state[FLAGS] & IS_SCHEDULED
 
 
 class _Timers:
-    """At most one time for each chunk."""
+    """The timers of one clock: at most one time for each chunk."""
 
     def __init__(self) -> None:
         self._by_chunk: dict[int, int] = {}
         self._sorted: SortedSet[int] = SortedSet()
-        """Each number has a time and a chunk. The garbage collector would have to visit tuples."""
+        """Each timer is one number: the time in the high bits, and the chunk in the low ones.
+        Tuples would sort alike, but the garbage collector would have to visit them."""
 
     def set_by(self, chunk: int, due_ms: int) -> None:
         """Set the timer of the chunk, unless it has an earlier one."""
-        timer, before = due_ms << _CHUNK_BITS | chunk, self._by_chunk.get(chunk)
+        timer = due_ms << _CHUNK_BITS | chunk
+        before = self._by_chunk.get(chunk)
         if before is None or timer < before:
             if before is not None:
                 self._sorted.remove(before)
@@ -51,6 +63,7 @@ class _Timers:
         return None if first is None else first >> _CHUNK_BITS
 
     def pop_due(self, now_ms: int) -> int | None:
+        """Remove the earliest timer and return its chunk; None if it is not due yet."""
         first = self._sorted.first()
         if first is None or first >> _CHUNK_BITS > now_ms:
             return None
@@ -61,9 +74,11 @@ class _Timers:
 
 
 class Delayed:
-    """
+    """The delayed records of one partition, with their timers.
+
     Attributes:
-        chunks: the encoded states, in any order within a chunk.
+        chunks: the encoded states by the number of their chunk, in any order within a chunk.
+        count: the number of these states.
     """
 
     def __init__(self) -> None:
@@ -78,6 +93,7 @@ class Delayed:
         self._set_timers(chunk, states)
 
     def _set_timers(self, chunk: int, states: Sequence[State]) -> None:
+        """Let the chunk's timer on each clock fire no later than the earliest of ``states``."""
         earliest: dict[int, int] = {}
         for state in states:
             clock, due_ms = state[FLAGS] & IS_SCHEDULED, state[DUE_MS]
@@ -92,11 +108,16 @@ class Delayed:
     def unblock(self, offset: int) -> None:
         """The record no longer waits for its key. Its time may have come before."""
         chunk, place = divmod(offset, CHUNK)
-        self._set_timers(chunk, [each for each in self.states(chunk) if each[PLACE] == place])
+        self._set_timers(chunk, [state for state in self.states(chunk) if state[PLACE] == place])
 
     def until_next_ms(self, times: Times) -> float:
-        due = zip((each.next_ms() for each in self._timers), times, strict=True)
-        return min((at - now for at, now in due if at is not None), default=float("inf"))
+        """The time until the next timer is due: negative if it is overdue, infinite if none."""
+        until_ms = float("inf")
+        for timers, now_ms in zip(self._timers, times, strict=True):
+            due_ms = timers.next_ms()
+            if due_ms is not None:
+                until_ms = min(until_ms, due_ms - now_ms)
+        return until_ms
 
     def take_due(
         self, times: Times, is_blocked: Callable[[int, State], bool]
@@ -105,16 +126,21 @@ class Delayed:
 
         Those that are blocked stay without a timer, until :meth:`unblock` is called for them.
         """
-        if (chunk := self._timers[0].pop_due(times[0])) is None:
-            chunk = self._timers[1].pop_due(times[1])
+        chunk = self._timers[_TABLE_CLOCK].pop_due(times[_TABLE_CLOCK])
+        if chunk is None:
+            chunk = self._timers[_WALL_CLOCK].pop_due(times[_WALL_CLOCK])
         if chunk is None:
             return None
-        later, blocked, due = list[State](), list[State](), list[State]()
+        later: list[State] = []
+        blocked: list[State] = []
+        due: list[State] = []
         for state in self.states(chunk):
             if state[DUE_MS] > times[clock_of(state)]:
                 later.append(state)
+            elif is_blocked(chunk, state):
+                blocked.append(state)
             else:
-                (blocked if is_blocked(chunk, state) else due).append(state)
+                due.append(state)
         if due:
             self.count -= len(due)
             if later or blocked:

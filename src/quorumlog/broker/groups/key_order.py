@@ -1,4 +1,8 @@
-"""The unfinished records of each key, in one partition of an ordered queue."""
+"""The unfinished records of each key, in one partition of an ordered queue.
+
+An ordered queue delivers a record only when all earlier records with its key are finished.
+:mod:`.queue_state` adds each record that it takes from the topic, and removes it at its end.
+"""
 
 from typing import Final
 
@@ -8,9 +12,10 @@ _OFFSET_BITS: Final = 64
 
 
 class KeyOrder:
-    """Keys are known by their hashes. Only the first record of a key can be delivered.
+    """The order of the unfinished records within each key. Only the first can be delivered.
 
-    It holds only numbers, and no container for each key, so that millions of delayed records fit.
+    Keys are known by their hashes, so two keys with the same hash wait for each other. The class
+    holds only numbers, and no container for each key, so that millions of delayed records fit.
 
     Attributes:
         first: the offset of the oldest record of each key.
@@ -19,9 +24,11 @@ class KeyOrder:
     def __init__(self) -> None:
         self.first: dict[int, int] = {}
         self._later: SortedSet[int] = SortedSet()
-        """Each number has a key and an offset."""
+        """All other records, each as one number: the key's hash in the high bits, and the offset in
+        the low ones. So the records of a key are neighbours, in the order of their offsets."""
 
     def add(self, key_hash: int, offset: int) -> None:
+        """Add a record. They can come in any order, as when a new leader loads them."""
         first = self.first.setdefault(key_hash, offset)
         if offset < first:
             self.first[key_hash] = offset
@@ -29,7 +36,7 @@ class KeyOrder:
             self._later.add(key_hash << _OFFSET_BITS | max(offset, first))
 
     def remove(self, key_hash: int, offset: int) -> int | None:
-        """Returns the offset of the record that becomes the first of the key by this, if any."""
+        """Remove a record. Returns the offset of the key's new first record, if there is one."""
         lowest = key_hash << _OFFSET_BITS
         if self.first[key_hash] != offset:
             self._later.remove(lowest | offset)

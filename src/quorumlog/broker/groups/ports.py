@@ -1,4 +1,8 @@
-"""What the leader of a group needs of the topics that the group reads."""
+"""What the leader of a consumer group or a queue needs of the topics that it reads.
+
+The code in this folder knows neither the metadata nor other nodes. ``broker/tables.py`` passes it
+this interface. A *source* is one partition of a topic.
+"""
 
 from typing import NamedTuple, Protocol
 
@@ -8,13 +12,21 @@ from quorumlog.types import Buffer
 
 
 class Layout(NamedTuple):
-    """``number`` is that of a :class:`Source`."""
+    """The identity and the size of a topic.
+
+    Attributes:
+        number: the Raft group of its partition 0, as in a :class:`Source`. A topic that is created
+            again under the same name has a larger number.
+        partitions: the number of its partitions.
+    """
 
     number: int
     partitions: int
 
 
 class Topics(Targets, Protocol):
+    """The topics of the cluster, as seen from this node. Transactions can also write to them."""
+
     def layout(self, topic: str) -> Layout | None:
         """The topic as this node knows it, which may be behind the cluster. Raises Unavailable."""
         ...

@@ -1,7 +1,8 @@
-"""Finds the positions of a group that name records which their partition has lost.
+"""Finds the positions of a consumer group or queue that name records which were lost.
 
-That happens if the only replica of a topic loses records that were not synced, or if its files are
-replaced by older ones. The offsets are then given out again, and the group would skip them.
+A *position* is the next offset that the group reads in a partition. The only replica of a partition
+can lose records that were not synced, or its files can be replaced by older ones. The offsets are
+then given out again, and the group would skip the new records.
 
 A record cannot be read before it is appended. So the records that were appended after a position
 was written are unread, whatever their offsets. The two times may be from different clocks. So only
@@ -23,13 +24,15 @@ from quorumlog.tables.replica import TableReplica
 _log = get_logger(__name__)
 
 _CLOCK_DIFFERENCE_MS: Final = 5000
+"""The clocks of the table's leader and the partition's leader may differ by this much."""
 _KEYS_PER_BATCH: Final = 500
 
 
 class PositionCheck:
-    """Each new leader of the group's table checks once the positions that it has inherited.
+    """The task with which each new leader of a group's table checks the inherited positions.
 
-    It leaves those that it has created: Kafka's clients may commit an offset beyond the end.
+    It leaves out the positions that this leader has created: Kafka's clients may commit an offset
+    beyond the end.
     """
 
     def __init__(self, table: str, replica: TableReplica, topics: Topics) -> None:
@@ -45,13 +48,13 @@ class PositionCheck:
     async def _step(self) -> float | None:
         replica = self._replica
         if self._term != replica.term:
-            found = (
+            inherited = (
                 key.removeprefix(keys.POSITION)
                 for key, row in rows_of(replica.state, keys.POSITION)
                 if row.created_revision <= replica.inherited_revision
             )
             self._term = replica.term
-            self._unchecked = dict.fromkeys(filter(None, map(Source.parse, found)))
+            self._unchecked = dict.fromkeys(filter(None, map(Source.parse, inherited)))
         for source in list(self._unchecked):
             if self._term != replica.term:
                 break
@@ -71,24 +74,29 @@ class PositionCheck:
         Raises:
             Unavailable, NotFound, and the errors of the table's log.
         """
-        replica, key = self._replica, f"{keys.POSITION}{source}".encode()
+        replica = self._replica
+        key = f"{keys.POSITION}{source}".encode()
         await replica.lead()
         row = replica.state.rows.get(key)
         position = (row and keys.number_of(row.value)) or 0
         if not position and not read_to:
             return
         await replica.committed()
+        # The time at which the position was written is that of its batch in the table's log.
         written_ms = 0
         if row is not None and replica.state.rows.get(key) is row and row.offset < replica.log.end:
-            written_ms = replica.log.read(row.offset, 1)[0][0].header.timestamp_ms
+            batches, _ = replica.log.read(row.offset, 1)
+            written_ms = batches[0].header.timestamp_ms
         elif row is not None:
             raise Unavailable(f"the position in {source} is changing")
+        # The first record that was certainly appended after that. The group cannot have read it.
         newer = await self._topics.find_offset(source, written_ms + _CLOCK_DIFFERENCE_MS)
         if position <= newer and not read_to:
             return
         end = await self._topics.find_offset(source, None)
         where = {"table": self._table, "partition": f"{source.topic}/{source.partition}"}
         if max(position, read_to) > end:
+            # Go back to the first record that is newer than the position, not only to the end.
             unread = min(position, await self._topics.find_offset(source, written_ms + 1))
             await replica.lead()
             if replica.state.rows.get(key) is not row:
@@ -99,9 +107,11 @@ class PositionCheck:
             _log.warning("group_position_suspect", **where, position=position, first_unread=newer)
 
     def _rewind(self, source: Source, offset: int) -> None:
+        """Append the changes that move the group back to ``offset`` in ``source``."""
         replica = self._replica
         writes = [*rewinding_writes(replica.state, source, offset).items()]
         if self._table.startswith(QUEUE_TABLE):
+            # The queue's leader has the old states in memory. This key makes it load them again.
             writes.insert(0, (keys.RESET, b""))
         for first in range(0, len(writes), _KEYS_PER_BATCH):
             changes = replica.new_changes()

@@ -1,4 +1,9 @@
-"""Tells from the keys of a group how far the group is, for its metrics and for operators."""
+"""Tells from the keys of a consumer group or a queue how far it is, for metrics and operators.
+
+It reads the state of the group's table in memory (``protocol/group_keys.py`` lists the keys). A
+*source* is one partition of a topic. A queue can have very many keys, so the reading pauses
+whenever its time slice is used up.
+"""
 
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -15,7 +20,13 @@ from quorumlog.tables.state import TableState
 
 @dataclass(slots=True)
 class GroupProgress:
-    """``members`` is by topic. ``other_keys`` were read besides the positions."""
+    """The progress of one consumer group or queue.
+
+    Attributes:
+        partitions: for each partition that has a position.
+        members: the number of members that subscribe to each topic.
+        other_keys: the number of keys of members and unfinished records that were read.
+    """
 
     partitions: dict[Source, PartitionProgress] = field(default_factory=dict)
     members: Counter[str] = field(default_factory=Counter)
@@ -23,25 +34,32 @@ class GroupProgress:
 
 
 async def read_progress(state: TableState, slices: TimeSlices) -> GroupProgress:
-    """If the table changes meanwhile, the keys are from different moments."""
-    group, tokens = GroupProgress(), set()
+    """Read the progress from ``state``. If that changes meanwhile, the keys differ in age."""
+    group = GroupProgress()
+    # The tokens of the members tell whether the consumer of a delivered record still exists.
+    tokens = set()
     async for rest, value in _values(state, keys.MEMBER, slices):
         group.other_keys += 1
         if (member := keys.decode(Member, value)) is not None:
             tokens.add(keys.number_of(rest))
             group.members.update(member.topics)
     async for rest, value in _values(state, keys.POSITION, slices):
-        source, offset = Source.parse(rest), keys.number_of(value)
+        source = Source.parse(rest)
+        offset = keys.number_of(value)
         if source is not None and offset is not None:
             group.partitions[source] = PartitionProgress(offset, offset)
     async for rest, value in _values(state, keys.REDRIVE, slices):
-        if (source := Source.parse(rest)) in group.partitions:
+        # A queue reads its dead letters only up to this offset, not to the end of their topic.
+        source = Source.parse(rest)
+        if source in group.partitions:
             group.partitions[source].end = keys.number_of(value)
     async for rest, _ in _values(state, keys.BLOCKED, slices):
-        if (source := Source.parse(rest)) in group.partitions:
+        source = Source.parse(rest)
+        if source in group.partitions:
             group.partitions[source].is_blocked = True
-    has_pending = any(rows_of(state, keys.PENDING, 1))
-    for source, progress in group.partitions.items() if has_pending else ():
+    if not any(rows_of(state, keys.PENDING, 1)):
+        return group  # a consumer group, or a queue without unfinished records
+    for source, progress in group.partitions.items():
         async for rest, value in _values(state, f"{keys.PENDING}{source}/", slices):
             group.other_keys += 1
             if (chunk := keys.number_of(rest)) is not None:

@@ -1,4 +1,20 @@
-"""Serves the consumers of a queue, at the leader of the group's table."""
+"""Serves the consumers of a queue, at the leader of the queue's table.
+
+The records of a queue are in a topic. Its table stores which of them are unfinished, and which
+consumer has them (:mod:`.queue_state`). Each consumer has a *lease* in this table, and makes two
+calls:
+
+1. ``Receive`` gives it records. The delivery is committed before the response is sent, so a new
+   leader does not give the same records to another consumer.
+2. ``Settle`` accepts, releases, rejects or gives back the records.
+
+Both calls can be repeated. A consumer numbers its ``Receive`` calls with a *sequence*, and the
+table keeps the last one that got records as its *receipt*. A repeated call gets the same records.
+When a lease ends, the leader takes back its records.
+
+A *lane* is one partition that the queue reads. To *redrive* is to deliver dead letters again: their
+topic is then one more lane.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -41,10 +57,13 @@ T = TypeVar("T")
 
 _LOST: Final = "the queue consumer ended, or lost its lease, without settling the record"
 _LOST_AT_ONCE: Final = 500
+"""The records of lost consumers that one step takes back."""
 _LOAD_WAIT_S: Final = 2.0
 """Less than the time after which a client repeats its call."""
 _FIRST_READ_S: Final = 0.2
+"""The longest wait for the first reads of all lanes, before a queue delivers."""
 _UNREADABLE_MS: Final = 5000
+"""The delay of a record whose content cannot be read now."""
 _WARNING_INTERVAL_S: Final = 60.0
 
 
@@ -55,7 +74,10 @@ class _Open:
     def __init__(self, state: QueueState, number: int, stamp: object, reset: Row | None) -> None:
         self.state = state
         self.number = number
+        """The Raft group of the topic's partition 0. A lane with another number has dead
+        letters."""
         self.stamp = stamp
+        """All that ``state`` was built from. When that changes, the queue is opened again."""
         self.reset = reset
         """The row of the key ``reset`` when the queue was opened."""
         self.readers: list[LaneReader] = []
@@ -77,9 +99,10 @@ class _Open:
 
 
 class QueueServer:
-    """One for each replica of a queue's table. :meth:`run` must be running.
+    """The server of one queue. Each replica of its table has one, and the leader's serves.
 
-    The calls are those of ``table.proto``, and raise what those of the table raise.
+    :meth:`run` must be running. The calls are those of ``table.proto``, and raise what those of the
+    table raise.
     """
 
     def __init__(
@@ -88,6 +111,7 @@ class QueueServer:
         self._table = table
         self._replica = replica
         self._first_token = first_token
+        """The id of a lease in requests, minus this, is its number in the table's state."""
         self._topics = topics
         self._clock = clock
         self._dead_letters = DeadLetters(table, replica, topics)
@@ -111,7 +135,7 @@ class QueueServer:
     # -- calls ---------------------------------------------------------------------------------
 
     async def receive(self, request: pb.ReceiveRequest) -> pb.ReceiveResponse:
-        """Raises LeaseEnded."""
+        """Deliver records, and wait up to ``wait_ms`` if there are none. Raises LeaseEnded."""
         limits.check_count(request.max_records, "records in one delivery")
         if not 0 < request.sequence <= limits.MAX_TOKEN:
             raise InvalidArgument(f"a sequence must be 1 to 2^63 - 1, not {request.sequence}")
@@ -119,21 +143,24 @@ class QueueServer:
         deadline_s = loop.time() + min(request.wait_ms, limits.MAX_WAIT_MS) / 1000
         while True:
             queue = await self._queue_of(request.topic, request.lease)
-            last, end = self._receipt(request.lease), self._replica.state.end
-            if request.sequence <= last:
+            is_repeated = request.sequence <= self._receipt(request.lease)
+            end = self._replica.state.end
+            if is_repeated:
                 given = queue.state.delivered(request.lease, request.sequence)
             elif self._dead_letters.is_backed_up:
                 given = []
             else:
                 given = self._change(request.topic, partial(self._deliver, queue, request))
-            if given or request.sequence <= last:
+            if given or is_repeated:
                 queue.wake()
                 await self._replica.committed()
                 return await self._response(request, queue, given)
-            if (remaining_s := deadline_s - loop.time()) <= 0:
+            remaining_s = deadline_s - loop.time()
+            if remaining_s <= 0:
                 return pb.ReceiveResponse()
             if self._replica.state.end > end:
-                # All records that were taken have to wait. The next ones may not.
+                # Records were taken from the topic, but all are delayed or wait for their keys.
+                # The next ones may be deliverable, so try again without waiting.
                 await self._replica.committed()
                 continue
             waiter = asyncio.Event()
@@ -146,7 +173,8 @@ class QueueServer:
                 del queue.waiters[waiter]
 
     def _deliver(self, queue: _Open, request: pb.ReceiveRequest, changes: Changes) -> list[Pending]:
-        limit, wall_ms = request.max_records or 1, self._clock.wall_ms()
+        limit = request.max_records or 1
+        wall_ms = self._clock.wall_ms()
         self._set_limit(queue.state)
         given = queue.state.deliver(request.lease, request.sequence, limit, wall_ms)
         if given:
@@ -158,19 +186,25 @@ class QueueServer:
     async def _response(
         self, request: pb.ReceiveRequest, queue: _Open, given: Sequence[Pending]
     ) -> pb.ReceiveResponse:
+        """Fill a response with the contents of a committed delivery, reading them if necessary.
+
+        A record that cannot be read now is postponed, and one that was deleted is finished.
+        """
         response = pb.ReceiveResponse(is_delivered=True)
         reader = Rereader(self._topics)
-        removed = []
+        removed: list[Pending] = []
         unreadable: list[Pending] = []
         for record in given:
             source, content = record.source, record.content
+            # After one failed read, no other is tried: each could take the whole timeout.
             if content is None and unreadable:
                 unreadable.append(record)
                 continue
             if content is None:
                 try:
                     async with asyncio.timeout(_LOAD_WAIT_S):
-                        last, content = reader.last, await reader.read(source, record.offset)
+                        last = reader.last
+                        content = await reader.read(source, record.offset)
                 except (TimeoutError, StorageError, ConfigError) as error:
                     cause = str(error) or "its leader or its bucket has not answered"
                     _log.warning("queue_not_read", partition=str(source), error=cause)
@@ -195,17 +229,23 @@ class QueueServer:
             self._change(request.topic, partial(self._postpone, queue, request, unreadable))
             await self._replica.committed()
         if removed:
-            warn_of_deletion(removed[0].source, len(removed))
-            gone = pb.SettleRequest(topic=request.topic, lease=request.lease)
-            for record in removed:
-                gone.settlements.add(
-                    partition=record.source.partition,
-                    is_redriven=record.source.number != queue.number,
-                    sequence=request.sequence,
-                    offsets=[record.offset],
-                )
-            await self.settle(gone)
+            await self._accept_removed(request, queue, removed)
         return response
+
+    async def _accept_removed(
+        self, request: pb.ReceiveRequest, queue: _Open, removed: Sequence[Pending]
+    ) -> None:
+        """Finish delivered records that retention or compaction has removed from the topic."""
+        warn_of_deletion(removed[0].source, len(removed))
+        gone = pb.SettleRequest(topic=request.topic, lease=request.lease)
+        for record in removed:
+            gone.settlements.add(
+                partition=record.source.partition,
+                is_redriven=record.source.number != queue.number,
+                sequence=request.sequence,
+                offsets=[record.offset],
+            )
+        await self.settle(gone)
 
     def _postpone(
         self, queue: _Open, request: pb.ReceiveRequest, records: Sequence[Pending], changes: Changes
@@ -213,23 +253,28 @@ class QueueServer:
         """Take records back that cannot be read now, as from a bucket that fails. Otherwise the
         consumer would wait for them, and get no others."""
         places = {(each.source, each.offset) for each in records}
-        keep_time(changes, due_ms := changes.now_ms + _UNREADABLE_MS)
+        due_ms = changes.now_ms + _UNREADABLE_MS
+        keep_time(changes, due_ms)
         for record in queue.state.delivered(request.lease, request.sequence):
             if (record.source, record.offset) in places:
                 record.due_ms = due_ms
                 queue.state.give_back(record)
 
     async def settle(self, request: pb.SettleRequest) -> pb.SettleResponse:
-        """Raises LeaseEnded."""
+        """Store the outcomes of delivered records, and wait for the commit. Raises LeaseEnded."""
         settlements = request.settlements[:]
-        limits.check_count(sum(len(each.offsets) for each in settlements), "records in one call")
+        limits.check_count(
+            sum(len(settlement.offsets) for settlement in settlements), "records in one call"
+        )
         if settlements and request.abandoned_sequence:
             raise InvalidArgument("a request must have settlements or abandoned_sequence, not both")
         if request.abandoned_sequence > limits.MAX_TOKEN:
             raise InvalidArgument(
                 f"abandoned_sequence must be 0 to 2^63 - 1, not {request.abandoned_sequence}"
             )
-        if any(each.outcome not in pb.Settlement.Outcome.values() for each in settlements):
+        if any(
+            settlement.outcome not in pb.Settlement.Outcome.values() for settlement in settlements
+        ):
             raise InvalidArgument("the outcome of a settlement needs a newer release on this node")
         queue = await self._queue_of(request.topic, request.lease)
         self._change(request.topic, partial(self._settle, queue, request))
@@ -238,8 +283,10 @@ class QueueServer:
         return pb.SettleResponse()
 
     def _settle(self, queue: _Open, request: pb.SettleRequest, changes: Changes) -> None:
-        state, lease = queue.state, request.lease
-        lanes = {(each.number != queue.number, each.partition): each for each in state.lanes}
+        state = queue.state
+        lease = request.lease
+        # A request names a lane by whether it is redriven, and by its partition.
+        lanes = {(lane.number != queue.number, lane.partition): lane for lane in state.lanes}
         for settlement in request.settlements:
             source = lanes.get((settlement.is_redriven, settlement.partition))
             if source is None:
@@ -256,13 +303,16 @@ class QueueServer:
                 if outcome == pb.Settlement.ACCEPT:
                     state.accept(record)
                 elif outcome == pb.Settlement.RELEASE:
-                    due_ms = delay_ms and changes.now_ms + delay_ms + 1
+                    # One more millisecond, because the clock is rounded down.
+                    due_ms = changes.now_ms + delay_ms + 1 if delay_ms else 0
                     keep_time(changes, due_ms)
                     state.release(record, due_ms, reason or "released at its last attempt")
                 elif outcome == pb.Settlement.REJECT:
                     state.reject(record, reason)
                 else:
                     state.give_back(record)
+        # The consumer has given up a `Receive` call without seeing its response. The receipt keeps
+        # that call from getting records if it arrives later.
         if abandoned := request.abandoned_sequence:
             for record in state.delivered(lease, abandoned):
                 state.give_back(record)
@@ -278,6 +328,7 @@ class QueueServer:
         return dead_letter_topic(topic, self._table.removeprefix(QUEUE_TABLE))
 
     def _receipt(self, lease: int) -> int:
+        """The sequence of the last delivery to the consumer with ``lease``; 0 if it had none."""
         return keys.number_of(value_of(self._replica.state, f"{keys.RECEIPT}{lease}")) or 0
 
     def _write_receipt(self, changes: Changes, lease: int, sequence: int) -> None:
@@ -287,7 +338,10 @@ class QueueServer:
     # -- the state -----------------------------------------------------------------------------
 
     async def _queue_of(self, topic: str, lease: int) -> _Open:
-        """The queue, which is valid until the next ``await``."""
+        """The loaded queue, which is valid until the next ``await``.
+
+        Raises unless this node leads the table and ``lease`` exists.
+        """
         replica = self._replica
         while True:
             await replica.log.confirm()
@@ -303,13 +357,17 @@ class QueueServer:
                 raise Unavailable(f"the unfinished records of {self._table!r} are being loaded")
 
     def _current(self, topic: str) -> _Open:
-        replica, layout = self._replica, self._topics.layout(topic)
+        """The open queue of ``topic``. If there is none, or it is outdated, loading begins."""
+        replica = self._replica
+        layout = self._topics.layout(topic)
         if layout is None:
             raise UnknownTopic(topic)
         if self._tasks is None:
             raise Unavailable(f"table {self._table!r} is not open on this node")
         settings = value_of(replica.state, f"{keys.SETTINGS}{topic}")
-        dead, reset = self._topics.layout(self._dead_letter_topic(topic)), self._last_reset()
+        dead = self._topics.layout(self._dead_letter_topic(topic))
+        reset = self._last_reset()
+        # Each leadership has a new courier, so a state from an earlier one is never used.
         stamp = replica.courier, layout.number, dead and dead.number, settings, reset
         queue = self._open.get(topic)
         if queue is None or queue.stamp != stamp:
@@ -324,7 +382,9 @@ class QueueServer:
 
     def _add_lanes(self, topic: str, queue: _Open, tasks: asyncio.TaskGroup) -> None:
         """Read the partitions that are new, and the dead letters once they are redriven."""
-        table, layout = self._replica.state, self._topics.layout(topic)
+        table = self._replica.state
+        layout = self._topics.layout(topic)
+        # For each lane, a function that returns the offset up to which it is read; None: all.
         ends: dict[Source, Callable[[], int] | None] = {
             Source(topic, queue.number, partition): None
             for partition in range(0 if layout is None else layout.partitions)
@@ -333,14 +393,17 @@ class QueueServer:
         if (dead := self._topics.layout(name)) is not None:
             source = Source(name, dead.number, 0)
             ends[source] = lambda: keys.number_of(value_of(table, f"{keys.REDRIVE}{source}")) or 0
-        if new := {each: end for each, end in ends.items() if each not in queue.state.lanes}:
+        new = {lane: end for lane, end in ends.items() if lane not in queue.state.lanes}
+        if new:
             queue.loading = tasks.create_task(self._load(queue, new, tasks))
             queue.tasks.append(queue.loading)
 
     async def _load(
         self, queue: _Open, ends: dict[Source, Callable[[], int] | None], tasks: asyncio.TaskGroup
     ) -> None:
-        replica, state = self._replica, queue.state
+        """Load the keys of new lanes, and start their readers."""
+        replica = self._replica
+        state = queue.state
         # Partitions that have waited longest get the first turns, and time to be read for them.
         # Otherwise consumers that take a few jobs and end would always get those of one partition.
         for source in sorted(ends, key=self._last_moved):
@@ -361,6 +424,7 @@ class QueueServer:
         queue.wake()
 
     def _last_moved(self, source: Source) -> int:
+        """Where in the table's log the position of ``source`` was last written; 0: never."""
         row = self._replica.state.rows.get(f"{keys.POSITION}{source}".encode())
         return 0 if row is None else row.offset
 
@@ -381,6 +445,7 @@ class QueueServer:
                 raise
             self._replica.append(changes)
         except BaseException:
+            # The state in memory may be ahead of the table now. The next call loads it again.
             self._close(topic)
             raise
         return result
@@ -420,6 +485,7 @@ class QueueServer:
         return due_s
 
     def _take_back(self, state: QueueState, changes: Changes) -> None:
+        """Release some records whose consumers' leases have ended. That counts as an attempt."""
         lost = (
             record
             for holder, records in state.held.items()
@@ -433,7 +499,8 @@ class QueueServer:
         """Keep a key for each partition that is at a limit, for ``describe`` and the metrics."""
         self._set_limit(state)
         for source, lane in state.lanes.items():
-            if (is_blocked := state.is_blocked(lane)) != lane.is_reported:
+            is_blocked = state.is_blocked(lane)
+            if is_blocked != lane.is_reported:
                 changes.write(f"{keys.BLOCKED}{source}".encode(), b"" if is_blocked else None)
                 lane.is_reported = is_blocked
             if is_blocked and self._warnings.allows(asyncio.get_running_loop().time()):
@@ -449,5 +516,7 @@ class QueueServer:
 
 def _shortened(reason: str) -> str:
     """At most ``MAX_REASON_BYTES``, also as JSON, which has six bytes for a control character."""
-    printable = "".join(each if each.isprintable() else " " for each in reason[:MAX_REASON_BYTES])
+    printable = "".join(
+        character if character.isprintable() else " " for character in reason[:MAX_REASON_BYTES]
+    )
     return printable.encode()[:MAX_REASON_BYTES].decode(errors="ignore")

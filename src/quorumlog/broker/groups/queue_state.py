@@ -3,6 +3,23 @@
 This is an index of the keys of the queue's table, in the memory of its leader. The methods change
 it at once, and :meth:`QueueState.write` then writes the keys. If that batch is lost, the leader
 builds a new index.
+
+A record passes through these stages::
+
+    fresh --> held by a consumer --> accepted: forgotten
+                ^        |       --> rejected, or out of attempts: a dead letter
+                |        v
+              ready <- delayed
+
+- *Fresh*: it was read from the topic, but the table knows nothing of it. On leaving this stage it
+  gets a *state*, which is stored with those of its *chunk* of 64 offsets.
+- *Held*: it was delivered. The *holder* is the token of the consumer's lease, and the *sequence* is
+  the number of the request that got it.
+- *Delayed*: it waits for a time. A fresh record that its producer has scheduled begins here.
+- *Ready*: it can be delivered again. Without a delay, a released record is ready at once.
+
+In an ordered queue, a record also waits until the earlier ones with its key are finished. The
+*content* of a record is only cached here, and is read again from the topic if necessary.
 """
 
 import heapq
@@ -58,6 +75,9 @@ _SOON_MS: Final = 60_000
 """The content of a delayed record is worth keeping if the record is due within this time."""
 _STEPS: Final = 2000
 """One call, or one step of loading, looks at no more records than this."""
+_STEPS_TO_LOAD_CHUNK: Final = 4
+_STEPS_TO_WAKE_CHUNK: Final = 8
+"""Apart from its records, a chunk counts as this number of steps."""
 _READY: Final = 2000
 """Records whose time has come stay encoded while their partition has this number to deliver."""
 
@@ -69,7 +89,7 @@ def unfinished_limit(table_bytes: int, is_upgraded: bool) -> int:
     before it is for partitions with few records, so that the others do not block them.
 
     Args:
-        is_upgraded: whether every node runs release 0.3. A leader of 0.2 reads the same keys, but
+        is_upgraded: whether the cluster has level 0.3. A leader of 0.2 reads the same keys, but
             decodes all of them in one turn of its event loop.
     """
     if table_bytes >= _FULL_TABLE_BYTES:
@@ -119,27 +139,31 @@ class Lane:
 
 
 class QueueState:
-    """The records of one topic for one group.
+    """The unfinished records of one topic in one queue.
 
     Attributes:
-        max_unfinished: its owner sets it, by :func:`unfinished_limit`.
+        lanes: one for each partition, and one for the dead letters that are redriven.
+        max_unfinished: the limit of each lane. Its owner sets it, by :func:`unfinished_limit`.
     """
 
     def __init__(self, topic: str, settings: QueueSettings) -> None:
         self.lanes: dict[Source, Lane] = {}
         self.held: dict[int, dict[Pending, None]] = {}
-        """By the token of their consumer."""
+        """The held records, by the token of their consumer. The inner dict is an ordered set."""
         self.max_unfinished = MAX_PENDING
         self._topic = topic
         self._ordered = settings.ordered
         self._max_attempts = min(max(settings.max_attempts, 1), MAX_ATTEMPTS)
         self._turns: deque[Lane] = deque()
+        """The lanes in the order in which they deliver next."""
         self._times: Times = 0, 0
         self._suspects: deque[Pending] = deque()
         """Records whose consumer was lost, before their last attempt. One of them may be what kills
         consumers. So a consumer gets one at a time, and the others do not become dead letters."""
         self._suspect_of: dict[int, Pending] = {}
+        """The suspect that each consumer holds, by its token."""
         self._cached_bytes = 0
+        # What `write` has to store: changed chunks, lanes with a new position, and dead letters.
         self._changed_chunks: dict[tuple[Lane, int], None] = {}
         self._moved: dict[Lane, None] = {}
         self._deaths: list[tuple[Pending, str]] = []
@@ -153,12 +177,15 @@ class QueueState:
         lane = self.lanes[source] = Lane(source, position, KeyOrder() if self._ordered else None)
         lane.is_reported = value_of(state, f"{keys.BLOCKED}{source}") is not None
         self._turns.append(lane)
-        prefix, steps = f"{keys.PENDING}{source}/", 0
+        prefix = f"{keys.PENDING}{source}/"
+        steps = 0
         for key, row in rows_in_pages(state, prefix):
-            chunk, value = keys.number_of(key[len(prefix) :]), row.value or b""
+            chunk = keys.number_of(key[len(prefix) :])
+            value = row.value or b""
             if chunk is not None and key == f"{prefix}{chunk}":
                 self._load_chunk(lane, chunk, value)
-            if (steps := steps + 4 + len(value) // STATE_BYTES) >= _STEPS:
+            steps += _STEPS_TO_LOAD_CHUNK + len(value) // STATE_BYTES
+            if steps >= _STEPS:
                 steps = 0
                 yield
         # Only now is it known which record of a key is the first.
@@ -168,28 +195,32 @@ class QueueState:
                     self._hold(record)
                 elif lane.is_first(record.key_hash, record.offset):
                     self._offer(lane, record)
-            if (steps := steps + len(lane.chunks[chunk])) >= _STEPS:
+            steps += len(lane.chunks[chunk])
+            if steps >= _STEPS:
                 steps = 0
                 yield
         if steps:
             yield
 
     def _load_chunk(self, lane: Lane, chunk: int, value: bytes) -> None:
-        first, states = chunk * CHUNK, states_in(value)
+        """Add the states of one key to the lane. Delayed ones stay encoded."""
+        first = chunk * CHUNK
+        states = states_in(value)
+        # Records from the position on are read again as fresh ones, and must not exist twice.
         if first + CHUNK > lane.position:
-            states = [each for each in states if first + each[PLACE] < lane.position]
+            states = [state for state in states if first + state[PLACE] < lane.position]
         if lane.order is not None:
-            for each in states:
-                if each[KEY_HASH]:
-                    lane.order.add(each[KEY_HASH], first + each[PLACE])
-        delayed = [each for each in states if each[DUE_MS] and not each[HOLDER]]
+            for state in states:
+                if state[KEY_HASH]:
+                    lane.order.add(state[KEY_HASH], first + state[PLACE])
+        delayed = [state for state in states if state[DUE_MS] and not state[HOLDER]]
         if delayed:
             is_all = len(delayed) * STATE_BYTES == len(value)
             lane.delayed.add(chunk, delayed, value if is_all else encode_states(delayed))
         if len(delayed) < len(states):
-            for each in sorted(states):
-                if each[HOLDER] or not each[DUE_MS]:
-                    self._add(lane, record_of(lane.source, chunk, each))
+            for state in sorted(states):
+                if state[HOLDER] or not state[DUE_MS]:
+                    self._add(lane, record_of(lane.source, chunk, state))
 
     @property
     def has_work(self) -> bool:
@@ -222,9 +253,13 @@ class QueueState:
 
     def delivered(self, holder: int, sequence: int) -> list[Pending]:
         """The records of one delivery that its consumer still has."""
-        return [each for each in self.held.get(holder, ()) if each.sequence == sequence]
+        return [record for record in self.held.get(holder, ()) if record.sequence == sequence]
 
     def _available(self, holder: int, wall_ms: int) -> Iterator[Pending]:
+        """Yield the records to deliver: one suspect, then each lane's ready and fresh records.
+
+        Each record leaves its list as it is yielded, so the caller must deliver all that it takes.
+        """
         if self._suspects and holder not in self._suspect_of:
             yield self._suspects.popleft()
         steps = _STEPS
@@ -237,7 +272,8 @@ class QueueState:
             for _ in range(min(len(lane.fresh), lane.room(self.max_unfinished), steps)):
                 steps -= 1
                 record = lane.fresh.popleft()
-                lane.position, self._moved[lane] = record.offset + 1, None
+                lane.position = record.offset + 1
+                self._moved[lane] = None
                 if record.content is not None and self._take(lane, record, wall_ms):
                     yield record
 
@@ -272,11 +308,13 @@ class QueueState:
             self._cached_bytes -= record.size_bytes + _CONTENT_BYTES
 
     def _hold(self, record: Pending) -> None:
+        """Note that ``record.holder`` has the record."""
         self.held.setdefault(record.holder, {})[record] = None
         if record.flags & WAS_LOST and record.attempts >= self._max_attempts:
             self._suspect_of[record.holder] = record
 
     def _offer(self, lane: Lane, record: Pending) -> None:
+        """Let the record be delivered again: as a suspect, or among the ready ones."""
         if record.flags & WAS_LOST and record.attempts + 1 >= self._max_attempts:
             self._suspects.append(record)
         else:
@@ -298,27 +336,32 @@ class QueueState:
         waiting = (lane for lane in self._turns if lane.delayed.count)
         for lane in sorted(waiting, key=lambda each: len(each.ready)):
             while steps > 0 and len(lane.ready) < _READY:
-                if (found := lane.delayed.take_due(times, lane.waits_for_key)) is None:
+                due = lane.delayed.take_due(times, lane.waits_for_key)
+                if due is None:
                     break
-                self._wake(lane, *found)
-                steps -= 8 + len(found[1])
+                chunk, states = due
+                self._wake(lane, chunk, states)
+                steps -= _STEPS_TO_WAKE_CHUNK + len(states)
             if len(lane.ready) < _READY:
                 next_ms = min(next_ms, lane.delayed.until_next_ms(times))
         return max(next_ms, 0) / 1000
 
     def _wake(self, lane: Lane, chunk: int, states: list[State]) -> None:
+        """Make records of delayed ``states`` whose time has come, and offer them."""
         for state in states:
             record = record_of(lane.source, chunk, state)
-            record.due_ms, record.flags = 0, record.flags & ~IS_SCHEDULED
+            record.due_ms = 0
+            record.flags &= ~IS_SCHEDULED
             if (content := lane.contents.pop(record.offset, None)) is not None:
                 self._cached_bytes -= len(content.encoded) + _CONTENT_BYTES
                 record.content = content
             self._add(lane, record)
             self._offer(lane, record)
 
-    # -- outcomes, for records that a consumer holds ---------------------------------------------
+    # -- outcomes, for records that a consumer holds -------------------------------------------
 
     def accept(self, record: Pending) -> None:
+        """Forget a finished record. In an ordered queue, the next one of its key may follow."""
         lane = self._let_go(record)
         self._remove(lane, record)
         record.content = None
@@ -331,11 +374,12 @@ class QueueState:
                 self._offer(lane, following)
 
     def reject(self, record: Pending, reason: str) -> None:
+        """Finish a record, and note that it has to go to the dead-letter topic."""
         self.accept(record)
         self._deaths.append((record, reason))
 
     def release(self, record: Pending, due_ms: int, reason: str, flags: int = 0) -> None:
-        """The attempt has failed."""
+        """End a failed attempt. The next one is due at ``due_ms``, or at once if that is 0."""
         if record.attempts >= self._max_attempts:
             self.reject(record, reason)
         else:
@@ -343,7 +387,7 @@ class QueueState:
             self._offer_again(record)
 
     def give_back(self, record: Pending) -> None:
-        """The consumer has not begun the attempt."""
+        """Take back a record whose consumer has not begun the attempt, which so does not count."""
         record.attempts = max(record.attempts - 1, 0)
         self._offer_again(record)
 
@@ -358,6 +402,7 @@ class QueueState:
             self._offer(lane, record)
 
     def _let_go(self, record: Pending) -> Lane:
+        """Take the record from its holder, and return its lane."""
         holder, record.holder = record.holder, 0
         held = self.held[holder]
         del held[record]
@@ -378,18 +423,23 @@ class QueueState:
         for chunk in range(offsets.start // CHUNK, (offsets.stop - 1) // CHUNK + 1):
             for offset, record in lane.chunks.get(chunk, {}).items():
                 if record.content is None and self._cached_bytes < _CACHE_BYTES:
-                    record.content, steps = read(offset), steps - 1
+                    record.content = read(offset)
+                    steps -= 1
                     if record.content is not None:
                         self._cached_bytes += record.size_bytes + _CONTENT_BYTES
             for state in filter(self._is_worth_keeping, lane.delayed.states(chunk)):
-                offset, steps = chunk * CHUNK + state[PLACE], steps - 1
+                offset = chunk * CHUNK + state[PLACE]
+                steps -= 1
                 if offset not in lane.contents and (content := read(offset)) is not None:
                     self._keep(lane, offset, content)
             if steps <= 0:
                 return
 
     def _is_worth_keeping(self, delayed: State) -> bool:
-        """Half of the room is left for records that can be delivered."""
+        """Whether to cache the content of a delayed record: it is due soon, and there is room.
+
+        Half of the cache is left for records that can be delivered.
+        """
         is_soon = delayed[DUE_MS] < self._times[clock_of(delayed)] + _SOON_MS
         return is_soon and self._cached_bytes < _CACHE_BYTES // 2
 

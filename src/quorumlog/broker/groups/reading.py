@@ -1,4 +1,13 @@
-"""Reads the records of a queue from its topic."""
+"""Reads the records of a queue from its topic.
+
+The table of a queue has only the states of records. Their *contents* stay in the topic, and the
+leader of the table reads them in two ways:
+
+- A :class:`LaneReader` reads ahead in one partition, a *lane*. The records that it has read and
+  that have no state yet are *fresh*.
+- A :class:`Rereader` reads single records again whose contents are no longer in memory, for another
+  attempt or for the dead-letter topic.
+"""
 
 import asyncio
 from bisect import bisect_left, bisect_right
@@ -31,12 +40,15 @@ _REREAD_BYTES: Final = 8 * 1024
 """Small batches are read again together, because their records are often due together."""
 _WAIT_S: Final = 2.0
 _RETRY_S: Final = 0.2
+_WARNING_INTERVAL_S: Final = 10.0
+_NO_END: Final = 1 << 63
 _PREFIX: Final = b"quorumlog-del"
-"""Of both headers that delay a record."""
+"""The beginning of the names of both headers that delay a record. Searching the bytes for it is
+faster than looking at the headers of each record."""
 
 
 class LaneReader:
-    """Keeps the fresh records of a partition filled."""
+    """The task that reads ahead in one partition, and keeps ``lane.fresh`` filled."""
 
     def __init__(
         self,
@@ -56,7 +68,9 @@ class LaneReader:
         self._on_read = on_read
         self._on_beyond_end = on_beyond_end
         self._offset = lane.position
+        """The next offset to read."""
         self._ahead = _AHEAD_RECORDS
+        """The number of fresh records to keep. It is lower if the records are large."""
         self._may_read = asyncio.Event()
 
     def wake(self) -> None:
@@ -69,7 +83,8 @@ class LaneReader:
         return has_room and (self._end is None or self._offset < self._end())
 
     async def run(self) -> None:
-        source, warnings = self._lane.source, RateLimit(10.0)
+        source = self._lane.source
+        warnings = RateLimit(_WARNING_INTERVAL_S)
         while True:
             while not self._wants_more():
                 self.has_begun.set()
@@ -101,22 +116,29 @@ class LaneReader:
         raise Unavailable(f"partition {source} does not have offset {self._offset}")
 
     async def _accept(self, data: Buffer) -> None:
-        lane, end = self._lane, (1 << 63) if self._end is None else self._end()
+        """Add the records of the fetched batches to the fresh ones."""
+        lane = self._lane
+        end = _NO_END if self._end is None else self._end()
         added = size_bytes = 0
         for batch in first_batches(iterate_batches(data)):
             base_offset, timestamp_ms = batch.header.base_offset, batch.header.timestamp_ms
             for delta, record, version in zip(*_records_of(batch), strict=True):
-                if self._offset <= (offset := base_offset + delta) < end:
-                    encoded, key = record.SerializeToString(), record.key
+                offset = base_offset + delta
+                if self._offset <= offset < end:
+                    encoded = record.SerializeToString()
+                    key = record.key
+                    # The lowest bit is set, so that 0 can mean a record without a key.
                     key_hash = crc32c(key) | 1 if key or record.HasField("key") else 0
                     pending = Pending(lane.source, offset, 0, 0, len(encoded), key_hash)
                     pending.content = Content(encoded, timestamp_ms, version)
+                    # A dead letter that is redriven is not delayed again.
                     if _PREFIX in encoded and self._end is None:
                         pending.due_ms = _due_ms(record, timestamp_ms)
                         pending.flags = IS_SCHEDULED if pending.due_ms else 0
                     lane.fresh.append(pending)
                     self._offset = offset + 1
-                    added, size_bytes = added + 1, size_bytes + len(encoded)
+                    added += 1
+                    size_bytes += len(encoded)
                     if added % _RECORDS_PER_TURN == 0:
                         await asyncio.sleep(0)  # a batch can have 100,000 records
             self._skip_to(min(batch.header.next_offset, end))
@@ -125,6 +147,10 @@ class LaneReader:
             self._on_read()
 
     def _skip_to(self, offset: int) -> None:
+        """Pass offsets that have no records, for example after retention or compaction.
+
+        A fresh record without content marks them, so that the queue's position passes them too.
+        """
         if offset > self._offset:
             self._lane.fresh.append(Pending(self._lane.source, offset - 1, 0, 0, 0, 0))
             self._offset = offset
@@ -147,7 +173,10 @@ def _records_of(batch: Batch) -> _Parsed:
 
 
 def _due_ms(record: Record, timestamp_ms: int) -> int:
-    """By the wall clock. A header that is not a number is ignored."""
+    """The wall time for which the headers schedule ``record``; 0 if they do not.
+
+    A header that is not a number is ignored.
+    """
     due_ms = 0
     for header in record.headers:
         number = number_of(header.value)
@@ -168,20 +197,25 @@ class Fetched:
         self._parsed: dict[int, _Parsed] = {}
 
     def content(self, offset: int) -> Content | None:
-        """None: these batches do not have the record."""
-        if (number := bisect_right(self._ends, offset)) == len(self._ends):
+        """The record at ``offset``. None: these batches do not have it."""
+        number = bisect_right(self._ends, offset)
+        if number == len(self._ends):
             return None
         batch = self._batches[number]
         if number not in self._parsed:
             self._parsed[number] = _records_of(batch)
-        (deltas, records, versions), delta = self._parsed[number], offset - batch.header.base_offset
-        if (at := bisect_left(deltas, delta)) == len(deltas) or deltas[at] != delta:
+        deltas, records, versions = self._parsed[number]
+        # Compaction may have removed records, so the delta is no index into the records.
+        delta = offset - batch.header.base_offset
+        index = bisect_left(deltas, delta)
+        if index == len(deltas) or deltas[index] != delta:
             return None
-        return Content(records[at].SerializeToString(), batch.header.timestamp_ms, versions[at])
+        encoded = records[index].SerializeToString()
+        return Content(encoded, batch.header.timestamp_ms, versions[index])
 
 
 class Rereader:
-    """Reads records by their offsets, and keeps the last batches."""
+    """A reader of single records by their offsets. It keeps the batches of its ``last`` fetch."""
 
     def __init__(self, topics: Topics) -> None:
         self.last = Fetched((), 0)
@@ -191,7 +225,8 @@ class Rereader:
     async def read(self, source: Source, offset: int) -> Content | None:
         """None: retention or compaction has removed the record."""
         if source != self._source or offset not in self.last.offsets:
-            self.last, self._source = await _fetch(self._topics, source, offset), source
+            self.last = await _fetch(self._topics, source, offset)
+            self._source = source
         return self.last.content(offset)
 
 

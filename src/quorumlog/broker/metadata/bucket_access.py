@@ -1,4 +1,10 @@
-"""Which nodes can have the partitions that need the bucket; pure (decision 0072)."""
+"""Which nodes can have the partitions that need the bucket; pure (decision 0072).
+
+A topic *needs the bucket* if it uploads records to object storage, or has done so. A node that
+cannot read those objects could not serve the old records as a leader. So everything that places
+replicas asks here first. A node is *admitted* for a topic if the topic does not need the bucket, or
+if the node is neither unfit nor unconfirmed.
+"""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import field
@@ -21,14 +27,15 @@ class BucketAccess:
         unconfirmed: nothing is known about them, for example because the bucket has been away since
             their start. They get such a replica only if a partition could not be created or
             repaired otherwise.
-        groups_with_objects: these need the bucket, even if their topics upload no more.
+        groups_with_objects: these Raft groups need the bucket, even if their topics upload no more.
     """
 
     unfit: Mapping[NodeId, str] = field(default_factory=dict)
     unconfirmed: Mapping[NodeId, str] = field(default_factory=dict)
     groups_with_objects: Collection[RaftGroupId] = frozenset()
     _needed_by: dict[RaftGroupId, bool] = field(default_factory=dict, init=False, compare=False)
-    """By the first group of a topic. Planners ask for each of its partitions."""
+    """A cache of :meth:`is_needed_by`, by the Raft group of a topic's first partition. Planners ask
+    for each partition of a topic."""
 
     def is_needed_by(self, topic: Topic) -> bool:
         if topic.config._is_tiered or not topic.partitions or not self.groups_with_objects:
@@ -36,7 +43,7 @@ class BucketAccess:
         first = topic.partitions[0].group
         if first not in self._needed_by:
             groups = (partition.group for partition in topic.partitions)
-            self._needed_by[first] = any(each in self.groups_with_objects for each in groups)
+            self._needed_by[first] = any(group in self.groups_with_objects for group in groups)
         return self._needed_by[first]
 
     def is_unfit_for(self, topic: Topic, node: NodeId) -> bool:
@@ -48,8 +55,8 @@ class BucketAccess:
         return not is_doubtful or not self.is_needed_by(topic)
 
     def candidates(self, topic: Topic, nodes: Collection[NodeId], machines: int) -> list[NodeId]:
-        """Those ``nodes`` that it admits, and the unconfirmed ones too if these are fewer than the
-        number of ``machines`` that the caller needs."""
+        """The admitted ``nodes``. If they are on fewer than ``machines`` machines, which the caller
+        needs, the unconfirmed nodes are added."""
         admitted = [node for node in nodes if self.admits(topic, node)]
         if len(machines_of(admitted)) >= machines:
             return admitted
@@ -63,7 +70,7 @@ class BucketAccess:
         return found
 
     def check_admits(self, topic: Topic, nodes: Iterable[NodeId]) -> None:
-        """Raise UnsafeChange unless it admits all ``nodes``."""
+        """Raise UnsafeChange unless all ``nodes`` are admitted for ``topic``."""
         for node in nodes:
             if not self.admits(topic, node):
                 raise self._refusal(topic, node)

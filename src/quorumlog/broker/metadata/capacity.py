@@ -49,7 +49,7 @@ def descriptors_of(config: TopicConfig) -> int:
 
 @dataclass(frozen=True, slots=True)
 class PartitionCapacity:
-    """How a process with at most ``descriptors`` file descriptors divides them."""
+    """The division of a process's limit of file ``descriptors`` among partitions and ports."""
 
     descriptors: int
 
@@ -133,9 +133,15 @@ def within_capacity(
     """
     if not limits or not may_take_descriptors(command):
         return command
-    before, fitted = free_descriptors(metadata.topics(), limits), deepcopy(command)
-    candidates = getattr(getattr(fitted, fitted.WhichOneof("command") or ""), "candidates", [])
+    before = free_descriptors(metadata.topics(), limits)
+    fitted = deepcopy(command)
+    # The candidates are the nodes among which the state machine chooses. A command that names its
+    # nodes has none.
+    message = getattr(fitted, fitted.WhichOneof("command") or "")
+    candidates = getattr(message, "candidates", [])
     needed: dict[NodeId, int] = {}
+    # Try the command on a copy of the metadata, and take out the candidates that it overloads,
+    # until it fits or the metadata refuses it.
     while (topics := metadata.topics_after(fitted)) is not None:
         after = free_descriptors(topics, limits)
         exceeded = [node for node, free in after.items() if free < min(before[node], 0)]

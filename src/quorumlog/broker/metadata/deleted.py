@@ -1,4 +1,12 @@
-"""The deleted topics that can be brought back (decision 0054)."""
+"""The deleted topics that can be brought back (decision 0054).
+
+A deleted topic is *kept* for a while: it is no longer among the topics, but its files stay on the
+disks. To *purge* it ends that for good. Its name is free at once, so it is identified by its *first
+group*: the Raft group of its partition 0, whose number is never used again.
+
+A topic that a restore is still filling is *staged*. It is stored as a deleted topic under a
+reserved name, so clients do not see it, and it is purged if the restore never ends.
+"""
 
 from collections.abc import Callable, Container, Iterable
 from typing import Final
@@ -16,7 +24,10 @@ MAX_KEPT: Final = 1000
 
 @dataclass(frozen=True, slots=True)
 class DeletedTopic:
-    """The replicas of its partitions are closed, and stay on their disks."""
+    """A deleted topic that is kept until the wall time ``kept_until_ms``.
+
+    The replicas of its partitions are closed, and stay on their disks.
+    """
 
     topic: Topic
     kept_until_ms: int
@@ -27,29 +38,33 @@ class DeletedTopic:
 
 
 class DeletedTable:
-    """A part of :class:`~quorumlog.broker.metadata.state.MetadataState`."""
+    """The kept topics, as a part of :class:`~quorumlog.broker.metadata.state.MetadataState`."""
 
     def __init__(self, topics: Iterable[DeletedTopic] = ()) -> None:
         self.topics: dict[RaftGroupId, DeletedTopic] = {}
         """By first group, in the order of their deletion."""
         self.groups: set[RaftGroupId] = set()
-        for each in topics:
-            self.keep(each)
+        """The Raft groups of all their partitions."""
+        for deleted in topics:
+            self.keep(deleted)
 
     def keep(self, deleted: DeletedTopic) -> list[Change]:
+        """Add a topic. Returns the changes of purging older topics that exceed the limits."""
         self.topics[deleted.first_group] = deleted
-        self.groups.update(each.group for each in deleted.topic.partitions)
+        self.groups.update(partition.group for partition in deleted.topic.partitions)
         changes: list[Change] = []
         while len(self.topics) > MAX_KEPT or len(self.groups) > MAX_PARTITIONS:
             changes += self.purge(next(iter(self.topics)))
         return changes
 
     def take(self, first_group: RaftGroupId) -> Topic:
+        """Remove a topic in order to bring it back, and return it."""
         topic = self.topics.pop(first_group).topic
-        self.groups.difference_update(each.group for each in topic.partitions)
+        self.groups.difference_update(partition.group for partition in topic.partitions)
         return topic
 
     def purge(self, first_group: RaftGroupId) -> list[Change]:
+        """Remove a topic for good. The returned changes make the nodes delete its files."""
         return removals(self.take(first_group)) if first_group in self.topics else []
 
 
@@ -63,7 +78,7 @@ def check_not_reserved(name: str) -> None:
 
 
 def removals(topic: Topic) -> list[Change]:
-    return [PartitionRemoved(topic, each) for each in topic.partitions]
+    return [PartitionRemoved(topic, partition) for partition in topic.partitions]
 
 
 def check_deletable(topic: Topic) -> None:
@@ -80,8 +95,10 @@ def check_survives(
     """Raise UnsafeChange if a partition could not elect a leader without the removed nodes, and
     without the ``given_up``, which are down and being removed."""
     for partition in topic.partitions:
+        # During a reassignment, an election may need a majority of the old and of the new voters.
         for voters in filter(None, (partition.replicas, partition.pending_replicas)):
-            removed, down = sum(map(is_removed, voters)), [it for it in voters if it in given_up]
+            removed = sum(map(is_removed, voters))
+            down = [voter for voter in voters if voter in given_up]
             if 2 * removed >= len(voters):
                 raise UnsafeChange(
                     f"partition {partition.partition} has no majority, because its nodes were "

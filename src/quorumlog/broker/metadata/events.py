@@ -1,4 +1,8 @@
-"""The changes of the metadata that observers are notified of."""
+"""The changes of the metadata that observers are notified of.
+
+A command reports its own changes. When a node installs a snapshot instead, the functions at the end
+derive the same changes from the states before and after.
+"""
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.model import NodeInfo, PartitionInfo, Topic
@@ -20,11 +24,13 @@ class NodeForgotten:
 
 @dataclass(frozen=True, slots=True)
 class VotersChanged:
-    """The metadata group should have other voters."""
+    """The metadata's Raft group should have other voters."""
 
 
 @dataclass(frozen=True, slots=True)
 class PartitionAdded:
+    """A partition is new, or its deleted topic was brought back."""
+
     topic: Topic
     partition: PartitionInfo
 
@@ -55,7 +61,7 @@ class TopicChanged:
 
 @dataclass(frozen=True, slots=True)
 class TopicRemoved:
-    """This comes after the PartitionRemoved of its partitions."""
+    """A topic was deleted. This comes after the PartitionRemoved of its partitions."""
 
     topic: Topic
 
@@ -84,12 +90,12 @@ def topic_changes(before: dict[str, Topic], after: dict[str, Topic]) -> list[Cha
     """The changes between two states of all topics."""
     changes: list[Change] = []
     for name in sorted(before):
-        # If a topic has the same name but other groups, it was deleted and created again.
-        kept = {each.group for each in after[name].partitions} if name in after else set()
+        # If a topic has the same name but other Raft groups, it was deleted and created again.
+        kept = {partition.group for partition in after[name].partitions} if name in after else set()
         changes += [
-            PartitionRemoved(before[name], each)
-            for each in before[name].partitions
-            if each.group not in kept
+            PartitionRemoved(before[name], partition)
+            for partition in before[name].partitions
+            if partition.group not in kept
         ]
         if name not in after:
             changes.append(TopicRemoved(before[name]))
@@ -97,12 +103,16 @@ def topic_changes(before: dict[str, Topic], after: dict[str, Topic]) -> list[Cha
         if before.get(name) == after[name]:
             continue
         changes.append(TopicChanged(after[name]))
-        known = {each.group: each for each in before[name].partitions} if name in before else {}
-        for each in after[name].partitions:
-            if each.group not in known:
-                changes.append(PartitionAdded(after[name], each))
-            elif known[each.group] != each:
-                changes.append(PartitionChanged(after[name], each))
+        known = (
+            {partition.group: partition for partition in before[name].partitions}
+            if name in before
+            else {}
+        )
+        for partition in after[name].partitions:
+            if partition.group not in known:
+                changes.append(PartitionAdded(after[name], partition))
+            elif known[partition.group] != partition:
+                changes.append(PartitionChanged(after[name], partition))
     return changes
 
 

@@ -1,4 +1,12 @@
-"""How many replicas a topic should have, and gets as nodes join; pure (docs/decisions/0039)."""
+"""How many replicas a topic should have, and gets as nodes join; pure (docs/decisions/0039).
+
+A topic that is created in a cluster of one node has one replica, but should have three once there
+are three nodes. That wanted number is its *target*. ``Topic.replicas`` is the number that it has
+reached. The state machine and ``reconcilers/placement/growth.py`` use these rules.
+
+An *implicit* topic is one that no user has asked for: an internal table, such as that of a consumer
+group, or a dead-letter topic.
+"""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -52,7 +60,11 @@ def with_target(topic: Topic, nodes: int) -> Topic:
 
 def with_grown_count(topic: Topic) -> Topic:
     """``topic`` with the number of replicas that all its growing partitions have reached."""
-    counts = [len(each.target) for each in topic.partitions if len(each.target) >= topic.replicas]
+    counts = [
+        len(partition.target)
+        for partition in topic.partitions
+        if len(partition.target) >= topic.replicas
+    ]
     return replace(topic, replicas=min(*counts, topic.target_replicas))
 
 
@@ -71,4 +83,7 @@ def grown_count(target: int, possible: int) -> int:
 
     An even number tolerates no more failures than the odd one before it, and needs one more node
     for its majority. So it is no step on the way to ``target``."""
-    return target if possible >= target else possible - (possible + 1) % 2
+    if possible >= target:
+        return target
+    is_even = possible % 2 == 0
+    return possible - 1 if is_even else possible

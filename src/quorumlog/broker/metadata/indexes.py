@@ -1,4 +1,9 @@
-"""The nodes, topics and partitions of the metadata, with their indexes."""
+"""The nodes, topics and partitions of the metadata, with their indexes.
+
+These are the containers of :class:`~quorumlog.broker.metadata.state.MetadataState`. They are no
+tables in the sense of the product. That class decides what a command does, and these keep the
+lookups by name, by node and by Raft group consistent. *Group* here is always a Raft group.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -30,7 +35,7 @@ class NodeTable:
     """The nodes, as a part of :class:`~quorumlog.broker.metadata.state.MetadataState`.
 
     ``removed`` contains the ids of removed nodes, which can never be used again. ``voters`` are the
-    voters that the metadata group should have, or empty if no command has set them;
+    voters that the metadata's Raft group should have, or empty if no command has set them;
     ``voters_index`` is the index of that command. A call that raises changes nothing.
     """
 
@@ -43,7 +48,8 @@ class NodeTable:
     ) -> None:
         self._nodes = {node.id: node for node in nodes}
         self._releases: set[tuple[int, int]] | None = None
-        """Those that the nodes run, or None after a change. Each write to a table needs them."""
+        """The releases that the nodes run; None after a change. Cached, because each write to a
+        table needs them."""
         self.removed = set(removed)
         self.voters = tuple(voters)
         self.voters_index = voters_index
@@ -77,9 +83,9 @@ class NodeTable:
     def eligible_nodes(self, candidates: Iterable[str]) -> list[NodeId]:
         """The ``candidates`` that may get new replicas. An unregistered node may."""
         return [
-            NodeId(each)
-            for each in candidates
-            if each not in self.removed and self._is_eligible(NodeId(each))
+            NodeId(candidate)
+            for candidate in candidates
+            if candidate not in self.removed and self._is_eligible(NodeId(candidate))
         ]
 
     def _is_eligible(self, node_id: NodeId) -> bool:
@@ -101,10 +107,12 @@ class NodeTable:
         if before is not None:
             node = replace(before, name=node.name, address=node.address, version=node.version)
         elif (machine := self._nodes.get(machine_of(node.id))) is not None:
+            # A new worker of a draining or leaving machine must not get replicas either.
             node = replace(node, status=machine.status)
         if node == before:
             return None
-        self._nodes[node.id], self._releases = node, None
+        self._nodes[node.id] = node
+        self._releases = None
         return node
 
     def record_liveness(
@@ -173,8 +181,8 @@ class _NodeIndex:
     def __init__(self, partitions: Iterable[PartitionInfo]) -> None:
         self.held: defaultdict[NodeId, set[RaftGroupId]] = defaultdict(set)
         self.load = Load()
-        for each in partitions:
-            self.add(each)
+        for partition in partitions:
+            self.add(partition)
 
     def add(self, partition: PartitionInfo) -> None:
         self.load.add(partition.target)
@@ -196,6 +204,7 @@ class PartitionTable:
         self.topics: dict[str, Topic] = {topic.name: topic for topic in topics}
         self._groups: dict[RaftGroupId, PartitionInfo] = {}
         self._names: dict[RaftGroupId, str] = {}
+        """The name of the topic of each Raft group."""
         self._index: _NodeIndex | None = None
         """Built at its first use: a table for the trial of a command rarely needs it."""
         for topic in self.topics.values():
@@ -237,42 +246,51 @@ class PartitionTable:
         grown = replace(topic, partitions=(*topic.partitions, *new))
         self.topics[topic.name] = grown
         self._enter(topic.name, new)
-        return [TopicChanged(grown), *(PartitionAdded(grown, each) for each in new)]
+        return [TopicChanged(grown), *(PartitionAdded(grown, partition) for partition in new)]
 
     def drop(self, topic: Topic) -> list[Change]:
         del self.topics[topic.name]
-        for each in topic.partitions:
-            self._remove(each.group)
-        removed: list[Change] = [PartitionRemoved(topic, each) for each in topic.partitions]
+        for partition in topic.partitions:
+            self._remove(partition.group)
+        removed: list[Change] = [
+            PartitionRemoved(topic, partition) for partition in topic.partitions
+        ]
         return [*removed, TopicRemoved(topic)]
 
     def replace(self, partitions: Iterable[PartitionInfo]) -> list[Change]:
         """Store the ``partitions`` that have changed. Their groups must exist."""
-        new = {each.group: each for each in partitions if self._groups[each.group] != each}
-        for group, each in new.items():
-            self._enter(self._remove(group), [each])
+        new = {
+            partition.group: partition
+            for partition in partitions
+            if self._groups[partition.group] != partition
+        }
+        for group, partition in new.items():
+            self._enter(self._remove(group), [partition])
         changes: list[Change] = []
         for name in sorted({self._names[group] for group in new}):
             before = self.topics[name]
             topic = replace(
-                before, partitions=tuple(self._groups[each.group] for each in before.partitions)
+                before,
+                partitions=tuple(self._groups[partition.group] for partition in before.partitions),
             )
             self.topics[name] = topic
             changes.append(TopicChanged(topic))
             changes += [
-                PartitionChanged(topic, each) for each in topic.partitions if each.group in new
+                PartitionChanged(topic, partition)
+                for partition in topic.partitions
+                if partition.group in new
             ]
         return changes
 
     def _enter(self, name: str, partitions: Iterable[PartitionInfo]) -> None:
-        for each in partitions:
-            self._groups[each.group] = each
-            self._names[each.group] = name
+        for partition in partitions:
+            self._groups[partition.group] = partition
+            self._names[partition.group] = name
             if self._index is not None:
-                self._index.add(each)
+                self._index.add(partition)
 
     def _remove(self, group: RaftGroupId) -> str:
-        """Returns the name of its topic."""
+        """Remove a partition from the indexes, and return the name of its topic."""
         partition = self._groups.pop(group)
         if self._index is not None:
             self._index.remove(partition)

@@ -3,6 +3,9 @@
 The release in the metadata may be out of date: a node may just have gone back. So each node first
 marks its directory, which earlier releases then refuse, and only after that is the command
 proposed. Even a refused command would be in the log, where it stops a node of an earlier release.
+
+The *feature level* names the oldest release that can read what the cluster stores (:mod:`.levels`).
+:mod:`.proposer` calls :func:`mark_directories` for each command that raises it.
 """
 
 import asyncio
@@ -48,12 +51,14 @@ async def mark_directories(metadata: MetadataState, level: Level, require: Requi
         UnsafeChange: a node runs such a release, or does not answer.
     """
     marked: set[NodeId] = set()
+    # Further nodes can register while these are asked, so repeat until none is left.
     while nodes := [node.id for node in metadata.nodes() if node.id not in marked]:
         check_releases(metadata, level)
         # A first round without effect, so that a node that is down leaves the way back open.
         for is_trial in (True, False):
             asked = (_objection(metadata, node, require(node, level, is_trial)) for node in nodes)
-            if objections := "; ".join(filter(None, await asyncio.gather(*asked))):
+            objections = "; ".join(filter(None, await asyncio.gather(*asked)))
+            if objections:
                 advice = "start, upgrade or remove these nodes, and try again"
                 if marked or not is_trial:
                     advice += ". Earlier releases may refuse the directories of the nodes already"
@@ -65,6 +70,7 @@ async def mark_directories(metadata: MetadataState, level: Level, require: Requi
 
 
 async def _objection(metadata: MetadataState, node_id: NodeId, call: Awaitable[None]) -> str:
+    """Await ``call``. Returns its failure as part of an error message, or empty if it succeeds."""
     try:
         await call
     except QuorumlogError as error:

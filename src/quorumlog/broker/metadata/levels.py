@@ -2,6 +2,10 @@
 
 A level has the number of the release that added it. A cluster stores only what the release of its
 level can read, so a node can go back to that release.
+
+For example, a cluster whose nodes were all upgraded to 0.4 stays at level 0.3 until an operator
+raises it. Until then, the metadata's leader refuses every command with a field of level 0.4
+(:func:`check_level`). So each new field of ``metadata.proto`` needs an entry in :data:`FIELDS`.
 """
 
 from collections.abc import Iterator
@@ -92,6 +96,7 @@ _LEVEL_OF: Final = {
     for level, fields in added.items()
     for field in fields.split()
 }
+""":data:`FIELDS` turned around: the level for the name of a message and of its field."""
 
 
 def parse_level(text: str) -> Level:
@@ -124,11 +129,14 @@ def check_level(command: metadata_pb2.Command, level: Level) -> None:
 
 
 def _fields_in(message: Message) -> Iterator[tuple[str, str]]:
+    """The message name and field name of each field that is set, also in nested messages."""
     for field, value in message.ListFields():
         yield message.DESCRIPTOR.name, field.name
         if field.message_type is not None:
-            for each in [value] if isinstance(value, Message) else value:
-                yield from _fields_in(each)
+            # The value of a repeated field is a sequence of messages.
+            nested_messages = [value] if isinstance(value, Message) else value
+            for nested in nested_messages:
+                yield from _fields_in(nested)
 
 
 def too_low(level: Level, feature: str, needed: Level) -> InvalidArgument:
@@ -141,4 +149,5 @@ def too_low(level: Level, feature: str, needed: Level) -> InvalidArgument:
 
 
 def raise_command(level: Level) -> metadata_pb2.Command:
+    """The command that raises the cluster's feature level to ``level``."""
     return metadata_pb2.Command(raise_level=metadata_pb2.RaiseLevel(level=level_text(level)))

@@ -31,7 +31,7 @@ class MembershipStatus(StrEnum):
 
     ACTIVE = "active"
     DRAINING = "draining"
-    """The node must not lead a group, and gets no new replicas."""
+    """The node must not lead a Raft group, and gets no new replicas."""
     LEAVING = "leaving"
     """The node is being removed: its replicas move to other nodes."""
 
@@ -49,7 +49,7 @@ class Liveness(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class NodeInfo:
-    """``address`` is the ``host:port`` of the node's gRPC endpoint."""
+    """A registered node. ``address`` is the ``host:port`` of its gRPC endpoint."""
 
     id: NodeId
     name: str
@@ -106,7 +106,7 @@ class PartitionInfo:
 
 @dataclass(frozen=True, slots=True)
 class Topic:
-    """``partitions[n]`` is partition n. A new partition gets ``replicas`` replicas."""
+    """A topic. ``partitions[n]`` is partition n. A new partition gets ``replicas`` replicas."""
 
     name: str
     replicas: int
@@ -121,7 +121,7 @@ class Topic:
 
 @dataclass(frozen=True, slots=True)
 class LastBackup:
-    """The fields are those of the command ``NoteBackup``."""
+    """The newest backup of the cluster. The fields are those of the command ``NoteBackup``."""
 
     time_ms: int
     max_age_s: int

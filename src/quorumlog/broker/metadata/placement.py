@@ -1,7 +1,7 @@
 """Places the replicas of new partitions, and records reassignments of existing ones; pure.
 
 A reassignment begins with a command that names the new nodes (``pending_replicas``). The leader of
-the partition then changes the members of its group, and reports when the final configuration is
+the partition then changes its Raft group's members, and reports when the final configuration is
 committed. Another command may replace a reassignment that is not complete. The nodes of the earlier
 one may already be members, so they keep their data until the report (``superseded_replicas``).
 
@@ -59,7 +59,9 @@ def _spread(
 ) -> list[NodeId]:
     """Up to ``count`` nodes to join ``kept``: each time the first of the ``preferred`` ones in a
     rack with the fewest replicas, on another machine. Nodes without a rack share one."""
-    taken, chosen = machines_of(kept), list[NodeId]()
+    taken = machines_of(kept)
+    chosen: list[NodeId] = []
+    # The first preferred node of each free machine.
     left: list[NodeId] = []
     for node in preferred:
         if not racks and len(left) == count:
@@ -94,7 +96,8 @@ def place(
     the order of ``candidates``. The cost is partitions x candidates.
     """
     nodes = sorted(set(candidates))
-    if not 1 <= replicas <= (machines := len(machines_of(nodes))):
+    machines = len(machines_of(nodes))
+    if not 1 <= replicas <= machines:
         raise InvariantViolation(f"{replicas} replicas cannot be placed on {machines} nodes")
     placed: list[tuple[NodeId, ...]] = []
     for _ in range(partitions):
@@ -212,21 +215,23 @@ def evacuation(
         UnsafeChange: every eligible node already has a replica of a partition.
     """
     load = load_of(topics)
-    candidates = sorted(each for each in set(eligible) if not is_part_of(each, node))
-    preferred = [each for each in candidates if is_part_of(each, replacement or machine_of(node))]
+    candidates = sorted(other for other in set(eligible) if not is_part_of(other, node))
+    preferred = [
+        other for other in candidates if is_part_of(other, replacement or machine_of(node))
+    ]
     if replacement is not None and not preferred:
         preferred = [replacement]
-    others = [each for each in candidates if each not in preferred]
-    found: list[Reassignment] = []
+    others = [other for other in candidates if other not in preferred]
+    reassignments: list[Reassignment] = []
     for topic in topics:
         for partition in topic.partitions:
             target = partition.target
-            kept = [each for each in target if not is_part_of(each, node)]
+            kept = [other for other in target if not is_part_of(other, node)]
             if len(kept) == len(target):
                 continue
             first_choice = apart_from(kept, preferred)
             able = successors(topic, [*first_choice, *apart_from(kept, others)])
-            free = [each for each in able if each in first_choice] or able
+            free = [other for other in able if other in first_choice] or able
             if not free:
                 raise UnsafeChange(
                     f"{topic.name}/{partition.partition} has {len(target)} replicas and no other "
@@ -234,15 +239,20 @@ def evacuation(
                     f"of replicas with `quorumlog topic alter {topic.name} --replicas "
                     f"{max(1, len(target) - 1)}`"
                 )
-            free.sort(key=lambda each: load.replicas.get(each, 0))
+            free.sort(key=lambda other: load.replicas.get(other, 0))
+            # The racks come first. `pick` chooses only among the nodes in equally good racks.
             [best] = _spread(kept, free, 1, racks)
             in_rack = Counter(map(racks.get, kept))
-            as_good = [it for it in free if in_rack[racks.get(it)] == in_rack[racks.get(best)]]
+            as_good = [
+                candidate
+                for candidate in free
+                if in_rack[racks.get(candidate)] == in_rack[racks.get(best)]
+            ]
             successor = pick(partition, [best, *as_good])
-            new_target = tuple(each if each in kept else successor for each in target)
+            new_target = tuple(other if other in kept else successor for other in target)
             load.replicas[successor] = load.replicas.get(successor, 0) + 1
-            found.append((topic, partition, new_target))
-    return found
+            reassignments.append((topic, partition, new_target))
+    return reassignments
 
 
 def resized(
@@ -262,7 +272,7 @@ def resized(
     """
     load = load_of(topics)
     candidates = sorted(set(eligible))
-    found: list[Reassignment] = []
+    reassignments: list[Reassignment] = []
     for partition in topic.partitions:
         target = partition.target
         free = sorted(
@@ -280,5 +290,5 @@ def resized(
         for node in added:
             load.replicas[node] = load.replicas.get(node, 0) + 1
         if set(new_target) != set(target):
-            found.append((topic, partition, new_target))
-    return found
+            reassignments.append((topic, partition, new_target))
+    return reassignments

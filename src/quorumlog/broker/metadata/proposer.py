@@ -1,4 +1,14 @@
-"""Proposes commands to the metadata group, on this node or through its leader."""
+"""Proposes commands to the metadata's Raft group, on this node or through its leader.
+
+Every change of topics, nodes, settings or permissions is such a command. Any node can call
+:meth:`MetadataProposer.propose`, which forwards the command to the leader. There,
+:meth:`MetadataProposer.propose_here` does what the state machine cannot do, because it must give
+the same result on every node:
+
+1. It refuses a command that some node's release could not apply, before that is in the log.
+2. It adds the racks of the nodes, which are known only from gossip.
+3. It leaves out the nodes that have no file descriptors for more partitions.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
@@ -24,6 +34,8 @@ _RETRY_S: Final = 0.1
 
 
 class MetadataProposer:
+    """This node's way to change the metadata."""
+
     def __init__(
         self,
         *,
@@ -35,7 +47,7 @@ class MetadataProposer:
         require_level: Callable[[Level], Awaitable[None]],
         racks: Callable[[], Racks] = dict,
     ) -> None:
-        """``replica`` returns the replica of group 0, or raises Unavailable. ``require_level``
+        """``replica`` returns the metadata's replica, or raises Unavailable. ``require_level``
         makes the releases before a level refuse the directory of this node. ``limits`` returns the
         file descriptors that nodes have for partitions."""
         self._node_id = node_id
@@ -82,12 +94,13 @@ class MetadataProposer:
         check_command(command)
         if not self._replica().serving:
             # Its level may be out of date.
-            raise NotLeader("this node does not lead the metadata group")
+            raise NotLeader("this node does not lead the metadata's Raft group")
         if command.HasField("raise_level"):
             level = parse_level(command.raise_level.level)
             await mark_directories(self._metadata, level, self._require_level)
         else:
             check_level(command, self._metadata.level)
+        # A barrier only asks how far the log is committed, so nothing is appended.
         if command == BARRIER:
             async with asyncio.timeout(_TIMEOUT_S):
                 await self._replica().read_barrier()
@@ -96,7 +109,8 @@ class MetadataProposer:
             for node, rack in sorted(self._racks().items()):
                 command.racks.add(node=node, rack=rack)
             encoded = command.SerializeToString(deterministic=True)
-        if not may_take_descriptors(command) or not (limits := self._limits()):
+        limits = self._limits() if may_take_descriptors(command) else None
+        if not limits:
             return await self._commit(encoded)
         # One at a time, because commands that fit alone may not fit together.
         async with asyncio.timeout(_TIMEOUT_S), self._placing:
@@ -136,7 +150,7 @@ class MetadataProposer:
                 raise OutcomeUnknown("the command was not committed in time") from None
         leader = replica.core.leader_id
         if leader is None or leader == self._node_id:
-            raise NotLeader("the metadata group has no leader now")
+            raise NotLeader("the metadata's Raft group has no leader now")
         return metadata_pb2.Result.FromString(await self._calls.propose(leader, encoded))
 
 

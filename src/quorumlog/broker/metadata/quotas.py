@@ -1,4 +1,12 @@
-"""The quotas in the metadata, and the topics that each of them covers (decision 0055)."""
+"""The quotas in the metadata, and the topics that each of them covers (decision 0055).
+
+A quota has a *subject* and some named *limits*. The subject is a principal, the default for all
+principals, or a prefix of names. A topic counts for its owner and for every prefix of its name.
+
+The metadata itself enforces only the limits on the numbers of partitions and of groups, when a
+topic is created or grows. *Group* here is a consumer group or a queue, never a Raft group.
+``broker/quotas/`` enforces the other limits.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -28,16 +36,20 @@ GROUP_TABLES: Final = (GROUP_TABLE, QUEUE_TABLE)
 
 @dataclass(frozen=True)
 class Quotas:
-    """A change makes a new object, so others can keep what they derive from one.
+    """All quotas of a cluster.
+
+    A change makes a new object, so others can keep what they derive from one.
 
     Attributes:
-        by_subject: the limits as they were set.
+        by_subject: the limits as they were set, by subject and by the name of the limit.
     """
 
     by_subject: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
 
     def changed_by(self, message: metadata_pb2.SetQuota) -> "Quotas":
-        subject, changed = message.subject, dict(self.by_subject)
+        """The quotas after ``message``, which sets some limits, or without any deletes a quota."""
+        subject = message.subject
+        changed = dict(self.by_subject)
         if not message.limits:
             changed.pop(subject, None)
         elif subject in changed or len(changed) < MAX_QUOTAS:
@@ -69,6 +81,7 @@ class Quotas:
         return [subject for subject in subjects if subject in self.by_subject]
 
     def subjects_of(self, topic: Topic) -> list[str]:
+        """The subjects for which ``topic`` counts: its owner, and the prefixes of its name."""
         owner = [PRINCIPAL + topic.owner] if topic.owner else []
         return owner + self.prefixes_of(topic.name)
 
@@ -81,23 +94,33 @@ class Quotas:
     def check_growth(
         self, topic: Topic, partitions: int, topics: Iterable[Topic], policy: Policy
     ) -> None:
-        """Raise QuotaExceeded unless ``topic`` can get this number of further partitions."""
+        """Raise QuotaExceeded unless ``topic`` can get this number of further partitions.
+
+        ``topics`` are all present topics. They are iterated once for each limit.
+        """
         name = _counted_as(topic)
         for subject in self.subjects_of(topic):
-            if (limit := self.limits_of(subject, policy).get(name)) is not None:
-                used = sum(count for *what, count in self.counts(topics) if what == [subject, name])
-                if used + partitions > limit:
-                    raise QuotaExceeded(
-                        f"{subject} has {used} of its {limit} {name}, and cannot have {partitions} "
-                        "more: delete some, or ask an operator to raise the quota",
-                        subject,
-                        name,
-                    )
+            limit = self.limits_of(subject, policy).get(name)
+            if limit is None:
+                continue
+            used = sum(
+                count
+                for counted_for, counted_as, count in self.counts(topics)
+                if counted_for == subject and counted_as == name
+            )
+            if used + partitions > limit:
+                raise QuotaExceeded(
+                    f"{subject} has {used} of its {limit} {name}, and cannot have {partitions} "
+                    "more: delete some, or ask an operator to raise the quota",
+                    subject,
+                    name,
+                )
 
     @cached_property
     def _prefix_sizes(self) -> list[int]:
-        prefixes = (each for each in self.by_subject if each.startswith(PREFIX))
-        return sorted({len(each) - len(PREFIX) for each in prefixes})
+        """The lengths of all prefixes. A name is looked up once for each, not compared with all."""
+        prefixes = (subject for subject in self.by_subject if subject.startswith(PREFIX))
+        return sorted({len(subject) - len(PREFIX) for subject in prefixes})
 
 
 def check_quota(message: metadata_pb2.SetQuota) -> None:
@@ -110,9 +133,12 @@ def check_quota(message: metadata_pb2.SetQuota) -> None:
 
 
 def _limits_in(message: metadata_pb2.SetQuota) -> dict[str, int]:
-    return {each.name: each.value for each in message.limits}
+    return {limit.name: limit.value for limit in message.limits}
 
 
 def _counted_as(topic: Topic) -> str:
-    """A table has one partition, and a group has one table."""
+    """The name of the limit for which the partitions of ``topic`` count.
+
+    A consumer group has one table with one partition, so these partitions count the groups.
+    """
     return GROUPS if topic.config.table and topic.name.startswith(GROUP_TABLES) else PARTITIONS

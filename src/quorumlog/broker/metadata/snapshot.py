@@ -1,4 +1,4 @@
-"""The state of the metadata group as JSON with sorted keys, so equal states give equal bytes.
+"""A snapshot of the cluster's metadata as JSON with sorted keys, so equal states give equal bytes.
 
 ====================  ==========================================================================
 key                   value
@@ -111,6 +111,7 @@ class Contents:
 
 
 def encode(contents: Contents) -> bytes:
+    """The snapshot in the oldest format that can hold it, so that earlier releases can read it."""
     tree = {
         "format": FORMAT,
         "applied_index": contents.applied_index,
@@ -138,7 +139,9 @@ def encode(contents: Contents) -> bytes:
     if contents.last_backup is not None:
         tree["last_backup"] = astuple(contents.last_backup)
     if contents.deleted:
-        tree["deleted"] = [[_encode_topic(it.topic), it.kept_until_ms] for it in contents.deleted]
+        tree["deleted"] = [
+            [_encode_topic(deleted.topic), deleted.kept_until_ms] for deleted in contents.deleted
+        ]
     if contents.quotas.by_subject:
         tree["quotas"] = contents.quotas.by_subject
     return json.dumps(tree, sort_keys=True, separators=(",", ":")).encode()
@@ -157,6 +160,7 @@ def _encode_topic(topic: Topic) -> dict[str, Any]:
 def _encode_settings(
     settings: TopicConfig | ClusterSettings, defaults: dict[str, Any]
 ) -> dict[str, Any]:
+    """The settings of release 0.1, and the later ones that differ from their ``defaults``."""
     # `asdict` copies deeply. That is too slow for all topics of every snapshot.
     return {
         name: value
@@ -174,6 +178,7 @@ def _decode_settings(tree: dict[str, Any], defaults: dict[str, Any]) -> dict[str
 
 
 def _check_keys(tree: dict[str, Any], known: Collection[str]) -> None:
+    """Raise ProtocolError for a key of a later release, which the next snapshot would drop."""
     if unknown := sorted(set(tree).difference(known)):
         raise ProtocolError(
             f"the metadata snapshot has {unknown[0]!r}, which this release does not know: "
@@ -196,48 +201,53 @@ def _encode_partition(partition: PartitionInfo) -> list[Any]:
 def decode(encoded: bytes) -> Contents:
     """Raises ProtocolError: ``encoded`` is not a snapshot that this release can read."""
     try:
-        tree = json.loads(encoded)
-        if tree["format"] not in _READABLE:
-            raise ProtocolError(
-                f"the metadata snapshot has format {tree['format']}; this release reads {_READABLE}"
-            )
-        _check_keys(tree, _KEYS)
-        if tree["format"] < 4:
-            settings = {"settings": _CLUSTER_DEFAULTS, "free_index": 0}
-            tree = {"removed": [], "voters": [0, []], **settings, **tree}
-        has_permissions = tree["format"] == _WITH_PERMISSIONS or "permissions" in tree
-        voters_index, voters = tree["voters"]
-        return Contents(
-            int(tree["applied_index"]),
-            int(tree["next_group"]),
-            int(tree["next_producer_id"]),
-            tuple(_decode_node(*node) for node in tree["nodes"]),
-            _ids(tree["removed"]),
-            _ids(voters),
-            int(voters_index),
-            tuple(_decode_topic(topic, tree["format"]) for topic in tree["topics"]),
-            ClusterSettings(**_decode_settings(tree["settings"], _CLUSTER_DEFAULTS)),
-            int(tree["free_index"]),
-            decode_policy(tree["permissions"]) if has_permissions else Policy(),
-            parse_level(tree["level"]) if tree["format"] == _WITH_LEVEL else None,
-            _decode_restore(*tree["restored"]) if "restored" in tree else None,
-            tuple(
-                DeletedTopic(_decode_topic(topic, tree["format"]), int(kept_until_ms))
-                for topic, kept_until_ms in tree.get("deleted", ())
-            ),
-            _decode_quotas(dict(tree.get("quotas", {}))),
-            last_backup=(
-                LastBackup(*map(int, tree["last_backup"])) if "last_backup" in tree else None
-            ),
-        )
+        return _decode_contents(json.loads(encoded))
     except (ValueError, KeyError, TypeError, OverflowError, RecursionError) as error:
         raise ProtocolError(f"not a metadata snapshot: {error!r}") from error
+
+
+def _decode_contents(tree: dict[str, Any]) -> Contents:
+    format_number = tree["format"]
+    if format_number not in _READABLE:
+        raise ProtocolError(
+            f"the metadata snapshot has format {format_number}; this release reads {_READABLE}"
+        )
+    _check_keys(tree, _KEYS)
+    if format_number < 4:
+        # These formats lack some keys, which get the values of a new cluster.
+        settings = {"settings": _CLUSTER_DEFAULTS, "free_index": 0}
+        tree = {"removed": [], "voters": [0, []], **settings, **tree}
+    has_permissions = format_number == _WITH_PERMISSIONS or "permissions" in tree
+    voters_index, voters = tree["voters"]
+    return Contents(
+        applied_index=int(tree["applied_index"]),
+        next_group=int(tree["next_group"]),
+        next_producer_id=int(tree["next_producer_id"]),
+        nodes=tuple(_decode_node(*node) for node in tree["nodes"]),
+        removed=_ids(tree["removed"]),
+        voters=_ids(voters),
+        voters_index=int(voters_index),
+        topics=tuple(_decode_topic(topic, format_number) for topic in tree["topics"]),
+        settings=ClusterSettings(**_decode_settings(tree["settings"], _CLUSTER_DEFAULTS)),
+        free_index=int(tree["free_index"]),
+        policy=decode_policy(tree["permissions"]) if has_permissions else Policy(),
+        level=parse_level(tree["level"]) if format_number == _WITH_LEVEL else None,
+        restored=_decode_restore(*tree["restored"]) if "restored" in tree else None,
+        deleted=tuple(
+            DeletedTopic(_decode_topic(topic, format_number), int(kept_until_ms))
+            for topic, kept_until_ms in tree.get("deleted", ())
+        ),
+        quotas=_decode_quotas(dict(tree.get("quotas", {}))),
+        last_backup=LastBackup(*map(int, tree["last_backup"])) if "last_backup" in tree else None,
+    )
 
 
 def _decode_quotas(tree: dict[str, Any]) -> Quotas:
     for limits in tree.values():
         _check_keys(limits, LOWEST)
-    return Quotas({subject: {name: int(it[name]) for name in it} for subject, it in tree.items()})
+    return Quotas(
+        {subject: {name: int(limits[name]) for name in limits} for subject, limits in tree.items()}
+    )
 
 
 def _decode_restore(cluster_id: str, backup_ms: int, restore_ms: int) -> RestoreInfo:

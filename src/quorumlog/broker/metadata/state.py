@@ -1,7 +1,16 @@
-"""The state machine of the metadata group (group 0): nodes, topics, partitions, producer ids.
+"""The state machine of the cluster's metadata: nodes, topics, partitions, producer ids.
 
-The state depends only on the commands in the log, so all nodes that applied the same commands have
-the same state. ``_pb/metadata.proto`` describes the commands.
+The metadata has its own Raft group, number 0, and every node applies its log here. The state
+depends only on the commands in the log, so all nodes that applied the same commands have the same
+state. A handler must therefore use no clock and nothing that only this node knows, and must check
+everything before it changes anything. ``_pb/metadata.proto`` describes the commands.
+
+The state says what should be. The reconcilers are notified of each change, and make it true.
+
+*Group* in this file is always a Raft group. Each partition has one, whose number is never used
+again. So the *first group* of a topic, that of its partition 0, tells it from an earlier or later
+topic with the same name. The *candidates* of a command are the nodes that its proposer has offered
+for new replicas.
 """
 
 from collections.abc import Callable, Iterable
@@ -98,7 +107,7 @@ class MetadataState:
     Attributes:
         cluster_id: set by the node, not by commands; the ids of topics depend on it.
         applied_index: the index of the last applied command.
-        next_group: the number of the next group. Numbers start at 1 and are never used again.
+        next_group: the number of the next Raft group. They start at 1 and are never used again.
         next_producer_id: the next producer id, like ``next_group``.
         free_index: no node needs the batches of the log through this index any more.
         settings: the settings of the cluster.
@@ -171,6 +180,7 @@ class MetadataState:
         return RaftGroupId(0)
 
     def _check_id(self, topic: str, topic_id: TopicId, first_group: RaftGroupId) -> None:
+        """Raise unless ``topic_id`` is the id of the topic that has the name ``topic`` now."""
         current = topic_id_of(self.cluster_id, first_group)
         if topic_id == current:
             return
@@ -255,13 +265,13 @@ class MetadataState:
         return self._nodes.eligible_nodes(candidates)
 
     def may_lead(self, node_id: NodeId) -> bool:
-        """Whether the node may lead groups: it is neither draining nor being removed."""
+        """Whether the node may lead Raft groups: it is neither draining nor being removed."""
         node = self._nodes.get(node_id)
         return node is None or node.status is MembershipStatus.ACTIVE
 
     @property
     def voters(self) -> tuple[NodeId, ...]:
-        """The voters that this group should have; empty: those with which it was formed."""
+        """The voters that the metadata should have; empty: those with which it was formed."""
         return self._nodes.voters
 
     @property
@@ -270,14 +280,17 @@ class MetadataState:
         return self._nodes.voters_index
 
     def groups_of(self, node_id: NodeId) -> list[tuple[Topic, PartitionInfo]]:
-        """The partitions whose data ``node_id`` must keep, sorted by group. Checks every one."""
+        """The partitions whose data ``node_id`` must keep, sorted by their Raft groups."""
         return self._partitions.of_node(node_id)
 
     def topics_after(self, command: metadata_pb2.Command) -> list[Topic] | None:
         """The topics as they would be after ``command``; None if it would be refused."""
+        # Commands change these three in place, so the trial needs its own. It notifies no observer.
         trial = copy(self)
-        trial._nodes, trial._partitions = deepcopy(self._nodes), PartitionTable(self.topics())
-        trial._deleted, trial._observers = DeletedTable(self.deleted_topics()), []
+        trial._nodes = deepcopy(self._nodes)
+        trial._partitions = PartitionTable(self.topics())
+        trial._deleted = DeletedTable(self.deleted_topics())
+        trial._observers = []
         result = trial.apply(command.SerializeToString(), self.applied_index + 1)
         return None if result.error else trial.topics()
 
@@ -389,9 +402,11 @@ class MetadataState:
     def _raise_level(self, level: Level) -> list[Change]:
         if self.has_level(level):
             return []
-        self._raised_level, nodes = level, len(self.nodes())
+        self._raised_level = level
         if level < LEVEL_0_3:
             return []
+        # From level 0.3 on, each topic stores the number of replicas to which it grows.
+        nodes = len(self.nodes())
         return self._store([with_target(topic, nodes) for topic in self.topics()])
 
     # ------------------------------------------------------------------------------------- nodes
@@ -424,6 +439,7 @@ class MetadataState:
     def _remove_node(
         self, message: metadata_pb2.RemoveNode, index: int, racks: Racks
     ) -> list[Change]:
+        """Begin a removal: mark the node as leaving, and reassign its replicas and its vote."""
         if NodeId(message.node) in self._nodes.removed:
             return []
         node = self._nodes.registered(NodeId(message.node))
@@ -431,9 +447,8 @@ class MetadataState:
         replacement = NodeId(message.replacement) if message.replacement else None
         if replacement is not None:
             self._nodes.registered(replacement)
-            if is_part_of(replacement, node.id) or replacement not in self._nodes.eligible_nodes(
-                [replacement]
-            ):
+            is_eligible = replacement in self._nodes.eligible_nodes([replacement])
+            if is_part_of(replacement, node.id) or not is_eligible:
                 raise InvalidArgument(
                     f"node {replacement} cannot replace node {node.id}: choose another active node"
                 )
@@ -460,17 +475,17 @@ class MetadataState:
         if node.status is not MembershipStatus.LEAVING or node.id in self._nodes.voters:
             raise InvalidArgument(f"node {node.id} is not being removed")
         parts = self.parts_of(node.id)
-        if any(self._partitions.of_node(each.id) for each in parts):
+        if any(self._partitions.of_node(worker.id) for worker in parts):
             raise InvalidArgument(f"node {node.id} still has replicas")
-        return [NodeForgotten(self._nodes.forget(each.id)) for each in parts]
+        return [NodeForgotten(self._nodes.forget(worker.id)) for worker in parts]
 
     def _set_status(self, node_id: NodeId, status: MembershipStatus) -> list[Change]:
         """Set the status of all parts of a node. Draining does not end a removal."""
         return [
             change
-            for each in self.parts_of(node_id)
-            if (each.status, status) != (MembershipStatus.LEAVING, MembershipStatus.DRAINING)
-            for change in node_change(self._nodes.set_status(each.id, status))
+            for worker in self.parts_of(node_id)
+            if (worker.status, status) != (MembershipStatus.LEAVING, MembershipStatus.DRAINING)
+            for change in node_change(self._nodes.set_status(worker.id, status))
         ]
 
     def _set_voters(self, voters: Iterable[str], index: int) -> list[Change]:
@@ -482,7 +497,7 @@ class MetadataState:
     def _assign_replicas(self, message: metadata_pb2.AssignReplicas, index: int) -> list[Change]:
         partition = self._partitions.partition(RaftGroupId(message.group))
         if partition is None:
-            raise NotFound(f"there is no partition with group {message.group}: it was deleted")
+            raise NotFound(f"there is no partition with Raft group {message.group}: it was deleted")
         target = tuple(NodeId(node) for node in message.wanted)
         for node in target:
             status = self._nodes.registered(node).status
@@ -494,47 +509,55 @@ class MetadataState:
         return self._reassign([(topic, partition, target)], index)
 
     def _balance_replicas(self, message: metadata_pb2.BalanceReplicas, index: int) -> list[Change]:
+        """Begin the moves of a balancing plan that still apply, and ignore the others.
+
+        An operator may have changed a partition since the plan was made, and that order wins.
+        """
         moves: list[Reassignment] = []
-        for each in message.moves if self.settings.balance else ():
-            partition = self._partitions.partition(RaftGroupId(each.group))
+        requested = message.moves if self.settings.balance else ()
+        for move in requested:
+            partition = self._partitions.partition(RaftGroupId(move.group))
             if partition is None or partition.pending_replicas or partition.is_pinned:
                 continue
-            target = tuple(NodeId(node) for node in each.wanted)
+            target = tuple(NodeId(node) for node in move.wanted)
             new = [node for node in target if node not in partition.replicas]
-            if (
-                tuple(each.present) == partition.replicas
-                and len(target) == len(partition.replicas)
-                and self._nodes.eligible_nodes(new) == new
-            ):
+            is_as_planned = tuple(move.present) == partition.replicas
+            keeps_count = len(target) == len(partition.replicas)
+            if is_as_planned and keeps_count and self._nodes.eligible_nodes(new) == new:
                 moves.append((self._partitions.topic_of(partition.group), partition, target))
         return self._reassign(moves, index)
 
     def _add_replicas(self, message: metadata_pb2.AddReplicas, index: int) -> list[Change]:
+        """Begin the additions that still apply, and ignore the others.
+
+        A partition with fewer replicas than its topic does not grow: an operator has chosen that.
+        """
         grown: list[Reassignment] = []
-        for each in message.partitions:
-            partition = self._partitions.partition(RaftGroupId(each.group))
+        for addition in message.partitions:
+            partition = self._partitions.partition(RaftGroupId(addition.group))
             if partition is None or partition.pending_replicas:
                 continue
-            topic, count = self._partitions.topic_of(partition.group), len(partition.replicas)
-            target = tuple(NodeId(node) for node in each.wanted)
-            if (
-                target[:count] == partition.replicas
-                and topic.replicas <= count < len(target) <= topic.target_replicas
-                and len(self._nodes.eligible_nodes(target[count:])) == len(target) - count
-            ):
+            topic = self._partitions.topic_of(partition.group)
+            count = len(partition.replicas)
+            target = tuple(NodeId(node) for node in addition.wanted)
+            added = target[count:]
+            only_adds = target[:count] == partition.replicas
+            is_due = topic.replicas <= count < len(target) <= topic.target_replicas
+            if only_adds and is_due and len(self._nodes.eligible_nodes(added)) == len(added):
                 grown.append((topic, partition, target))
         changes = self._reassign(grown, index)
         names = sorted({topic.name for topic, _, _ in grown})
         return changes + self._store([with_grown_count(self.topic(name)) for name in names])
 
     def _replicas_moved(self, message: metadata_pb2.ReplicasMoved) -> list[Change]:
+        """Complete the reassignments that the leaders of the partitions report as carried out."""
         changed: list[PartitionInfo] = []
-        for each in message.moved:
-            partition = self._partitions.partition(RaftGroupId(each.group))
+        for moved in message.moved:
+            partition = self._partitions.partition(RaftGroupId(moved.group))
             if partition is not None:
-                replicas = [NodeId(node) for node in each.replicas]
+                replicas = [NodeId(node) for node in moved.replicas]
                 changed.append(
-                    with_reported_config(partition, each.move, replicas, each.settled_index)
+                    with_reported_config(partition, moved.move, replicas, moved.settled_index)
                 )
         return self._partitions.replace(changed)
 
@@ -562,6 +585,7 @@ class MetadataState:
         changes = self._grow(topic, message.partitions, message.candidates, racks)
         if not message.staged_until_ms:
             return changes
+        # A restore is going to fill this topic. Until then it is hidden among the deleted ones.
         staged = DeletedTopic(self.topic(message.name), message.staged_until_ms)
         self._partitions.drop(staged.topic)
         return self._deleted.keep(staged)
@@ -606,18 +630,14 @@ class MetadataState:
             self._check_room(topic, missing)
             nodes = self._nodes.eligible_nodes(candidates)
             check_replica_count(topic.replicas, len(machines_of(nodes)))
-            added = [
-                PartitionInfo(
-                    len(topic.partitions) + at, RaftGroupId(self.next_group + at), replicas
-                )
-                for at, replicas in enumerate(
-                    place(missing, topic.replicas, nodes, self._partitions.load(), racks)
-                )
-            ]
-            self.next_group += missing
+            placed = place(missing, topic.replicas, nodes, self._partitions.load(), racks)
+            for number, replicas in enumerate(placed, len(topic.partitions)):
+                added.append(PartitionInfo(number, RaftGroupId(self.next_group), replicas))
+                self.next_group += 1
         return self._partitions.grow(topic, added)
 
     def _check_room(self, topic: Topic, partitions: int) -> None:
+        """Raise if a quota or the limit of the cluster forbids further ``partitions``."""
         self.quotas.check_growth(topic, partitions, self._partitions.topics.values(), self.policy)
         total = self._partitions.count
         if total + partitions > MAX_PARTITIONS:
@@ -645,7 +665,7 @@ class MetadataState:
         group = RaftGroupId(message.first_group)
         if self.has_topic(message.name):
             if self.partition(message.name, 0).group == group:
-                return []
+                return []  # an earlier attempt of this command has brought it back
             raise TopicExists(message.name)
         if group not in self._deleted.topics:
             raise NotFound("the deleted topic is not kept any more: restore it from a backup")
@@ -655,6 +675,7 @@ class MetadataState:
         # The removal of a node has moved only the replicas of the topics that existed.
         eligible = self._nodes.eligible_nodes(message.candidates)
         leaving = {node.id for node in self.nodes() if node.status is MembershipStatus.LEAVING}
+        # The moves are made on a copy, so that a refusal changes nothing.
         trial = PartitionTable([topic])
         for node in sorted(leaving | self._nodes.removed):
             try:
@@ -664,15 +685,16 @@ class MetadataState:
                     "a node of the topic was removed after the deletion, and no other one can take "
                     "its replicas: start another node, then try again"
                 ) from error
-            trial.replace([reassigned(each, target, index) for _, each, target in moves])
+            trial.replace([reassigned(partition, target, index) for _, partition, target in moves])
         self._deleted.take(group)
         return self._partitions.grow(replace(topic, partitions=()), trial.all()[0].partitions)
 
     def _purge_topics(self, message: metadata_pb2.PurgeTopics) -> list[Change]:
         changes: list[Change] = []
-        for each in message.deletions:
-            kept = self._deleted.topics.get(RaftGroupId(each.first_group))
-            if kept is not None and kept.kept_until_ms == each.kept_until_ms:
+        for deletion in message.deletions:
+            kept = self._deleted.topics.get(RaftGroupId(deletion.first_group))
+            # With another time, the topic was brought back and deleted again since the proposal.
+            if kept is not None and kept.kept_until_ms == deletion.kept_until_ms:
                 changes += self._deleted.purge(kept.first_group)
         return changes
 
@@ -692,21 +714,21 @@ class MetadataState:
         """The state as bytes. Equal states give equal bytes."""
         return metadata_snapshot.encode(
             Contents(
-                self.applied_index,
-                self.next_group,
-                self.next_producer_id,
-                tuple(self.nodes()),
-                tuple(sorted(self._nodes.removed)),
-                self._nodes.voters,
-                self._nodes.voters_index,
-                tuple(self.topics()),
-                self.settings,
-                self.free_index,
-                self.policy,
-                self._raised_level,
-                self.restored,
-                tuple(self.deleted_topics()),
-                self.quotas,
+                applied_index=self.applied_index,
+                next_group=self.next_group,
+                next_producer_id=self.next_producer_id,
+                nodes=tuple(self.nodes()),
+                removed=tuple(sorted(self._nodes.removed)),
+                voters=self._nodes.voters,
+                voters_index=self._nodes.voters_index,
+                topics=tuple(self.topics()),
+                settings=self.settings,
+                free_index=self.free_index,
+                policy=self.policy,
+                level=self._raised_level,
+                restored=self.restored,
+                deleted=tuple(self.deleted_topics()),
+                quotas=self.quotas,
                 last_backup=self.last_backup,
             )
         )
@@ -718,26 +740,31 @@ class MetadataState:
             ProtocolError: this release cannot read ``snapshot``. Nothing was changed.
         """
         contents = metadata_snapshot.decode(snapshot)
-        nodes, topics = self._nodes, self._partitions.topics
+        old_nodes, old_topics = self._nodes, self._partitions.topics
         self.applied_index = contents.applied_index
         self.next_group = contents.next_group
         self.next_producer_id = contents.next_producer_id
-        self.settings, self.free_index = contents.settings, contents.free_index
-        self.policy, self._raised_level = contents.policy, contents.level
-        self.restored, self.quotas = contents.restored, contents.quotas
+        self.settings = contents.settings
+        self.free_index = contents.free_index
+        self.policy = contents.policy
+        self._raised_level = contents.level
+        self.restored = contents.restored
+        self.quotas = contents.quotas
         self.last_backup = contents.last_backup
         self._nodes = NodeTable(
             contents.nodes, contents.removed, contents.voters, contents.voters_index
         )
         self._partitions = PartitionTable(contents.topics)
-        changes = node_changes(nodes.all(), self._nodes.all())
-        if nodes.voters_index != self._nodes.voters_index:
+        changes = node_changes(old_nodes.all(), self._nodes.all())
+        if old_nodes.voters_index != self._nodes.voters_index:
             changes.append(VotersChanged())
-        changes += topic_changes(topics, self._partitions.topics)
-        kept, self._deleted = self.deleted_topics(), DeletedTable(contents.deleted)
-        for each in kept:
-            if self.group(each.first_group) is None and not self.is_kept(each.first_group):
-                changes += removals(each.topic)
+        changes += topic_changes(old_topics, self._partitions.topics)
+        kept = self.deleted_topics()
+        self._deleted = DeletedTable(contents.deleted)
+        # A topic that was kept before, and is now neither present nor kept, was purged.
+        for deleted in kept:
+            if self.group(deleted.first_group) is None and not self.is_kept(deleted.first_group):
+                changes += removals(deleted.topic)
         self._notify([*changes, Applied(self.applied_index)])
 
     def _notify(self, changes: Iterable[Change]) -> None:

@@ -1,4 +1,10 @@
-"""Lets the tasks of a leader change the catalog of a partition, one at a time."""
+"""Lets the tasks of a leader change the catalog of a partition, one at a time.
+
+The *catalog* lists the partition's objects in the bucket. Uploads and erasure both write objects
+first, and then commit a new catalog with a command. A request to the bucket can arrive long after
+its sender has given up. So each *attempt* has a number in the names that it writes, and a late
+request cannot replace what a later attempt has committed.
+"""
 
 import asyncio
 from typing import Final
@@ -11,10 +17,11 @@ from quorumlog.replication.replica import Replica
 from quorumlog.runtime.tasks import shielded
 
 _HALF: Final = 1 << 16
+"""The number of an attempt has the term in its high 16 bits, and a counter in its low 16 bits."""
 
 
 class CatalogWriter:
-    """Belongs to one replica.
+    """The access to the catalog of one replica, which its uploads and erasures share.
 
     Attributes:
         lock: a task holds it from reading the catalog until it has committed the next one.
@@ -42,7 +49,7 @@ class CatalogWriter:
         return self.attempt
 
     async def commit(self, catalog: Catalog) -> None:
-        """Raises NotLeader and OutcomeUnknown."""
+        """Propose ``catalog``, and wait for its commit. Raises NotLeader and OutcomeUnknown."""
         replica = self._replica
         free_index = free_index_of(replica, self._clock.monotonic_s(), self._max_lag_s)
         draft = self._machine.catalog_draft(catalog, free_index)

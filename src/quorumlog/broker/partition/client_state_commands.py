@@ -41,10 +41,11 @@ class RaiseFence:
 
 @dataclass(frozen=True, slots=True)
 class SetCheckpoint:
-    """``offset`` is the next record to read.
+    """The command that stores a checkpoint. ``offset`` is the next record to read.
 
     Without ``rewind``, an offset before the present one changes nothing, so a delayed request
-    cannot undo a later one."""
+    cannot undo a later one.
+    """
 
     name: str
     offset: Offset
@@ -63,6 +64,8 @@ class SetCheckpoint:
 
 @dataclass(frozen=True, slots=True)
 class ForgetCheckpoint:
+    """The command that deletes a checkpoint."""
+
     name: str
 
     def applied_to(self, client_state: ClientState) -> ClientState:

@@ -1,5 +1,9 @@
 """The catalogs of deleted topics that can be brought back. Their replicas are closed, so each
-catalog is read from the files of its log, once."""
+catalog is read from the files of its log, once.
+
+A *catalog* lists the objects of a partition in the bucket. While a deleted topic is *kept*, its
+objects have to stay, and what checks the bucket needs to know which they are.
+"""
 
 from collections.abc import Callable
 from contextlib import closing
@@ -22,11 +26,13 @@ from quorumlog.types import Index, RaftGroupId
 _log = get_logger(__name__)
 
 _RETRY_S: Final = 60.0
+_INDEX_BITS: Final = 40
+"""A ``version`` has the last index in this many low bits, and the last term above them."""
 
 
 @dataclass(frozen=True, slots=True)
 class KeptCatalog:
-    """
+    """The catalog that one closed replica had when its topic was deleted.
     Attributes:
         catalog: None if the partition has never uploaded.
         version: larger for the replica that was further. One that was behind may list objects that
@@ -40,9 +46,9 @@ class KeptCatalog:
 
 
 class KeptCatalogs:
-    """
+    """This node's cache of the catalogs of kept topics.
     Attributes:
-        loaded: by group, for the replicas on this node.
+        loaded: by Raft group, for the replicas on this node.
     """
 
     def __init__(
@@ -58,6 +64,7 @@ class KeptCatalogs:
         self._keys = storage.config.keys
         self._on_loaded = on_loaded
         self._retry_s: dict[RaftGroupId, float] = {}
+        """For the logs that could not be read, the monotonic time of the next attempt."""
 
     def get(self, group: RaftGroupId) -> KeptCatalog | None:
         return self.loaded.get(group) if self._metadata.is_kept(group) else None
@@ -79,6 +86,7 @@ class KeptCatalogs:
         now_s = self._host.clock.monotonic_s()
         self._retry_s = {group: at_s for group, at_s in self._retry_s.items() if now_s < at_s}
         for group, kept_until_ms in here.items():
+            # A replica that is still open is read after it was closed.
             if group in self.loaded or group in self._retry_s or group in self._host.replicas:
                 continue
             try:
@@ -91,10 +99,14 @@ class KeptCatalogs:
                 self._on_loaded()
 
     def _read(self, group: RaftGroupId, kept_until_ms: int) -> KeptCatalog:
-        """Blocks. The last commands may be uncommitted, but their objects were stored before."""
+        """Replay the commands of a closed log on its newest snapshot, to get its catalog. Blocks.
+
+        The last commands may be uncommitted, but their objects were stored before.
+        """
         from quorumlog.log.following.follower import FollowedLog
 
-        host, machine = self._host, PartitionMachine()
+        host = self._host
+        machine = PartitionMachine()
         directory = host.path_of(group)
         with closing(FollowedLog(host.disk, directory, host.clock, self._keys)) as followed:
             log = followed.readable()
@@ -103,9 +115,10 @@ class KeptCatalogs:
             if snapshot is not None:
                 machine.restore(snapshot.state)
                 first_index = max(first_index, Index(snapshot.index + 1))
-            for batch in log.batches(first_index) if first_index <= log.last_index else ():
+            batches = log.batches(first_index) if first_index <= log.last_index else ()
+            for batch in batches:
                 if batch.header.kind is Kind.COMMAND:
                     machine.apply(batch)
             # The order of Raft's elections, as one number.
-            version = (log.last_term << 40 | log.last_index) % 2**64
+            version = (log.last_term << _INDEX_BITS | log.last_index) % 2**64
         return KeptCatalog(machine.catalog, version, kept_until_ms)

@@ -1,4 +1,13 @@
-"""The key index of one partition on this node."""
+"""The key index of one partition on this node.
+
+The index leads from a key and a *version*, the number of a record within its key, to the record's
+offset. Event stores need it to read a stream, and to append only at an expected version.
+
+The index is not replicated. Each replica derives it from its log, and builds it again if it is
+damaged. Its *store* on disk follows the committed batches in the background, and has those through
+``covered_index``. The leader also keeps the keys of the later batches in memory (``KeyedAppends``),
+so that it can check an append without waiting for the store.
+"""
 
 import asyncio
 from collections.abc import Callable, Hashable, Iterator, Sequence
@@ -38,9 +47,9 @@ _RETRY_S: Final = 0.05
 
 
 class PartitionKeyIndex:
-    """Belongs to one replica. Called in the event loop. Blocking work runs on ``executor``.
+    """The key index of one replica, for callers in the event loop.
 
-    The index follows the committed batches. :meth:`advance` has to be called from time to time.
+    Blocking work runs on ``executor``. :meth:`advance` has to be called from time to time.
     """
 
     def __init__(
@@ -62,8 +71,10 @@ class PartitionKeyIndex:
         """Not this index itself, because its pages stay in the cache after it is closed."""
         self._term = 0
         self._stall = ""
+        """Why the index has last failed to advance, as the end of an error message; or empty."""
         self._is_closing = False
         self._damage: DamagedIndex | None = None
+        """Damage that was found. The next :meth:`advance` discards the store and rebuilds it."""
         self._advancing: asyncio.Task[None] | None = None
 
     async def open(self) -> None:
@@ -78,10 +89,10 @@ class PartitionKeyIndex:
         await self._executor.run(self._index.close)
 
     def prepare(self, draft: Draft, conditions: ExpectedVersions | None = None) -> PreparedBatch:
-        """See :meth:`KeyedAppends.prepare`. Only for the leader, which must append the batch before
-        the next call, or not at all.
+        """Check ``conditions``, and give the records their versions (:meth:`KeyedAppends.prepare`).
 
-        Raises what that raises, except DamagedIndex.
+        Only for the leader, which must append the batch before the next call, or not at all. Raises
+        what that method raises, except DamagedIndex.
         """
         self._follow_term()
         try:
@@ -91,6 +102,7 @@ class PartitionKeyIndex:
             self.advance()
             if conditions is not None:
                 raise IndexBehind from error
+            # An append without conditions does not have to wait for the rebuild.
             return PreparedBatch(draft, (), ())
 
     def _follow_term(self) -> None:
@@ -132,6 +144,7 @@ class PartitionKeyIndex:
 
     @property
     def lacks_uploaded(self) -> bool:
+        """Whether the index needs batches that only the bucket has."""
         return self._index.first_needed(self._index.covered_index + 1) is None
 
     async def _add_uploaded(self) -> bool:
@@ -175,7 +188,9 @@ class PartitionKeyIndex:
         """
         if reverse:
             return await self._read(key, version, limit, reverse, min_offset)
-        name, start = (self._owner_of_pages, key), (version, min_offset)
+        # If the last read of this key began at the same place, only newer records are read.
+        name = (self._owner_of_pages, key)
+        start = (version, min_offset)
         page = self._pages.get(name)
         if page is not None and page.start == start and len(page.records) < limit:
             _, _, _, last_version = page.records[-1]
@@ -244,16 +259,20 @@ class PartitionKeyIndex:
             return None
 
     async def _read_page(self, entries: Sequence[Entry]) -> tuple[list[EncodedRecord], int]:
-        """A page has records of either the log or the bucket."""
+        """The records of the first ``entries``, and the number of entries that they cover.
+
+        A page has records of either the log or the bucket, never of both.
+        """
         log = self.replica.log
         start_offset = log.start_offset
         if entries[0].offset >= start_offset:
             if entries[-1].offset < start_offset:
-                entries = list(takewhile(lambda each: each.offset >= start_offset, entries))
+                entries = list(takewhile(lambda entry: entry.offset >= start_offset, entries))
             return read_page(log.batch_at, entries)
-        offsets = [each.offset for each in entries if each.offset < start_offset]
-        found = await self._uploaded.batches_at(offsets)
-        return read_page(found.__getitem__, list(takewhile(lambda it: it.offset in found, entries)))
+        offsets = [entry.offset for entry in entries if entry.offset < start_offset]
+        batches = await self._uploaded.batches_at(offsets)
+        downloaded = list(takewhile(lambda entry: entry.offset in batches, entries))
+        return read_page(batches.__getitem__, downloaded)
 
     async def batch_at(self, offset: int) -> Batch:
         """The batch with the record at ``offset``. Raises as the reads of ``UploadedRecords``."""
@@ -288,7 +307,8 @@ class PartitionKeyIndex:
             after = found[-1]
 
     def truncation(self, key: bytes, before_version: int) -> Truncation | None:
-        """See :meth:`KeyIndex.truncation`."""
+        """The command that deletes the records of ``key`` before a version; None: none is
+        needed."""
         try:
             return self._index.truncation(key, before_version)
         except DamagedIndex as error:
@@ -296,12 +316,15 @@ class PartitionKeyIndex:
 
     @property
     def covered_index(self) -> int:
-        """See :attr:`KeyIndex.covered_index`."""
+        """The store has the keys of all batches through this index."""
         return self._index.covered_index
 
     def forget_compacted(self, changed: Sequence[tuple[Batch, Batch | None]]) -> None:
-        """See :meth:`KeyIndex.forget_compacted`. Called on the thread of compaction. Raises Stopped
-        if the index is damaged or closed, or cannot be written."""
+        """Forget the records that compaction removes from the ``changed`` batches.
+
+        Called on the thread of compaction. Raises Stopped if the index is damaged or closed, or
+        cannot be written.
+        """
         try:
             self._index.forget_compacted(changed)
         except DamagedIndex as error:
@@ -332,6 +355,7 @@ class PartitionKeyIndex:
             raise self._damaged(error) from error
 
     def _damaged(self, error: DamagedIndex) -> NotLeader:
+        """Begin the rebuild, and return an error after which the client tries again."""
         self._damage = error
         self.advance()
         return NotLeader("the key index of this partition is damaged, and is being rebuilt")

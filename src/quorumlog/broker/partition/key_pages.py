@@ -2,6 +2,8 @@
 
 A program loads a stream before each append, and each of its records is usually a batch of its own.
 With the result of the last read, the node has to find and parse only the records after it.
+
+The result of one read of a key is a *page*. :mod:`.key_index` keeps the pages here.
 """
 
 import asyncio
@@ -52,7 +54,7 @@ class KnownPage:
 
 
 class KeyPages:
-    """The known pages of all partitions of a node. Called in the event loop."""
+    """The cache of the known pages of all partitions of a node. Called in the event loop."""
 
     def __init__(self) -> None:
         self.size_bytes = 0

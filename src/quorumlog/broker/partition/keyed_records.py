@@ -1,4 +1,13 @@
-"""Conditional appends to partitions with a key index, and reads by key, at the leader."""
+"""Conditional appends to partitions with a key index, and reads by key, at the leader.
+
+These are the calls of an event store. Each record with a key has a *version*, its number within
+that key. An append can require that its keys have certain versions. Records can also have *ids*, by
+which the index recognises a repeated append, which then gets its first result again.
+
+``Broker`` passes these calls on, and documents their arguments. An *admission* belongs to a write
+that a client may repeat. It refuses the write if this leader cannot know whether an earlier attempt
+was appended.
+"""
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
@@ -41,7 +50,7 @@ AppendRecords = Callable[
 
 @dataclass(frozen=True, slots=True)
 class KeyedRecordHandler:
-    """
+    """The part of the broker that serves the calls by key, for all partitions of a node.
     Attributes:
         lead: finds a partition that this node leads.
         indexes: the key indexes of the partitions on this node.
@@ -69,7 +78,11 @@ class KeyedRecordHandler:
         checkpoint: CheckpointMove | None,
         admission: Admission | None,
     ) -> KeyedAck:
-        """Implement :meth:`Broker.append_keyed`."""
+        """Append ``draft`` if the conditions are met, for :meth:`Broker.append_keyed`.
+
+        There is no ``await`` between the check and the append, so no other batch comes between
+        them. After each wait, everything is checked again.
+        """
         while True:
             led = self.lead(topic, partition, topic_id)
             index = self._index_of(led, topic)
@@ -84,6 +97,7 @@ class KeyedRecordHandler:
                     None if checkpoint is None else led.check_move(checkpoint),
                 )
             except KnownRecordId as known:
+                # The request is a repetition, unless the record with that id was erased since.
                 if not await _is_erased(led, index, known.record_offset):
                     return await self._earlier(led, index, draft, known)
                 await index.forget_record_id(known.record_id, known.record_offset)
@@ -110,7 +124,10 @@ class KeyedRecordHandler:
         topic_id: TopicId,
         admission: Admission | None,
     ) -> Sequence[KeyedAck] | None:
-        """Implement :meth:`Broker.append_together`."""
+        """Append several requests as one batch, for :meth:`Broker.append_together`.
+
+        Returns None, and has appended nothing, if any of them needs separate handling.
+        """
         try:
             led = self.lead(topic, partition, topic_id)
             if admission is not None:
@@ -140,7 +157,7 @@ class KeyedRecordHandler:
         min_offset: int,
         topic_id: TopicId,
     ) -> RecordPage:
-        """Implement :meth:`Broker.read_key`."""
+        """Read one page of the records of ``key``, for :meth:`Broker.read_key`."""
         limit = min(max_records or _MAX_RECORDS, _MAX_RECORDS)
         while True:
             led = self.lead(topic, partition, topic_id)
@@ -164,7 +181,7 @@ class KeyedRecordHandler:
         max_keys: int,
         topic_id: TopicId,
     ) -> KeyPage:
-        """Implement :meth:`Broker.list_keys`."""
+        """List one page of the keys with ``prefix``, for :meth:`Broker.list_keys`."""
         index = await self._current_index(topic, partition, topic_id)
         return KeyPage(*index.keys(prefix, after, min(max_keys or _MAX_KEYS, _MAX_KEYS)))
 
@@ -177,10 +194,11 @@ class KeyedRecordHandler:
         topic_id: TopicId,
         fencing_token: int,
     ) -> None:
-        """Implement :meth:`Broker.truncate_key`."""
+        """Delete the records of ``key`` before a version, for :meth:`Broker.truncate_key`."""
         index = await self._current_index(topic, partition, topic_id)
         command = index.truncation(key, before_version)
         if command is None:
+            # Nothing is to be deleted, but the token still has to be checked and raised.
             if fencing_token:
                 await self.client_state.fence(topic, partition, fencing_token, topic_id)
             return
@@ -252,7 +270,11 @@ async def _is_erased(led: LedPartition, index: PartitionKeyIndex, offset: int) -
 
 
 def _check_remembered(led: LedPartition, admission: Admission | None) -> None:
-    """The index has the id of a record until retention or compaction removes the record."""
+    """Raise MayBeForgotten if an earlier attempt of this write may have left no trace.
+
+    The index has the id of a record only until retention or compaction removes the record.
+    """
     if admission is not None and admission.since is not None:
         removed = led.machine.compaction
-        admission.check_remembered(max(led.readable[0], removed.compacted_to, removed.scavenged_to))
+        start_offset, _ = led.readable
+        admission.check_remembered(max(start_offset, removed.compacted_to, removed.scavenged_to))

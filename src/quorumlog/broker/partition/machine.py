@@ -1,5 +1,18 @@
 """The state machine of a partition: the start and the compaction of its log, its producers, its
-client state and its objects in the bucket."""
+client state and its objects in the bucket.
+
+Every replica passes its committed batches to :meth:`PartitionMachine.apply`, in order. The records
+themselves stay in the log. The state is only what the replicas must agree on about them:
+
+- The *start*: the records before it are deleted, or only in the bucket.
+- *Compaction*: how far every replica has to compact.
+- The *producers*: their last batches, so that a retry is not appended twice.
+- The *client state*: the fencing token and the checkpoints that clients have stored.
+- The *catalog*: the objects in the bucket.
+
+A *draft* is a batch that is not appended yet. The leader's reconcilers get their commands from the
+methods with that name.
+"""
 
 import math
 from collections.abc import Callable
@@ -68,6 +81,7 @@ class PartitionMachine:
         self.selections = Selections()
         self._start = WHOLE_LOG
         self._staged: ClientStateCommand | None = None
+        """A checkpoint that takes effect only together with the records of the next batch."""
         self._appended_client_state: ClientState | None = None
 
     @property
@@ -105,6 +119,7 @@ class PartitionMachine:
         if self.selections.readers:
             self.selections.applied(batch)
         if self._staged is not None:
+            # Any other batch means that the checkpoint's records were lost with their leader.
             if header.kind in (Kind.RECORDS, Kind.GAP):
                 self.client_state = self._staged.applied_to(self.client_state)
             self._staged = None
@@ -138,8 +153,9 @@ class PartitionMachine:
     def _draft(
         self, offset: int, free_index: int, compaction: CompactionState, catalog: Catalog | None
     ) -> Draft:
-        start = self._start
-        offset, free_index = max(offset, start.offset), max(free_index, start.free_index)
+        """Make the command. It repeats the whole state, because it may remove earlier commands."""
+        offset = max(offset, self._start.offset)
+        free_index = max(free_index, self._start.free_index)
         memory = self._producer_memory()
         command = StartCommand(
             Offset(offset),

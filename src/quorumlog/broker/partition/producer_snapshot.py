@@ -61,7 +61,8 @@ def with_batch(
     ``entry`` contains the previous batches of the same epoch; it is empty if there are none.
     """
     kept = entry[_PRODUCER.size :][-_KEPT_BYTES:]
-    next_sequence = batch[0] + batch[1]
+    sequence, record_count, _, _ = batch
+    next_sequence = sequence + record_count
     count = len(kept) // _BATCH.size + 1
     head = _PRODUCER.pack(producer_id, next_sequence, epoch, count)
     return head + kept + _BATCH.pack(*batch)

@@ -121,18 +121,20 @@ class ProducerTable:
     def recent_before(self, offset: int, memory: ProducerMemory) -> dict[int, bytes]:
         """The batches to remember when the records before ``offset`` leave the log, as entries by
         producer id. They are all batches of the table from some offset on."""
-        found = {}
+        entries = {}
         for producer_id, entry in self._producers.items():
             recent = recent_batches_before(entry, offset, memory.since_ms)
             if recent:
-                found[producer_id] = recent
-        offsets = [each for entry in found.values() for each in base_offsets_of(entry)]
+                entries[producer_id] = recent
+        offsets = [
+            base_offset for entry in entries.values() for base_offset in base_offsets_of(entry)
+        ]
         if len(offsets) <= memory.max_batches:
-            return found
+            return entries
         first_offset = sorted(offsets)[-memory.max_batches]
         return {
             producer_id: without_batches_before(entry, first_offset)
-            for producer_id, entry in found.items()
+            for producer_id, entry in entries.items()
             if next_offset_of(entry) > first_offset
         }
 
@@ -197,7 +199,7 @@ class ProducerTable:
         return None
 
     def next_sequence(self, producer_id: int, epoch: int) -> int | None:
-        """None: the producer is unknown."""
+        """The sequence with which the producer's next batch must begin; None: it is unknown."""
         if (entry := self._producers.get(producer_id)) is None:
             return None
         known_epoch, next_sequence = epoch_and_next_sequence(entry)
@@ -224,6 +226,8 @@ class ProducerTable:
 
 @fast_dataclass(frozen=True, slots=True)
 class _Pending:
+    """A batch that the leader has appended at ``index``, and has not applied yet."""
+
     epoch: int
     sequence: int
     record_count: int

@@ -1,4 +1,9 @@
-"""Runs the steps of filtered reads outside of the event loop."""
+"""Runs the steps of filtered reads outside of the event loop.
+
+A *filtered read* returns only the records that match a filter, so it may have to decode much of the
+log for a small result. Each *step* covers a limited part, and returns the offset at which the next
+one begins. So one such read neither blocks the node nor keeps the others waiting.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -17,8 +22,11 @@ MAX_QUEUED_S: Final = 2.0
 
 
 class Scans:
-    """One step runs at a time in a node. More would compete for the interpreter, and take the
-    threads that flush."""
+    """The queue of one node for the steps of filtered reads.
+
+    One step runs at a time. More would compete for the interpreter, and take the threads that
+    flush.
+    """
 
     def __init__(self, executor: Executor) -> None:
         self._executor = executor
@@ -38,14 +46,16 @@ class Scans:
         def scan() -> tuple[list[Batch], int]:
             rest = iterate_batches(data)
             taken = first_batches(rest)
+            # If batches are left over, the next step begins after those that were taken.
             stop = end if next(rest, None) is None else taken[-1].header.next_offset
-            return [found for batch in taken for found in matching(batch, wanted)], stop
+            return [match for batch in taken for match in matching(batch, wanted)], stop
 
         return await self._run(start, scan) if data else (b"", end)
 
     async def _run(
         self, start: int, scan: Callable[[], tuple[list[Batch], int]]
     ) -> tuple[bytes, int]:
+        """Run ``scan`` in its turn. Without a turn in time, return no batches and ``start``."""
         try:
             async with asyncio.timeout(MAX_QUEUED_S):
                 await self._turn.acquire()

@@ -1,4 +1,10 @@
-"""Tells the readers of a replica of the committed batches that they select, and of no others."""
+"""Tells the readers of a replica of the committed batches that they select, and of no others.
+
+A reader that waits for some keys *selects* the batches that contain them. Thousands of such readers
+can wait at the end of one partition. If each batch woke them all, every append would pay for every
+reader. So the state machine looks up the keys of each batch in one index of all *selectors*, and
+tells only their readers.
+"""
 
 from typing import Protocol
 
@@ -8,7 +14,10 @@ from quorumlog.log.key_index.selectors import SelectorIndex
 
 
 class SelectingReader(Protocol):
-    """Its methods are called while a batch is applied, so they only take a note."""
+    """A reader that waits for the batches with certain keys.
+
+    Its methods are called while a batch is applied, so they only take a note.
+    """
 
     def note(self, header: BatchHeader) -> None:
         """This is the next batch that the reader selects."""
@@ -20,7 +29,7 @@ class SelectingReader(Protocol):
 
 
 class Selections:
-    """Belongs to the state machine of a partition. A batch costs the same with any number of
+    """The selecting readers of one replica. A batch costs the same with any number of
     readers that do not select it.
 
     Attributes:
@@ -33,10 +42,12 @@ class Selections:
         self.selectors: SelectorIndex[SelectingReader] = SelectorIndex()
 
     def join(self, reader: SelectingReader, high_watermark: int) -> None:
+        """Add a reader. All batches before ``high_watermark`` are applied."""
         self.offset = high_watermark
         self.readers[reader] = None
 
     def applied(self, batch: Batch) -> None:
+        """Tell the readers that select ``batch``. The state machine calls this for each batch."""
         try:
             readers = self.selectors.owners_in(batch)
         except QuorumlogError:

@@ -52,7 +52,11 @@ _HEAD: Final = struct.Struct("<4sQQQ")
 
 @dataclass(frozen=True, slots=True)
 class PartitionState:
-    """``producers`` is a producer table as bytes. ``staged`` waits for the next batch."""
+    """The contents of a partition's snapshot.
+
+    ``producers`` is a producer table as bytes. ``staged`` is a command that waits for the next
+    batch.
+    """
 
     start: LogStart
     forgotten_through: int
@@ -63,6 +67,7 @@ class PartitionState:
     catalog: Catalog | None = None
 
     def encode(self) -> bytes:
+        """In the oldest version that can hold the state, so that earlier releases can read it."""
         magic, parts = _MAGIC, b""
         if self.compaction != NOT_COMPACTED or self.staged is not None or self.catalog:
             staged = b"" if self.staged is None else self.staged.encode()
@@ -88,10 +93,14 @@ class PartitionState:
             )
         magic, start_offset, free_index, forgotten_through = _HEAD.unpack_from(encoded)
         start = LogStart(Offset(start_offset), Index(free_index))
-        rest, client_state, compaction, staged = encoded[_HEAD.size :], EMPTY, NOT_COMPACTED, None
+        rest = encoded[_HEAD.size :]
+        client_state = EMPTY
+        compaction = NOT_COMPACTED
+        staged = None
         if magic != _MAGIC:
             part, rest = split_sized(rest)
             client_state = ClientState.decode(part)
+        # The magics differ only in their last byte, so this compares the versions.
         if magic >= _WITH_COMPACTION:
             compaction = CompactionState.decode(rest)
             part, rest = split_sized(rest[COMPACTION_STATE_BYTES:])

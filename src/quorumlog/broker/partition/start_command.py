@@ -62,7 +62,10 @@ _BODY: Final = struct.Struct("<4sQQQ")
 
 @dataclass(frozen=True, slots=True)
 class StartCommand:
-    """The fields are those of the table above. ``producers`` has entries by producer id."""
+    """The decoded command, with the fields of the table above.
+
+    ``producers`` has entries by producer id.
+    """
 
     start_offset: Offset
     free_index: Index
@@ -115,7 +118,10 @@ class StartCommand:
                 f"{len(body)} bytes"
             )
         _, start_offset, free_index, forgotten_through = _BODY.unpack_from(body)
-        rest, compaction, catalog = body[_BODY.size :], NOT_COMPACTED, None
+        rest = body[_BODY.size :]
+        compaction = NOT_COMPACTED
+        catalog = None
+        # The magics differ only in their last byte, so this compares the versions.
         if magic >= _WITH_COMPACTION:
             compaction, rest = CompactionState.decode(rest), rest[COMPACTION_STATE_BYTES:]
         if magic >= _WITH_CATALOG:
@@ -154,6 +160,7 @@ def _decompressed_table(compressed: bytes) -> bytes:
 
 
 def sized(part: bytes) -> bytes:
+    """``part`` after its length in 4 bytes."""
     return _LENGTH.pack(len(part)) + part
 
 

@@ -1,4 +1,11 @@
-"""The replica of a partition as the log of a table."""
+"""The replica of a partition as the log of a table.
+
+The code in ``tables/`` works on the interface ``TableLog``, which describes the members below. This
+is its implementation on a node, and ``coordination/embedded_log.py`` is the one without.
+
+Before a table is deleted, it is *sealed*, so that no transaction commits between the last check and
+the deletion. The seal is a checkpoint with a reserved name, so every later leader knows it.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -15,7 +22,7 @@ from quorumlog.types import Offset, RaftGroupId
 
 
 class PartitionTableLog:
-    """Implements :class:`~quorumlog.tables.ports.TableLog`."""
+    """The :class:`~quorumlog.tables.ports.TableLog` on a replica of a partition."""
 
     def __init__(
         self,
@@ -57,6 +64,7 @@ class PartitionTableLog:
         try:
             return committed_batches(self.replica.log, offset, max_bytes, self.end)
         except Corrupt as error:
+            # If the replica is going to be repaired, the client should ask another node.
             if not self._report_damage(self.replica.group, error):
                 raise
             raise NotLeader("this node's replica of the table is damaged") from error

@@ -1,4 +1,8 @@
-"""Counts the records that clients write to a partition and read from it."""
+"""Counts the records that clients write to a partition and read from it.
+
+The counters only grow. The metrics and the rates of the console each take the difference to their
+own last reading, so they do not disturb each other.
+"""
 
 from dataclasses import field
 from operator import sub
@@ -11,13 +15,14 @@ Counts = tuple[int, ...]
 
 @dataclass(slots=True)
 class Traffic:
-    """It belongs to one node, and is no part of the replicated state."""
+    """The counters of one partition on one node. They are no part of the replicated state."""
 
     appended_records: int = 0
     appended_bytes: int = 0
     fetched_records: int = 0
     fetched_bytes: int = 0
     _taken: dict[str, Counts] = field(default_factory=dict)
+    """The counts at the last :meth:`take` of each reader."""
 
     def count_append(self, records: int, size_bytes: int) -> None:
         self.appended_records += records
@@ -30,7 +35,8 @@ class Traffic:
     def take(self, reader: str) -> Counts | None:
         """What was counted since the last call with this ``reader``; None: nothing."""
         now = self.appended_records, self.appended_bytes, self.fetched_records, self.fetched_bytes
-        if now == (before := self._taken.get(reader, (0, 0, 0, 0))):
+        before = self._taken.get(reader, (0, 0, 0, 0))
+        if now == before:
             return None
         self._taken[reader] = now
         return tuple(map(sub, now, before))
@@ -38,5 +44,6 @@ class Traffic:
     def take_from(self, other: "Traffic") -> None:
         """Add what ``other`` has counted since the metrics last took its counts."""
         if counts := other.take("metrics"):
-            self.count_append(*counts[:2])
-            self.count_fetch(*counts[2:])
+            appended_records, appended_bytes, fetched_records, fetched_bytes = counts
+            self.count_append(appended_records, appended_bytes)
+            self.count_fetch(fetched_records, fetched_bytes)

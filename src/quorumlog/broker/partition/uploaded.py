@@ -1,4 +1,14 @@
-"""The records of a replica that are only in the bucket, and where the partition really starts."""
+"""The records of a replica that are only in the bucket, and where the partition really starts.
+
+A topic with object storage moves its old records to a bucket. The partition's *catalog*, a part of
+its replicated state, lists their objects::
+
+    deleted | only in the bucket   | in the local log |
+            ^ catalog.start_offset ^ log.start_offset ^ log.end_offset
+
+Fetches and the key index come here for the offsets before the local log. ``catalog.recent`` are the
+newest objects, which are known without a request to the bucket.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -27,6 +37,7 @@ _WAIT_S: Final = 2.5
 """Below the time after which a relay or a client gives a silent node up. The download
 continues."""
 
+# The limits of `batches_at`: its duration, its rounds, and the concurrent reads of one round.
 _PAGE_S: Final = 1.0
 _PAGE_ROUNDS: Final = 8
 _PAGE_READS: Final = 16
@@ -49,14 +60,15 @@ def timestamp_of(replica: Replica, offset: int) -> int:
     """The time of the record at ``offset``, or a later one if it is in the bucket. Makes no request
     to it. Raises as ``Log.timestamp_of``."""
     catalog = catalog_of(replica)
-    for each in catalog.recent if catalog and offset < replica.log.start_offset else ():
-        if offset < each.next_offset:
-            return each.last_timestamp_ms
+    if catalog and offset < replica.log.start_offset:
+        for extent in catalog.recent:
+            if offset < extent.next_offset:
+                return extent.last_timestamp_ms
     return replica.log.timestamp_of(offset)
 
 
 class UploadedRecords:
-    """Implements ``OlderRecords`` of a key index.
+    """The reader of one replica's records in the bucket, and the ``OlderRecords`` of its index.
 
     Reads raise:
         OffsetOutOfRange: the records are deleted.
@@ -78,6 +90,7 @@ class UploadedRecords:
 
     @property
     def start_offset(self) -> Offset:
+        """The first offset that is not known to be deleted."""
         start = start_of(self._replica)
         if start == 0:
             return start
@@ -85,10 +98,12 @@ class UploadedRecords:
 
     @property
     def needs_deletions(self) -> bool:
+        """Whether records are erased from the bucket, for which the index must note deletions."""
         catalog = catalog_of(self._replica)
         return catalog is not None and catalog.erasure != NOT_ERASED
 
     def may_have(self, index: int) -> bool:
+        """Whether the batch with ``index`` may be in the bucket."""
         if not self.is_known:
             return True
         catalog = catalog_of(self._replica)
@@ -99,57 +114,66 @@ class UploadedRecords:
     ) -> tuple[bytes, int]:
         """Batches and the next offset. With ``wanted``, they still have to be filtered."""
         if wanted is None:
-            return await self._read(offset, lambda it: self._reader.fetch(it, offset, max_bytes))
+            return await self._read(
+                offset, lambda catalog: self._reader.fetch(catalog, offset, max_bytes)
+            )
         return await self._read(
-            offset, lambda it: self._reader.candidates(it, offset, wanted, max_bytes)
+            offset, lambda catalog: self._reader.candidates(catalog, offset, wanted, max_bytes)
         )
 
     async def batch_at(self, offset: int) -> Batch:
-        return await self._read(offset, lambda it: self._reader.batch_at(it, offset))
+        return await self._read(offset, lambda catalog: self._reader.batch_at(catalog, offset))
 
     async def batches_at(self, offsets: Sequence[int]) -> dict[int, Batch]:
         """The batches of the first ``offsets``, at least of one, up to the size of a page and
         about a second. They may be spread over as many objects."""
-        found: dict[int, Batch] = {}
+        by_offset: dict[int, Batch] = {}
         end_s = asyncio.get_running_loop().time() + _PAGE_S
-        count, size_bytes = 1, 0
+        size_bytes = 0
+        # The first round reads one batch. The sizes that were seen decide how many more fit.
+        count = 1
         for _ in range(_PAGE_ROUNDS):
-            missing = [each for each in offsets if each not in found][:count]
+            missing = [offset for offset in offsets if offset not in by_offset][:count]
             async with together() as reads:
-                tasks = [reads.create_task(self.batch_at(each)) for each in missing]
+                tasks = [reads.create_task(self.batch_at(offset)) for offset in missing]
             batches = {task.result().header.base_offset: task.result() for task in tasks}.values()
             for batch in batches:
                 size_bytes += batch.size_bytes
                 first, end = batch.header.base_offset, batch.header.next_offset
-                found.update((each, batch) for each in offsets if first <= each < end)
-            largest_bytes = max(each.size_bytes for each in batches)
+                by_offset.update((offset, batch) for offset in offsets if first <= offset < end)
+            largest_bytes = max(batch.size_bytes for batch in batches)
             count = min(_PAGE_READS, (PAGE_BYTES - size_bytes) // largest_bytes)
             if (
                 count < 1
-                or len(found) == len(offsets)
+                or len(by_offset) == len(offsets)
                 or asyncio.get_running_loop().time() >= end_s
             ):
                 break
-        return found
+        return by_offset
 
     async def batches_from(self, index: int) -> Iterator[Batch]:
-        return await self._read(None, lambda it: self._reader.batches_from(it, index))
+        return await self._read(None, lambda catalog: self._reader.batches_from(catalog, index))
 
     async def offset_for_time(self, timestamp_ms: int, end_offset: int) -> int:
         """As ``Log.offset_for_time``, for the whole partition."""
         while (catalog := catalog_of(self._replica)) is not None and catalog.has_records:
             if timestamp_ms > catalog.recent[-1].last_timestamp_ms:
                 break
-            found = await self._read(
-                None, lambda it: self._reader.offset_for_time(it, timestamp_ms)
+            offset = await self._read(
+                None, lambda current: self._reader.offset_for_time(current, timestamp_ms)
             )
-            if found is not None:
-                return max(found, self.start_offset)
+            if offset is not None:
+                return max(offset, self.start_offset)
+            # If more records were uploaded meanwhile, the local log no longer has them: look again.
             if catalog_of(self._replica) == catalog:
                 break
         return self._replica.log.offset_for_time(timestamp_ms, end_offset)
 
     async def _read(self, offset: int | None, read: Callable[[Catalog], Awaitable[T]]) -> T:
+        """Call ``read`` with the present catalog, and again if that was outdated meanwhile.
+
+        ``offset`` is the record that is needed, or None if the read is not for one offset.
+        """
         replica = self._replica
         while True:
             catalog, start = catalog_of(replica), start_of(replica)
@@ -170,7 +194,11 @@ class UploadedRecords:
                 raise
 
     async def _check_is_removed(self, catalog: Catalog, error: FileNotFoundError) -> None:
-        """Return if a command after ``catalog`` may have removed the missing object."""
+        """Return if a command after ``catalog`` may have removed the missing object.
+
+        Otherwise the object is lost, and this raises. Only a leader that has applied all committed
+        commands can tell the two cases apart.
+        """
         if not self._replica.serving:
             raise NotLeader(str(error)) from error
         await self._replica.read_barrier()
