@@ -1,7 +1,18 @@
-"""Parses the addresses of ``connect``. Those in SQLite's spelling mean the same, or are refused.
+"""Parses the address that a program passes to ``connect``, or an operator to a command.
 
-Decision 0077 has the reasons. Errors quote no value of an unknown option, because it may be a
-secret.
+An address names one of three places::
+
+    HOST:PORT,HOST:PORT   quorumlog://HOST:PORT      a cluster: the list of its servers
+    file:data/?mode=ro    a pathlib.Path             a directory: DirectoryAddress
+    memory:               memory:NAME                memory: MemoryAddress
+
+Programmers who come from SQLite write its addresses, such as ``:memory:`` and
+``file:data?mode=ro``. Each of these either means here what it means there, or is refused with the
+spelling that works. None is taken for a directory with a strange name (decision 0077).
+
+The *options* ``mode`` and ``exclusive`` can be in the address or be arguments of ``connect``. Both
+kinds are merged into one dict of texts, in which ``exclusive`` is "1" or "0". Errors quote no value
+of an unknown option, because it may be a secret.
 """
 
 import os
@@ -25,6 +36,7 @@ _OPTIONS: Final = {
     # It matters only in memory. All clients of a directory see the same data.
     "cache": ("shared", "private"),
 }
+"""The options after ``file:DIRECTORY?``, each with the values that it may have."""
 _INSTEAD_OF_OPTION: Final = {
     "immutable": "write mode=ro, which needs no write permission",
     "nolock": "remove it. mode=ro takes no lock",
@@ -35,7 +47,8 @@ _INSTEAD_OF_OPTION: Final = {
 
 
 class MemoryAddress(NamedTuple):
-    """Data in memory. Clients of one process share it by its ``name``, unless that is empty."""
+    """The address of data in memory. Clients of one process share the data by its ``name``. With an
+    empty name, the data belongs to one client."""
 
     name: str = ""
 
@@ -77,6 +90,7 @@ def parse_address(
 
 
 def _default_address() -> str:
+    """Return ``QUORUMLOG_SERVER``, or the default server if that variable names none."""
     address = os.environ.get("QUORUMLOG_SERVER", "")
     if address.replace(",", "").strip():
         return address
@@ -86,6 +100,7 @@ def _default_address() -> str:
 
 
 def _options_in_arguments(mode: Mode | None, exclusive: bool | None) -> dict[str, str]:
+    """Check the arguments of ``connect``, and return them in the form that options have."""
     options: dict[str, str] = {}
     if mode is not None:
         if mode not in _MODES:
@@ -99,12 +114,15 @@ def _options_in_arguments(mode: Mode | None, exclusive: bool | None) -> dict[str
 
 
 def _servers(listed: str, address: str) -> list[str]:
+    """Return the servers in ``listed``, which has commas between them. Errors quote ``address``,
+    the whole text that the program has passed."""
     from quorumlog.client.routing.nodes import server_address
 
     if "@" in listed or "?" in listed:
         raise InvalidArgument("an address must have no user or options: pass them as arguments")
-    servers = [each for each in listed.split(",") if each.strip()]
-    if ":" not in listed and ("/" in listed or listed.endswith(_SQLITE_SUFFIXES)):
+    servers = [server for server in listed.split(",") if server.strip()]
+    looks_like_path = "/" in listed or listed.endswith(_SQLITE_SUFFIXES)
+    if looks_like_path and ":" not in listed:
         raise InvalidArgument(
             f"an address must be {_FORMS}, not {address!r}: for a directory, write file:{listed}"
         )
@@ -128,7 +146,12 @@ def _memory(name: str, options: dict[str, str]) -> MemoryAddress:
 
 
 def _refuse_options(options: dict[str, str], place: str, harmless_modes: tuple[str, ...]) -> None:
-    """A program relies on these options, so they must not be ignored."""
+    """Raise InvalidArgument for options that only a directory has. ``place`` names what the address
+    leads to instead.
+
+    The options are not ignored, because a program relies on them: with ``mode=ro``, it expects that
+    nothing is written.
+    """
     mode = options.get("mode", "rwc")
     if mode not in harmless_modes:
         raise InvalidArgument(f"mode={mode} needs file:DIRECTORY: remove it for {place}")
@@ -151,7 +174,9 @@ def _file(rest: str, arguments: dict[str, str]) -> DirectoryAddress | MemoryAddr
     options = _merged(_options_in_query(query), arguments)
     path = _path_in(location)
     if path == _SQLITE_MEMORY or options.get("mode") == "memory":
-        return _memory(path if options.get("cache") == "shared" else "", options)
+        # As in SQLite, clients share data in memory by its name only with cache=shared.
+        is_shared = options.get("cache") == "shared"
+        return _memory(path if is_shared else "", options)
     if not path:
         raise InvalidArgument(
             "the text after file: must be the path of a directory: write file:data/, or memory: "
@@ -163,11 +188,16 @@ def _file(rest: str, arguments: dict[str, str]) -> DirectoryAddress | MemoryAddr
 
 
 def _has_data(path: str) -> bool:
+    """Return whether a node has stored data in the directory ``path``."""
     return os.path.exists(f"{os.path.expanduser(path)}/{IDENTITY_NAME}")
 
 
 def _path_in(location: str) -> str:
-    """Only the form of ``Path.as_uri`` has escapes. Any other path is taken as it is."""
+    """Return the path in ``location``, the text between ``file:`` and the options.
+
+    Only the form of ``Path.as_uri``, which begins with ``//``, has escapes such as ``%20``. Any
+    other path is taken as it is, because programs write ``f"file:{path}"``.
+    """
     if not location.startswith("//"):
         return location
     host, slash, path = location[2:].partition("/")
@@ -189,7 +219,11 @@ def _unescaped(text: str) -> str:
 
 
 def _refuse_escapes(path: str) -> None:
-    """SQLite reads ``my%20data`` as ``my data``. If the data is there, do not begin beside it."""
+    """Raise InvalidArgument if only the unescaped form of ``path`` has data.
+
+    SQLite reads ``my%20data`` as ``my data``. A program that relies on that would get a new, empty
+    directory beside its data.
+    """
     meant = _unescaped(path)
     if meant != path and _has_data(meant) and not _has_data(path):
         raise InvalidArgument(
@@ -199,6 +233,7 @@ def _refuse_escapes(path: str) -> None:
 
 
 def _options_in_query(query: str) -> dict[str, str]:
+    """Parse the text after the ``?`` of an address, such as ``mode=ro&exclusive=1``."""
     options: dict[str, str] = {}
     for pair in filter(None, query.split("&")):
         name, _, value = pair.partition("=")
@@ -215,6 +250,7 @@ def _options_in_query(query: str) -> dict[str, str]:
 
 
 def _merged(first: dict[str, str], second: dict[str, str]) -> dict[str, str]:
+    """Return the options of both. Raises InvalidArgument if they contradict each other."""
     for name, value in second.items():
         if first.get(name, value) != value:
             raise InvalidArgument(
@@ -233,7 +269,11 @@ def _refusal_of_option(name: str) -> InvalidArgument:
 
 
 def _refusal_of_sqlite_url(rest: str) -> InvalidArgument:
-    """In the URLs of SQLAlchemy and of dj-database-url, the path follows the third slash."""
+    """Return the error for an address such as ``sqlite:///app.db``, with the address to use
+    instead.
+
+    In these URLs of SQLAlchemy and of dj-database-url, the path follows the third slash.
+    """
     path = re.sub(r"^(//[^/]*/?)?(file:)?", "", rest.partition("?")[0])
     is_in_memory = path in ("", _SQLITE_MEMORY) or _SQLITE_MEMORY in rest or "mode=memory" in rest
     instead = "memory:" if is_in_memory else f"{SCHEME}{os.path.splitext(path)[0]}/"

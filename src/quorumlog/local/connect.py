@@ -1,4 +1,11 @@
-"""One address for memory, a directory or a cluster."""
+"""``connect`` and ``connect_async``: one address for memory, a directory or a cluster.
+
+All three get the same client. Only its *place* differs, which says where its calls go: the servers
+of a cluster, or a connector that leads to a node without a network.
+
+A short program spends most of its time on imports. So this module imports only what the address
+needs, and does so inside its functions.
+"""
 
 import gc
 from collections.abc import Iterator
@@ -56,8 +63,8 @@ def connect(
     # Only now, because the node of a directory starts during these imports.
     from quorumlog.client.blocking.client import Client
 
-    servers, more = client_arguments(place, tls, token, request_timeout_s, connect_timeout_s)
-    return Client(*servers, metrics=metrics, **more)
+    servers, settings = client_arguments(place, tls, token, request_timeout_s, connect_timeout_s)
+    return Client(*servers, metrics=metrics, **settings)
 
 
 def connect_async(
@@ -75,8 +82,8 @@ def connect_async(
     place = place_at(parse_address(address, mode=mode, exclusive=exclusive))
     from quorumlog.client.client import AsyncClient
 
-    servers, more = client_arguments(place, tls, token, request_timeout_s, connect_timeout_s)
-    return AsyncClient(*servers, metrics=metrics, **more)
+    servers, settings = client_arguments(place, tls, token, request_timeout_s, connect_timeout_s)
+    return AsyncClient(*servers, metrics=metrics, **settings)
 
 
 def client_arguments(
@@ -90,12 +97,14 @@ def client_arguments(
     limits = {"request_timeout_s": request_timeout_s, "connect_timeout_s": connect_timeout_s}
     if isinstance(place, list):
         return place, {**limits, "tls": tls, "token": token}
-    # The shorter limit is for wrong addresses. Here, a node that is silent is opening its logs.
+    # The shorter limit for connecting is meant to reveal a wrong address. A node without a network
+    # cannot have one: if it is silent, it is opening its logs, which may take as long as a request.
     return [], {**limits, "connector": place, "connect_timeout_s": request_timeout_s}
 
 
 def one_address(*addresses: PathArgument | None) -> Address:
-    """Parse what a command was given. Only the servers of a cluster can be several."""
+    """Parse the addresses that a command was given, and return them as one. Only the servers of a
+    cluster can be several."""
     servers = []
     for address in map(parse_address, addresses):
         if isinstance(address, list):
@@ -121,6 +130,7 @@ def place_at(address: Address) -> "list[str] | Connector":
         require_posix("a directory after file:")
         from quorumlog.client.directory.early_start import early_start
 
+        # Another process imports the node, while this one imports the client.
         with early_start(address):
             import_module("quorumlog.client.client")
             from quorumlog.client.directory.connector import directory_connector
@@ -129,6 +139,8 @@ def place_at(address: Address) -> "list[str] | Connector":
 
 
 def _with_backup(connector: "LocalConnector") -> "LocalConnector":
+    """Let ``client.backup`` work. The function is passed in, because the client must not import the
+    code of a node."""
     connector.back_up = _back_up
     return connector
 
@@ -142,7 +154,8 @@ async def _back_up(client: "AsyncClient", path: PathArgument, keys: PathArgument
 
 @contextmanager
 def _without_collections() -> Iterator[None]:
-    """The import of the node leaves no garbage, and would start hundreds of collections."""
+    """Turn the garbage collector off within the block. The import of the node leaves no garbage,
+    and would start hundreds of collections."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:

@@ -1,4 +1,21 @@
-"""Serves a directory to the processes that use it, and returns when the last one has left."""
+"""Serves a ``file:`` directory to the programs that share it, until the last one has left.
+
+``process.py`` calls :func:`serve` in a process of its own. That runs a ``LocalNode`` in one of two
+ways:
+
+- The *writers' node* has the lock. All clients connect to it, through two Unix sockets in the
+  directory: one for those that may write, and one for those that may only read.
+- A *reader's node* is started by a client that may not write, if no node runs. It serves only that
+  client, changes no file, and ends as soon as a writer opens the directory.
+
+A process inherits its limits, user and packages, its *surroundings*, from the program that starts
+it. So the writers' node makes way if its clients would start a better one. That is a *hand-over*
+(decision 0043).
+
+A client whose connection ends connects again, starts a node if there is none, and repeats its
+calls. The logs are safe after any crash. So wherever it would be wrong to continue, even to close
+the logs, this module simply ends the process with ``os._exit``.
+"""
 
 import asyncio
 import faulthandler
@@ -13,7 +30,6 @@ import stat
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, closing, suppress
-from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -25,9 +41,10 @@ from quorumlog.local.files.file_systems import without_sockets
 from quorumlog.local.files.own_files import InheritingDisk
 from quorumlog.local.files.watch import DirectoryWatch
 from quorumlog.local.node.lone_node import LocalNode
+from quorumlog.local.node.settings import config_of, for_reading
 from quorumlog.local.sessions import Session
 from quorumlog.net import local_calls as calls
-from quorumlog.node.config import NodeConfig, load_config
+from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import Executors, Resources, new_threads, tune_garbage_collector
 from quorumlog.node.storage import LOCK_NAME
 from quorumlog.ports import Disk
@@ -46,26 +63,25 @@ from quorumlog.runtime.loop_thread import new_event_loop
 from quorumlog.runtime.system import SystemClock, SystemDisk, SystemFile, descriptor_limit
 
 _CHECK_S: Final = 0.1
+"""The interval at which a node checks that its directory and its sockets are still in place."""
 _RETURN_S: Final = 2.0
+"""How long a node that replaces a killed one waits for a client to connect again."""
 _MAX_LOG_BYTES: Final = 8 * 1024 * 1024
+"""The file of messages is emptied when it exceeds this size."""
 _BACKLOG: Final = 1024
 _FINISH_CALLS_S: Final = 0.5
 """How long the calls that are running may take before a hand-over. Clients repeat the others."""
 _FINISH_POLL_S: Final = 0.002
 
 
-def config_of(path: str) -> NodeConfig:
-    settings = f"{path}/{shared.SETTINGS_NAME}"
-    return load_config({"data_dir": path}, {}, settings if os.path.exists(settings) else None)
-
-
 def serve(path: str, first: socket.socket | None, files: Stamp, *, writes: bool) -> None:
-    """``path`` is the working directory of this process, which ends after this call.
+    """Serve the directory ``path``, which is the working directory of this process. The process
+    must end after this call.
 
     Args:
         first: the connection of the client that has started this process. None: it replaces a
             killed one, whose clients connect again.
-        files: those from which this process has imported the node.
+        files: the stamp of the installed packages when this process has imported the node.
         writes: this process has the lock. Otherwise it serves only ``first``, and only until a
             writer arrives.
     """
@@ -87,9 +103,12 @@ def serve(path: str, first: socket.socket | None, files: Stamp, *, writes: bool)
 
 
 async def _serve_all(config: NodeConfig, first: socket.socket | None, files: Stamp) -> None:
-    path, lock = config.data_dir, os.stat(shared.LOCK_NAME)
+    """Run the writers' node."""
+    path = config.data_dir
+    lock = os.stat(shared.LOCK_NAME)
 
     def check_directory() -> None:
+        """Limit the file of messages, and end the process unless ``path`` still has its lock."""
         with suppress(OSError):
             if os.fstat(sys.stderr.fileno()).st_size > _MAX_LOG_BYTES:
                 os.ftruncate(sys.stderr.fileno(), 0)
@@ -107,29 +126,40 @@ async def _serve_all(config: NodeConfig, first: socket.socket | None, files: Sta
     await _start(node, first)
     faulthandler.enable()  # from now on, a crash is reported in the messages
     clients.watch = DirectoryWatch(path, disk)
-    loop = asyncio.get_running_loop()
     with ExitStack() as listening:
-        # Connecting needs write permission for the socket, so the kernel checks each user.
-        data = os.stat(shared.IDENTITY_NAME)
-        # The files of encrypted logs show nothing to a user without the keys.
-        readers = 0 if config.keys else (data.st_mode & 0o444) >> 1
-        for name, mode, may_write in (
-            (shared.WRITERS_SOCKET, data.st_mode & 0o222, True),
-            (shared.READERS_SOCKET, readers, False),
-        ):
-            listener = _listen(path, name, mode, data.st_gid)
-            listening.callback(_remove, name)
-            accept = partial(clients.new_session, may_write=may_write)
-            server = await loop.create_unix_server(accept, sock=listener, backlog=_BACKLOG)
-            listening.enter_context(closing(server))
-            clients.sockets.append(name)
+        await _open_sockets(config, clients, listening)
         await clients.serve(first, may_write=True)
     clients.check_directory()
     await node.close()
     # The last client waits for the end of its connection, and may then remove the directory.
 
 
+async def _open_sockets(config: NodeConfig, clients: "_Clients", listening: ExitStack) -> None:
+    """Accept writers and readers on a socket each, until ``listening`` is closed.
+
+    Connecting needs write permission for a socket, so the kernel checks each user. The writers'
+    socket gets the write permissions of the data. The readers' socket gets the read permissions of
+    the data as its write permissions.
+    """
+    loop = asyncio.get_running_loop()
+    data = os.stat(shared.IDENTITY_NAME)
+    writers_mode = data.st_mode & 0o222
+    # The files of encrypted logs show nothing to a user without the keys, so neither does the node.
+    readers_mode = 0 if config.keys else (data.st_mode & 0o444) >> 1
+    for may_write in (True, False):
+        name = shared.socket_name(writes=may_write)
+        mode = writers_mode if may_write else readers_mode
+        listener = _listen(config.data_dir, name, mode, data.st_gid)
+        listening.callback(_remove, name)
+        accept = partial(clients.new_session, may_write=may_write)
+        server = await loop.create_unix_server(accept, sock=listener, backlog=_BACKLOG)
+        listening.enter_context(closing(server))
+        clients.sockets.append(name)
+
+
 async def _serve_reader(config: NodeConfig, first: socket.socket | None) -> None:
+    """Run a reader's node. It has no lock, so before each response it checks that no writer has
+    opened the directory, and changed what it has read."""
     from quorumlog.local.files.unchanged import UnchangedDirectory
 
     with closing(UnchangedDirectory(config.data_dir)) as directory:
@@ -139,7 +169,7 @@ async def _serve_reader(config: NodeConfig, first: socket.socket | None) -> None
                 directory.close()
                 os._exit(0)  # the client connects again
 
-        config = replace(config, disk_reserve_bytes=0, scrub_bytes_s=0, audit_log="")
+        config = for_reading(config)
         try:
             node = LocalNode(config, _new_resources(directory.disk(), directory), is_read_only=True)
             clients = _Clients(node, check_directory, before_sending=check_directory)
@@ -166,20 +196,26 @@ async def _start(node: LocalNode, first: socket.socket | None) -> None:
 
 
 def _terms_of(config: NodeConfig, files: Stamp) -> Terms:
+    """Return what a client needs in order to decide whether it would start a better node: the
+    surroundings of this one, and the modules and files that the settings require."""
     modules = ["cryptography"] if config.keys else []
     if config.object_storage:
         from quorumlog.net.buckets.locations import is_cloud
 
-        modules += [CLOUD_LIBRARY] if is_cloud(config.object_storage) else []
+        if is_cloud(config.object_storage):
+            modules.append(CLOUD_LIBRARY)
+    # If the installed packages have changed, any client would start a better node.
     surroundings = WORST
     # A program of release 0.3 that runs on after an upgrade sets no such variable.
     if stamp_of_files() == files and shared.SURROUNDINGS_VARIABLE in os.environ:
         surroundings = Surroundings.decode(os.environ[shared.SURROUNDINGS_VARIABLE])
-    return Terms(surroundings, tuple(modules), (config.keys,) if config.keys else ())
+    key_files = (config.keys,) if config.keys else ()
+    return Terms(surroundings, tuple(modules), key_files)
 
 
 class _ImportGuard:
-    """Keeps the node from importing a module after its installation was changed or removed.
+    """An entry of ``sys.meta_path`` that finds nothing, and is thus asked before each import. It
+    keeps the node from importing a module after its installation was changed or removed.
 
     The module would be missing, or belong to another release. So the process ends as if it were
     killed, and its clients repeat their calls with a node that they start.
@@ -194,13 +230,14 @@ class _ImportGuard:
             return
         # Without the files, only a client of another installation can start a node.
         if has_own_files() or self._clients.has_other_surroundings():
-            for each in self._clients.sockets:
-                _remove(each)
+            for socket_name in self._clients.sockets:
+                _remove(socket_name)
             os._exit(0)
 
 
 class _CheckedDisk(InheritingDisk):
-    """Calls ``check`` before it creates or opens anything for writing."""
+    """A disk that calls ``check`` before it creates or opens anything for writing. So the node puts
+    no file into another directory that has taken the path of its own."""
 
     def __init__(self, path: str, check: Callable[[], None]) -> None:
         super().__init__(path)
@@ -216,7 +253,8 @@ class _CheckedDisk(InheritingDisk):
 
 
 def _new_resources(disk: Disk, key_stores: KeyStores) -> Resources:
-    executors, capacity = Executors(*new_threads()), PartitionCapacity(descriptor_limit())
+    executors = Executors(*new_threads())
+    capacity = PartitionCapacity(descriptor_limit())
     for executor in executors:
         # If the limits allow no thread, the start fails here, and not in the midst of a write.
         executor.run(lambda: None)
@@ -224,15 +262,20 @@ def _new_resources(disk: Disk, key_stores: KeyStores) -> Resources:
 
 
 def _listen(path: str, name: str, mode: int, group: int) -> socket.socket:
-    """The socket gets its name last, so no client finds it with another mode."""
-    listener, draft = socket.socket(socket.AF_UNIX), f"{name}.new"
+    """Return a listening socket called ``name`` in the working directory, with the file mode
+    ``mode`` and the group of users ``group``. Errors call that directory ``path``.
+
+    The socket gets its name last, so no client finds it with another mode.
+    """
+    listener = socket.socket(socket.AF_UNIX)
+    draft = f"{name}.new"
     try:
         _remove(draft)
         listener.bind(draft)
         try:
             os.chown(draft, -1, group)
         except OSError:
-            mode &= ~stat.S_IRWXG
+            mode &= ~stat.S_IRWXG  # these permissions were meant for the data's group
         os.chmod(draft, mode | stat.S_IWUSR)
         listener.listen(_BACKLOG)
         os.rename(draft, name)
@@ -251,7 +294,13 @@ class _Clients:
 
     Args:
         check: ends the process if the node must not serve the directory any more.
-        terms: None for the node of a reader, which no other client can replace.
+        before_sending: called before anything is sent to a client. It may end the process.
+        terms: returns what writers are told in the greeting, so that they can ask for a hand-over.
+            None for the node of a reader, which no other client can replace.
+
+    Attributes:
+        sockets: the names of the sockets on which the node listens.
+        watch: notices if the directory is moved or overwritten. A reader's node has none.
     """
 
     def __init__(
@@ -270,6 +319,8 @@ class _Clients:
         self._before_sending = before_sending
         self._sessions: set[_Client] = set()
         self._finishing: asyncio.Task[None] | None = None
+        """Does the due work after the last client has left. That client's session stays in
+        ``_sessions`` meanwhile, because the client waits for the end of its connection."""
         self._stop = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -289,10 +340,11 @@ class _Clients:
             self._finishing.cancel()
         if self.is_handing_over:
             await self._finish_calls()
-        for each in list(self._sessions):
-            await each.end_calls()
+        for client in list(self._sessions):
+            await client.end_calls()
 
     def new_session(self, *, may_write: bool) -> asyncio.Protocol:
+        """Return the protocol for a client that has just connected."""
         self.check_directory()
         if self._stop.is_set():
             return asyncio.Protocol()  # without a greeting, the client waits for the next process
@@ -314,7 +366,7 @@ class _Clients:
 
     def has_other_surroundings(self) -> bool:
         """Whether a client would start another node than this one. Any thread may ask."""
-        return any(each.prefers_own_node for each in list(self._sessions))
+        return any(session.prefers_own_node for session in list(self._sessions))
 
     def hand_over(self) -> None:
         """End the node although it has clients. They connect to the next one."""
@@ -322,19 +374,23 @@ class _Clients:
         self._stop.set()
 
     def hand_over_if_unwanted(self) -> None:
-        """The node must not keep the files, limits or user of a program that has gone."""
-        writers = [each for each in self._sessions if each.may_write]
-        if writers and all(each.prefers_own_node for each in writers):
+        """Hand over if all writers would rather start their own node. The node must not keep the
+        files, limits or user of a program that has gone."""
+        writers = [session for session in self._sessions if session.may_write]
+        if writers and all(session.prefers_own_node for session in writers):
             self.hand_over()
 
     async def _finish_calls(self) -> None:
+        """Wait a moment for the calls that are running, so that their clients learn the outcome.
+        Streams are not waited for, because they may never end."""
         deadline_s = self._loop.time() + _FINISH_CALLS_S
         while self._loop.time() < deadline_s:
-            if not any(each.has_unary_calls for each in self._sessions):
+            if not any(session.has_unary_calls for session in self._sessions):
                 return
             await asyncio.sleep(_FINISH_POLL_S)
 
     def left(self, session: Session) -> None:
+        """Note that a client has left. After the last one, do the due work and stop."""
         if self.is_handing_over:
             return  # the end of the connection tells that the directory is free
         if self._sessions == {session}:
@@ -346,7 +402,8 @@ class _Clients:
                 self.hand_over_if_unwanted()
 
     async def _finish(self) -> None:
-        """A client that arrives meanwhile is served, and cancels this."""
+        """Do the due work, and stop. A client that arrives meanwhile is served, and cancels
+        this."""
         self.check_directory()
         await self._node.finish_due_work()
         self._stop.set()
@@ -367,32 +424,35 @@ class _Client(Session):
 
     before_sending: Callable[[], None] | None = None
 
-    def __init__(self, methods: Mapping[str, Method], all_: _Clients, *, may_write: bool) -> None:
-        super().__init__(methods, all_.left, may_write=may_write)
+    def __init__(
+        self, methods: Mapping[str, Method], clients: _Clients, *, may_write: bool
+    ) -> None:
+        super().__init__(methods, clients.left, may_write=may_write)
         self.may_write = may_write
         self.prefers_own_node = False
-        self._all = all_
+        """The client has said that a node started by its program would differ from this one."""
+        self._clients = clients
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         greeting = calls.frame(calls.HELLO, 0, calls.PROTOCOL)
-        if self.may_write and self._all.terms is not None:
-            greeting += calls.frame(calls.TERMS, 0, self._all.terms().encode())
+        if self.may_write and self._clients.terms is not None:
+            greeting += calls.frame(calls.TERMS, 0, self._clients.terms().encode())
         if self.before_sending is not None:
             self.before_sending()
         if self.transport is not None:
             self.transport.write(greeting)
 
     def arrived(self, kind: int, call: int, payload: bytes) -> None:
-        if self._all.is_handing_over and kind in (calls.UNARY, calls.OPEN):
+        if self._clients.is_handing_over and kind in (calls.UNARY, calls.OPEN):
             # Unlike the end of the connection, this tells the client that nothing was done.
             refusal = Unavailable("the directory is being handed over to another process")
             self.send(calls.ERROR, call, calls.encode_error(refusal))
         elif kind == calls.PREFER:
             self.prefers_own_node = True
-            self._all.hand_over_if_unwanted()
+            self._clients.hand_over_if_unwanted()
         elif kind == calls.HAND_OVER and self.may_write:
-            self._all.hand_over()
+            self._clients.hand_over()
         else:
             super().arrived(kind, call, payload)
 

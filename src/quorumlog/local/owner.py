@@ -1,7 +1,16 @@
-"""Lets the process that root has started serve a directory as its owner.
+"""Lets a process that root has started serve a directory as the user who owns the data.
 
-A command under sudo must not leave files that the service cannot write. But the node imports many
-modules only when it needs them, and the owner may be unable to read the Python of root.
+A command under sudo must not leave files that the service cannot write. So ``process.py`` calls
+:func:`become_owner` before it creates any file.
+
+The change of user is simple, but imports must keep working after it. The node imports many modules
+only when it needs them, and the owner may be unable to read the Python of root. There are two
+remedies:
+
+1. If a directory above the packages shuts the owner out, as /root does, the process opens the
+   package directories beforehand, and imports through these descriptors.
+2. If the packages themselves are unreadable, the process imports beforehand everything that the
+   node could ever import.
 """
 
 import os
@@ -24,7 +33,11 @@ _IMPORTED_BY_NAME: Final = (
 
 
 def become_owner(path: str) -> None:
-    """Nothing happens unless this process is root's, and another user owns the data in ``path``."""
+    """Change to the user and group that own the data in ``path``.
+
+    Nothing happens unless this process is root's, and the data is another user's. The process also
+    stays root's if the owner cannot write to the directory.
+    """
     identity = f"{path}/{IDENTITY_NAME}"
     owner = os.stat(identity if os.path.exists(identity) else path)
     if os.geteuid() != 0 or owner.st_uid == 0:
@@ -34,9 +47,10 @@ def become_owner(path: str) -> None:
     with suppress(OSError):  # root of a container may not be able to change its user
         os.setgroups([])
         os.setgid(owner.st_gid)
+        # Only the effective user for now, because that change can be undone.
         os.seteuid(owner.st_uid)
         can_use = os.access(path, os.W_OK, effective_ids=True)
-        can_import = all(os.access(each, os.R_OK, effective_ids=True) for each in packages)
+        can_import = all(os.access(package, os.R_OK, effective_ids=True) for package in packages)
         os.seteuid(0)
         if can_use:
             if not can_import:
@@ -62,6 +76,7 @@ def _hold_import_paths() -> None:
         return path
 
     sys.path[:] = map(through_descriptor, sys.path)
+    # A package that is imported already finds its modules by its own list of paths.
     for module in list(sys.modules.values()):
         paths = getattr(module, "__dict__", {}).get("__path__")
         if isinstance(paths, list):
@@ -73,8 +88,9 @@ def _installed_packages() -> list[str]:
     paths = [f"{sys.modules['quorumlog'].__path__[0]}/errors.py"]
     for directory in sys.path:
         with suppress(OSError):
-            names = os.listdir(directory)
-            paths += [f"{directory}/{it}" for it in names if it.removesuffix(".py").isidentifier()]
+            for name in os.listdir(directory):
+                if name.removesuffix(".py").isidentifier():
+                    paths.append(f"{directory}/{name}")
     return paths
 
 
@@ -85,7 +101,11 @@ def _import_whole_node() -> None:
         with suppress(ImportError):  # another version of Python
             import_module(name)
     searched: set[str] = set()
-    while loaded := {name for name in sys.modules if name.startswith("quorumlog.")} - searched:
+    # Each round may load further modules, whose functions have imports too.
+    while True:
+        loaded = {name for name in sys.modules if name.startswith("quorumlog.")} - searched
+        if not loaded:
+            return
         searched |= loaded
         for name in sorted(loaded):
             loader: Any = sys.modules[name].__loader__
@@ -103,7 +123,8 @@ def _later_imports(code: CodeType) -> Iterator[tuple[str, list[str]]]:
         if not isinstance(inner, CodeType):
             continue
         yield from _later_imports(inner)
-        if dis.opmap["IMPORT_NAME"] not in inner.co_code[::2]:
+        opcodes = inner.co_code[::2]  # an instruction has two bytes: its opcode and its argument
+        if dis.opmap["IMPORT_NAME"] not in opcodes:
             continue  # most functions, which are slow to disassemble
         module = ""
         for instruction in dis.get_instructions(inner):

@@ -1,8 +1,23 @@
-"""The process that serves a directory for as long as it has clients (decision 0043).
+"""The start of the process that serves a ``file:`` directory to the programs that share it.
 
-``client/directory/node_process.py`` starts it with the directory and its mode as arguments, and
-with a connection as its input. It takes the lock before it imports the node, so a process that
-comes second ends quickly.
+A client that finds no such process starts this module (``client/directory/node_process.py``). The
+arguments are the directory and its mode, and the standard input is a connection to that client, the
+*first* one. Errors of the start are sent on that connection. Decision 0043 has the reasons::
+
+    client ── starts ──> starter    takes the lock, forks, and ends, so the client can reap it
+                           └─ keeper    imports the node, and forks it again if it is killed
+                                └─ node     serves until the last client has left (directory.py)
+
+The lock is taken before the node is imported. So if several clients start a process at once, all
+but one end quickly, and their clients connect to the winner.
+
+There are three variants:
+
+- A *reader*, whose client may not write, takes no lock and has no keeper.
+- A *successor* replaces a running node, its predecessor, for a client whose program has better
+  limits or packages.
+- An *early* process is started by ``connect``. It imports the node while the program imports the
+  client, and touches the directory only after the first call.
 """
 
 import faulthandler
@@ -33,17 +48,27 @@ _FIRST_CALL_S: Final = 2.0
 """How long a process that was started early waits for the first call of its program."""
 _POLL_S: Final = 0.002
 _MAX_INHERITED_DESCRIPTOR: Final = 1 << 20
+_STANDARD_DESCRIPTORS: Final = 3
+"""Those of stdin, stdout and stderr."""
 
 
 def main(
     path: str, mode: str, first: socket.socket, predecessor: socket.socket | None, *, is_early: bool
 ) -> None:
-    os.setsid()
+    """Serve the directory ``path``. This returns in each of the processes when its work is done.
+
+    Args:
+        predecessor: a connection to the node that this process is to replace, if any.
+    """
+    os.setsid()  # Ctrl-C and Ctrl-Z in the terminal of one program must not reach this process
     gc.disable()  # imports leave no garbage
-    if is_early and (os.fork() or not _import_and_wait(first)):
-        return
+    if is_early:
+        if os.fork():
+            return  # the program must not have to wait for the end of its child
+        if not _import_and_wait(first):
+            return
     if mode != "rwc" and not os.path.exists(f"{path}/{shared.IDENTITY_NAME}"):
-        return  # it has gone since the client has looked, which reports that
+        return  # the data has gone since the client looked, and the client reports that
     os.chdir(path)
     raise_limits()
     raise_descriptor_limit()
@@ -59,32 +84,49 @@ def main(
 
 
 def _detach_and_serve(path: str, first: socket.socket, *, writes: bool, is_early: bool) -> None:
+    """Leave the starter behind, import the node, and serve the directory."""
     # The program that has started this process must not have to wait for its end.
     if not is_early and os.fork():
         return
     _redirect_output(writes=writes)
     if writes:
-        shared.sign(".")
+        shared.sign(".")  # again, because a signature names one process, and ends with it
     files = stamp_of_files()
 
     from quorumlog.local.directory import serve
 
     gc.freeze()
     if not writes:
-        return serve(path, first, files, writes=False)
-    # Imports take most of a start. So this process keeps them, and replaces a node that is killed.
+        serve(path, first, files, writes=False)
+    elif _fork_nodes(first):
+        shared.sign(".")
+        # A node that replaces a killed one finds the first connection closed.
+        is_first_open = first.fileno() >= 0
+        serve(path, first if is_first_open else None, files, writes=True)
+
+
+def _fork_nodes(first: socket.socket) -> bool:
+    """Act as the keeper: fork a node, and another one whenever that one is killed by a signal.
+
+    Imports take most of a start, so a node that is forked after them is soon ready.
+
+    Returns:
+        True in each child, which is to serve. False in the keeper, when no further node is needed.
+    """
+    # If the program ignores this signal, the exit status of children would be lost.
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    while node := os.fork():
+    while True:
+        node = os.fork()
+        if node == 0:
+            return True
         first.close()
         _, status = os.waitpid(node, 0)
         if not os.WIFSIGNALED(status):
-            return None
+            return False
         print(f"process {node} was ended by signal {os.WTERMSIG(status)}", file=sys.stderr)
         if not os.path.exists(shared.WRITERS_SOCKET):
-            return None  # it was not ready, and the next one might fail in the same way
+            return False  # it was not ready, and the next one might fail in the same way
         os.unlink(shared.WRITERS_SOCKET)
-    shared.sign(".")
-    return serve(path, first if first.fileno() >= 0 else None, files, writes=True)
 
 
 def _import_and_wait(first: socket.socket) -> bool:
@@ -96,6 +138,7 @@ def _import_and_wait(first: socket.socket) -> bool:
         first.settimeout(_FIRST_CALL_S)
         is_called = first.recv(len(shared.GO_ON)) == shared.GO_ON
         first.setblocking(False)
+        # If a package was installed meanwhile, the modules in this process are out of date.
         return is_called and files == stamp_of_files()
     except Exception:
         return False
@@ -108,7 +151,7 @@ def _take_directory(path: str, predecessor: socket.socket | None) -> bool:
     access = access_of(path)
     if access is not None:
         os.umask(0o777 & ~access.directory_mode)
-    deadline_s = 0.0
+    deadline_s = 0.0  # without a predecessor, there is only one attempt
     if predecessor is not None and _relieve(path, predecessor):
         deadline_s = time.monotonic() + _RELEASE_S
     while True:
@@ -143,10 +186,11 @@ def _without_traces_of_a_failure() -> Iterator[None]:
 def _relieve(path: str, predecessor: socket.socket) -> bool:
     """Ask the node at the other end to stop, and wait for that. False: it had ended before."""
     # The other clients are served during these imports, and are not disturbed if they fail.
-    from quorumlog.local.directory import config_of
+    import_module("quorumlog.local.directory")
+    from quorumlog.local.node.settings import config_of
     from quorumlog.net import local_calls as calls
 
-    config_of(path)
+    config_of(path)  # invalid settings, too, must fail while the predecessor still serves
     with predecessor:
         predecessor.settimeout(_HAND_OVER_S)
         try:
@@ -154,14 +198,18 @@ def _relieve(path: str, predecessor: socket.socket) -> bool:
         except ConnectionError:
             return False
         with suppress(ConnectionError, TimeoutError):
+            # The predecessor closes the connection when it has closed its files.
             while predecessor.recv(65_536):
                 pass
     return True
 
 
 def _redirect_output(*, writes: bool) -> None:
-    """Until now, errors have gone to the program that has started this process. A crash is
-    reported there until the node is ready."""
+    """Send the standard error to the directory's file of messages. A reader drops it.
+
+    Until now, it has gone to the program that has started this process. A crash of the interpreter
+    is still reported there, until the node is ready.
+    """
     faulthandler.enable(os.dup(2), all_threads=False)
     os.dup2(1, 2)
     if writes:
@@ -174,7 +222,8 @@ def _redirect_output(*, writes: bool) -> None:
 
 
 def _close_inherited(lowest: int) -> None:
-    """Close descriptors such as the sockets of a web server."""
+    """Close all descriptors from ``lowest`` on. This process may outlast the program that has
+    started it, and must not keep that program's files open, such as the sockets of a web server."""
     try:
         highest = max(map(int, os.listdir("/dev/fd")))
     except (OSError, ValueError):
@@ -183,6 +232,7 @@ def _close_inherited(lowest: int) -> None:
 
 
 def _report(path: str, first: socket.socket, error: Exception) -> None:
+    """Send ``error`` to the first client, whose call then raises it."""
     from quorumlog.net.local_calls import ERROR, encode_error, frame
 
     if not isinstance(error, QuorumlogError):
@@ -195,12 +245,18 @@ def _report(path: str, first: socket.socket, error: Exception) -> None:
 
 
 def _run(path: str, mode: str = "rwc", *options: str) -> None:
-    """A program of release 0.3 that runs on after an upgrade passes no mode."""
+    """Run with the arguments of the command line, and end the process.
+
+    ``mode`` has a default, because a program of release 0.3 that runs on after an upgrade passes
+    none.
+    """
     predecessor = None
     if shared.SUCCESSOR_OPTION in options:
         predecessor = socket.socket(fileno=shared.PREDECESSOR_DESCRIPTOR)
-    _close_inherited(3 if predecessor is None else shared.PREDECESSOR_DESCRIPTOR + 1)
-    # libuv does not close descriptor 0.
+    _close_inherited(
+        _STANDARD_DESCRIPTORS if predecessor is None else shared.PREDECESSOR_DESCRIPTOR + 1
+    )
+    # The connection gets another descriptor, because libuv does not close descriptor 0.
     first = socket.socket(fileno=os.dup(0))
     os.dup2(1, 0)
     exit_code = 1

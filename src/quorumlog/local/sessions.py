@@ -1,4 +1,10 @@
-"""The node's side of a connection of ``net/local_calls.py``."""
+"""Serves the calls of one client of a node without a network.
+
+The client and the node exchange the frames of ``net/local_calls.py``: over a Unix socket for a
+shared directory, and within the process for ``memory:`` and an exclusive directory. Each frame has
+a kind, the number of its call, and a payload. A call is *unary*, with one request and one response,
+or a *stream*, with any number in both directions.
+"""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -23,18 +29,23 @@ from quorumlog.runtime.logger import error_text, get_logger
 _log = get_logger(__name__)
 
 MAX_CALLS: Final = 100_000
-"""That one client has open."""
+"""The greatest number of calls that one client may have open."""
+_MAX_PATH_BYTES: Final = 200
+"""The path of a method is cut to this length, because errors quote it."""
 
 
 class Session(Link):
-    """Runs a task for each call of one client.
+    """The node's side of the connection to one client. It runs a task for each call.
 
     Args:
+        methods: the methods of the node's services, by their paths.
+        may_write: False: calls that change data are refused.
         on_leave: called when the client says that it leaves, and when its connection ends. It has
             to close the connection.
 
     Attributes:
-        watch: that of the node's directory. No request is begun after it has noticed a change.
+        watch: notices if the node's directory is moved or overwritten. No request is begun after
+            that.
     """
 
     def __init__(
@@ -50,7 +61,9 @@ class Session(Link):
         self._may_write = may_write
         self.watch: DirectoryWatch | None = None
         self._tasks: dict[int, asyncio.Task[None]] = {}
+        """The tasks of all open calls, by the number of the call."""
         self._streams: dict[int, Messages] = {}
+        """The messages of those open calls that are streams."""
 
     @property
     def has_unary_calls(self) -> bool:
@@ -60,7 +73,8 @@ class Session(Link):
         self._leave()
 
     def pause_writing(self) -> None:
-        """A client that reads no responses must not be able to ask for more."""
+        """Stop reading requests while the buffer for responses is full. Otherwise a client that
+        reads no responses could fill the memory of the node."""
         if self.transport is not None:
             self.transport.pause_reading()
 
@@ -69,6 +83,7 @@ class Session(Link):
             self.transport.resume_reading()
 
     def arrived(self, kind: int, call: int, payload: bytes) -> None:
+        """Handle one frame from the client."""
         if self.ended.is_set() or self._is_refused(kind, call):
             return
         if kind in (calls.UNARY, calls.OPEN):
@@ -78,8 +93,10 @@ class Session(Link):
                 self._streams[call] = Messages(self, call)
             self._tasks[call] = asyncio.get_running_loop().create_task(self._serve(call, payload))
         elif kind == calls.CANCEL:
-            if (task := self._tasks.get(call)) is not None:
-                task.add_done_callback(lambda _: self._forget(call))  # it may not have begun
+            task = self._tasks.get(call)
+            if task is not None:
+                # A task that is cancelled before it has begun never runs its `finally`.
+                task.add_done_callback(lambda _: self._forget(call))
                 task.cancel()
         elif kind == calls.LEAVE:
             self._leave()
@@ -93,6 +110,8 @@ class Session(Link):
             await asyncio.wait(self._tasks.values())
 
     def _is_refused(self, kind: int, call: int) -> bool:
+        """Refuse a frame with a request if the directory is no longer in its place, and return
+        whether it was refused."""
         if self.watch is None or kind not in (calls.UNARY, calls.OPEN, calls.MESSAGE):
             return False
         refusal = self.watch.refusal(may_write=self._may_write)
@@ -112,8 +131,10 @@ class Session(Link):
             self._on_leave(self)
 
     async def _serve(self, call: int, payload: bytes) -> None:
+        """Run one call, and send its response or its error."""
         name, _, request = payload.partition(b"\0")
-        path, stream = name[:200].decode(errors="replace"), self._streams.get(call)
+        path = name[:_MAX_PATH_BYTES].decode(errors="replace")
+        stream = self._streams.get(call)
         try:
             method = self._method(path, is_stream=stream is not None)
             if stream is None:
@@ -135,6 +156,7 @@ class Session(Link):
         self._streams.pop(call, None)
 
     def _method(self, path: str, *, is_stream: bool) -> Method:
+        """Return the method at ``path``, or raise the reason why this client cannot call it now."""
         method = self._methods.get(path)
         if method is None or method.is_stream != is_stream:
             raise NodeTooOld(

@@ -1,4 +1,9 @@
-"""Refuses file systems on which processes cannot share a directory."""
+"""Refuses file systems on which processes cannot share a ``file:`` directory safely.
+
+Only one node may write to a directory. A lock file ensures that, and a Unix socket leads other
+programs to that node. Both work only within one kernel. So before a node opens a directory, it
+checks that no other machine can use the file system, and that locks work there.
+"""
 
 import os
 import re
@@ -20,10 +25,10 @@ def check_file_system(path: str) -> None:
     try:
         with open("/proc/self/mounts", "rb") as file:
             kind = kind_in(file.read(), path)
-    except OSError:
+    except OSError:  # a system without /proc, such as macOS
         import subprocess
 
-        # With -l, it lists only local file systems.
+        # With -l, df lists only local file systems. Otherwise it prints no path.
         listed = subprocess.run(["/bin/df", "-l", path], capture_output=True, check=False)
         if b"/" not in listed.stdout:
             raise UnusableDirectory(f"{path} is on a network file system: {_WAY_OUT}") from None
@@ -36,13 +41,24 @@ def check_file_system(path: str) -> None:
 
 
 def kind_in(mounts: bytes, path: str) -> str:
-    """The type of the file system of ``path``, from a table in the format of fstab(5)."""
-    escaped = re.sub(rb"[ \t\n\\]", lambda found: b"\\%03o" % ord(found[0]), os.fsencode(path))
-    kind, longest = b"", 0
-    for fields in (line.split(b" ") for line in mounts.split(b"\n")):
-        is_above = len(fields) > 2 and (escaped + b"/").startswith(fields[1].rstrip(b"/") + b"/")
-        if is_above and len(fields[1]) >= longest:
-            kind, longest = fields[2], len(fields[1])
+    """Return the type of the file system of ``path``, such as ``ext4``.
+
+    ``mounts`` is a table in the format of fstab(5). The entry with the longest mount point above
+    ``path`` counts. Of equal ones the last counts, because a later mount hides an earlier one.
+    """
+    # The table writes white space and backslashes as octal escapes.
+    escaped = re.sub(rb"[ \t\n\\]", lambda match: b"\\%03o" % ord(match[0]), os.fsencode(path))
+    kind = b""
+    longest = 0
+    for line in mounts.split(b"\n"):
+        fields = line.split(b" ")
+        if len(fields) < 3:
+            continue
+        _device, mount_point, mounted_kind = fields[:3]
+        is_above = (escaped + b"/").startswith(mount_point.rstrip(b"/") + b"/")
+        if is_above and len(mount_point) >= longest:
+            kind = mounted_kind
+            longest = len(mount_point)
     return kind.decode(errors="replace")
 
 
@@ -56,4 +72,5 @@ def check_lock(path: str, held: str) -> None:
 
 
 def without_sockets(path: str, error: OSError) -> UnusableDirectory:
+    """Return the error for a directory in which creating a socket has failed with ``error``."""
     return UnusableDirectory(f"no Unix socket can be created in {path} ({error}): {_WAY_OUT}")

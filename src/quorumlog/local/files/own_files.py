@@ -1,6 +1,12 @@
-"""The files that ``file:`` creates replace none of the user's, and have one mode and one group.
+"""Two rules for the files that a node creates in a ``file:`` directory.
 
-Their names are listed in docs/reference/format.md.
+1. They replace none of the user's files. A program may name any directory, such as its own, so
+   :func:`check_directory_is_ours` looks for our names in it before the first start. They are listed
+   in docs/reference/format.md.
+2. They all have one mode and one group of users, whichever program has started the node.
+   :class:`InheritingDisk` copies both from the *identity*, the file ``node.json``.
+
+A directory that has the identity belongs to a node.
 """
 
 import os
@@ -30,6 +36,7 @@ _BEFORE_IDENTITY: Final = {
 """The files that a first start creates before the identity, and what each begins with. They exist
 without an identity while that start runs, and if it has failed."""
 _LOCK_DIRECTORIES: Final = ("node.lock", "node.lock.new")
+"""Each is a file at first, and later a directory that has only the file ``lock``."""
 _AFTER_IDENTITY: Final = (
     "groups",
     "groups.list",
@@ -39,6 +46,7 @@ _AFTER_IDENTITY: Final = (
     "node.last-run",
     RUNS_NAME,
 )
+"""The names that a node creates only after the identity. Without it, they are the user's."""
 _BEGINNING_BYTES: Final = 100
 
 
@@ -62,7 +70,8 @@ def check_directory_is_ours(path: str) -> None:
 
 
 def _check_has_no_logs(path: str) -> None:
-    """The data of an embedded log or table would look lost, and get foreign files beside it."""
+    """Raise UnusableDirectory if ``path``, or a folder in it, is an embedded log. A node would not
+    show that data, which would look lost, and would put its own files beside it."""
     from quorumlog.log.segments.paths import first_indexes_of
 
     for directory in (".", *os.listdir(path)):
@@ -89,6 +98,8 @@ def _foreign_names(path: str) -> list[str]:
 
 
 def _is_missing_or_matches(path: str, pattern: bytes) -> bool:
+    """Return whether nothing is at ``path``, or a regular file whose beginning matches
+    ``pattern``."""
     kind = _kind_of(path)
     if kind != stat.S_IFREG:
         return kind is None
@@ -117,14 +128,21 @@ class Access(NamedTuple):
 
     @property
     def directory_mode(self) -> int:
-        """Whatever is created in a directory of a writing group gets that group."""
-        search = (self.file_mode & 0o444) >> 2
-        return self.file_mode | search | (stat.S_ISGID if self.file_mode & stat.S_IWGRP else 0)
+        """The mode of folders. Each user who may read the files may enter the folders."""
+        may_enter = (self.file_mode & 0o444) >> 2
+        mode = self.file_mode | may_enter
+        if self.file_mode & stat.S_IWGRP:
+            mode |= stat.S_ISGID  # all that is created in the folder then gets the folder's group
+        return mode
 
 
 def access_of(path: str) -> Access | None:
-    """Return that of the identity in ``path``. A new directory passes on its own if it is prepared
-    for a group. None: the umask of the first program decides."""
+    """Return the access that new files in the data directory ``path`` get.
+
+    It is that of the identity. A new directory has none, and passes on its own access if it is
+    prepared for a group: with the set-group-ID bit, and with write permission for the group.
+    Otherwise this returns None, and the umask of the first program decides.
+    """
     with suppress(FileNotFoundError):
         identity = os.stat(f"{path}/{shared.IDENTITY_NAME}")
         return Access(identity.st_mode & 0o666 | 0o600, identity.st_gid)
@@ -135,8 +153,8 @@ def access_of(path: str) -> Access | None:
 
 
 class InheritingDisk(SystemDisk):
-    """Gives what it creates the :class:`Access` of the data in ``path``. So the umask and the group
-    of one program lock no other program out."""
+    """A disk that gives what it creates the :class:`Access` of the data in ``path``. So the umask
+    and the group of one program lock no other program out."""
 
     def __init__(self, path: str) -> None:
         super().__init__()
@@ -168,18 +186,21 @@ class InheritingDisk(SystemDisk):
             self.pass_on_access(path)
 
     def pass_on_access(self, path: str) -> None:
-        """Nothing happens to a file of another user, or where the file system has no modes."""
+        """Give the file or folder at ``path`` the mode and the group of the data. Nothing happens
+        to a link, to a file of another user, or where the file system has no modes."""
         with suppress(OSError):
-            access, found = access_of(self._path), os.lstat(path)
-            if access is None or stat.S_ISLNK(found.st_mode):
+            access = access_of(self._path)
+            status = os.lstat(path)
+            if access is None or stat.S_ISLNK(status.st_mode):
                 return
-            mode = access.directory_mode if stat.S_ISDIR(found.st_mode) else access.file_mode
-            if found.st_gid != access.group:
+            mode = access.directory_mode if stat.S_ISDIR(status.st_mode) else access.file_mode
+            if status.st_gid != access.group:
                 try:
                     os.chown(path, -1, access.group)
                 except PermissionError:
                     # This user is no member. Its own group gets only what all users have.
-                    mode = mode & ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
-            mode |= found.st_mode & stat.S_ISGID
-            if stat.S_IMODE(found.st_mode) != mode:
+                    of_all_users = mode & stat.S_IRWXO
+                    mode = (mode & ~stat.S_IRWXG) | (of_all_users << 3)
+            mode |= status.st_mode & stat.S_ISGID
+            if stat.S_IMODE(status.st_mode) != mode:
                 os.chmod(path, mode)

@@ -1,4 +1,9 @@
-"""Lets a node open a directory that its user cannot write to, while no other node has it."""
+"""Lets a node open a directory without changing it, for a client that may only read.
+
+A node writes at every start: it repairs the ends of its logs, and holds elections. So this node
+gets a disk in memory that shows the real files, and keeps all writes to itself. It is used only
+while no other node has the directory.
+"""
 
 import os
 import shutil
@@ -6,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from tempfile import TemporaryDirectory
+from typing import Final
 
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
 from quorumlog.log.key_index.store import KeyStore, MemoryKeyStore
@@ -16,10 +22,13 @@ from quorumlog.runtime.memory_disk import MemoryDisk
 from quorumlog.runtime.system import SystemDisk
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 
+_STAMP_BYTES: Final = 16 * 1024
+"""How much of each file the stamp of a directory has."""
+
 
 class UnchangedDirectory:
-    """What recovery and elections write stays in memory. It also implements ``KeyStores``, with
-    temporary copies of the key indexes.
+    """A view of a data directory whose writes stay in memory. It also implements ``KeyStores``,
+    with temporary copies of the key indexes.
 
     It takes no lock, so a reader never holds up a writer. Instead, what was read counts only if
     :meth:`has_changed` is False afterwards.
@@ -29,12 +38,16 @@ class UnchangedDirectory:
         self._path = path
         self._real = SystemDisk()
         self._synced: set[str] = set()
+        """The paths of the real files that were synced before their first read."""
         self._stamp = self._present_stamp()
         self._copies: TemporaryDirectory[str] | None = None
 
     def disk(self) -> MemoryDisk:
-        disk, directories = MemoryDisk(), [self._path]
-        for directory in directories:
+        """Return a disk with the files at the top of the directory, and all that is in ``groups``.
+        A real file is read only when the node reads its copy."""
+        disk = MemoryDisk()
+        directories = [self._path]
+        for directory in directories:  # the list grows during the loop
             disk.make_directory(directory)
             for entry in list(os.scandir(directory)):
                 if entry.is_file():
@@ -50,24 +63,26 @@ class UnchangedDirectory:
         return is_open or self._present_stamp() != self._stamp
 
     def _present_stamp(self) -> bytes:
-        """Each start of a node raises the term of the metadata."""
+        """Return bytes that differ after any node has run: the identity, and the file with the term
+        of the metadata's Raft group. Each start of a node raises that term."""
         try:
-            identity = self._read(f"{self._path}/{shared.IDENTITY_NAME}", 0, 1 << 14)
+            identity = self._read(f"{self._path}/{shared.IDENTITY_NAME}", 0, _STAMP_BYTES)
             term = f"{self._path}/groups/{METADATA_GROUP}/{HARD_STATE_NAME}"
-            return identity + self._read(term, 0, 1 << 14)
+            return identity + self._read(term, 0, _STAMP_BYTES)
         except FileNotFoundError:
             return b""
 
-    def _read(self, path: str, position: int, size_bytes: int) -> bytes:
+    def _read(self, path: str, byte_position: int, size_bytes: int) -> bytes:
         with closing(self._real.open_readonly(path)) as file:
             if path not in self._synced:
                 # A killed node may have left records that a power failure would still take back.
                 with suppress(OSError):  # such as on a read-only medium
                     file.sync()
                 self._synced.add(path)
-            return file.read_at(position, size_bytes)
+            return file.read_at(byte_position, size_bytes)
 
     def open(self, group: RaftGroupId) -> KeyStore:
+        """Return a temporary copy of a partition's key index, with the WAL of SQLite."""
         original = SqliteKeyStores(f"{self._path}/{KEY_INDEXES}").path_of(group)
         try:
             self._copies = self._copies or TemporaryDirectory(

@@ -1,4 +1,13 @@
-"""Notices that the path of a running node no longer leads to its data (decision 0077)."""
+"""Notices that the path of a running node no longer leads to its data (decision 0077).
+
+A user may move or delete a ``file:`` directory, or copy a backup over it, while programs use it.
+The node would then write to files that no new client sees, or damage the copy. So it asks its watch
+before each request.
+
+A *run* lasts from the start of a node to its end. Each run has a slot in the file
+``quorumlog.runs`` (``protocol/runs.py``), in which the node counts the requests that may write. A
+copy that was made earlier has a lower count there.
+"""
 
 import os
 from contextlib import suppress
@@ -11,13 +20,15 @@ from quorumlog.protocol.runs import RUNS_NAME, SLOT_BYTES, Run, next_run, read_r
 
 
 class DirectoryWatch:
-    """Belongs to a node that has the lock of the directory ``path``, and to its event loop.
+    """The check that the directory ``path`` is still that of the node which has its lock. Use it
+    only in the event loop of that node.
 
     After a move or a deletion, the path leads to another lock or to none. After a copy over the
     files, the slot of this run has another content than the node has written.
 
     Attributes:
-        run: None: it cannot be stored, as on a full disk. That must not keep the node from running.
+        run: what the slot of this run must contain. None: the slot cannot be written, as on a full
+            disk. That must not keep the node from running.
         is_lost: the path has once not led to the data. The node must write nothing more.
     """
 
@@ -61,13 +72,15 @@ class DirectoryWatch:
             return True  # a failure of the surroundings says nothing about the data
 
     def _has_its_run(self, counts: bool) -> bool:
+        """Return whether the slot has what this node has last written. With ``counts``, also count
+        one more request in it."""
         run = self.run
         if run is None:
             return True
         try:
             descriptor = self._open_runs()
         except OSError:
-            return True  # as above
+            return True  # such as a lack of descriptors, which says nothing about the data
         is_own = True
         try:
             is_own = os.pread(descriptor, SLOT_BYTES, run.position) == run.encode()
@@ -80,11 +93,12 @@ class DirectoryWatch:
                 os.pwrite(descriptor, counted.encode(), run.position)
                 self.run = counted
         except OSError:
-            pass  # as above
+            pass  # a disk error says nothing about whose data this is
         finally:
             os.close(descriptor)
         return is_own
 
     def _open_runs(self) -> int:
-        """By its path each time, because a program such as rsync replaces the file."""
+        """Open the file of runs. It is opened by its path each time, because a program such as
+        rsync replaces the file."""
         return os.open(self._runs_path, os.O_RDWR | os.O_NOFOLLOW)

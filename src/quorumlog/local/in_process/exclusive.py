@@ -1,7 +1,14 @@
 """The exclusive mode of ``file:``: the node of a directory runs in this process (decision 0078).
 
-It takes the lock that ``quorumlog serve`` and the process of the shared mode take, so only one of
-the three has the directory at a time.
+``connect`` calls :func:`exclusive_connector` for ``exclusive=1``. The first call of a client then
+starts a node in the thread of ``node_thread.py``, and the last client that leaves stops it. There
+are two kinds:
+
+- A *writer* takes the lock that ``quorumlog serve`` and the process of the shared mode take, so
+  only one of the three has the directory at a time. All clients of this process use it, also those
+  that only read.
+- A *reader* serves clients that may not write, while this process has no writer. It takes no lock,
+  and changes no file.
 """
 
 import asyncio
@@ -9,7 +16,6 @@ import concurrent.futures
 import os
 import random
 from contextlib import AsyncExitStack, closing
-from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -29,7 +35,7 @@ from quorumlog.local.in_process.node_thread import (
     started_thread,
 )
 from quorumlog.local.node.lone_node import LocalNode
-from quorumlog.node.config import NodeConfig, load_config
+from quorumlog.local.node.settings import config_of, for_reading
 from quorumlog.node.core import Resources
 from quorumlog.node.storage import LOCK_NAME
 from quorumlog.protocol import shared_directory as shared
@@ -42,7 +48,7 @@ _EXIT_S: Final = 5.0
 
 
 def exclusive_connector(address: DirectoryAddress) -> LocalConnector:
-    """Nothing is opened before the first call."""
+    """Return a client's transport to the directory. Nothing is opened before the first call."""
     require_posix("a directory after file:")
     store = KnownStore(address)
 
@@ -57,12 +63,19 @@ def exclusive_connector(address: DirectoryAddress) -> LocalConnector:
 async def _serve(
     store: KnownStore, link: ClientLink, client_loop: asyncio.AbstractEventLoop
 ) -> None:
-    address, path = store.address, store.address.path
+    """Serve the connection ``link`` until it ends. This runs in the thread of the nodes.
+
+    ``store`` is what the client has seen in the directory before. It refuses other data that has
+    taken the place of that.
+    """
+    address = store.address
+    path = address.path
     if is_program_ending():
-        await asyncio.Event().wait()  # the call of a daemon thread must not open it again
+        await asyncio.Event().wait()  # for ever: a daemon thread must not open it again
     try:
         store.check()
         writes = address.mode != "ro" and shared.may_write(path)
+        # The key of a writer is its path, and that of a reader is the whole address.
         if writes or path in node_thread().nodes:
             start = partial(_start_writer, path)
             await serve_shared(path, start, link, client_loop, may_write=writes, store=store)
@@ -76,6 +89,7 @@ async def _serve(
 
 
 async def _start_writer(path: str, stack: AsyncExitStack) -> OpenNode:
+    """Start a node that has the lock of ``path``. Closing ``stack`` stops it."""
     check_file_system(path)
     disk = stack.enter_context(closing(ExclusiveDisk(path)))
     disk.make_directory(path)
@@ -83,10 +97,11 @@ async def _start_writer(path: str, stack: AsyncExitStack) -> OpenNode:
     _check_root_is_owner(path)
     if disk.is_locked(f"{path}/{LOCK_NAME}"):
         await _stop_moved_nodes()  # one of them may have the lock under its old path
-    executors, capacity = node_thread().executors(), PartitionCapacity(descriptor_limit())
+    executors = node_thread().executors()
+    capacity = PartitionCapacity(descriptor_limit())
     key_stores = ExclusiveKeyStores(disk)
     resources = Resources(disk, SystemClock(), executors, key_stores, random.Random(), capacity)
-    node = LocalNode(_config_of(path), resources, on_sleep=disk.give_back)
+    node = LocalNode(config_of(path), resources, on_sleep=disk.give_back)
     stack.push_async_callback(node.close)
     try:
         await node.start()
@@ -98,6 +113,8 @@ async def _start_writer(path: str, stack: AsyncExitStack) -> OpenNode:
 
     @stack.callback
     def write_nothing_into_a_copy() -> None:
+        """Runs before the node closes. If the directory is in its place and yet has other data, a
+        copy was written over its files, and closing the logs would damage that copy."""
         if watch.refusal() is not None and disk.is_in_place():
             disk.give_up_files()
 
@@ -105,14 +122,15 @@ async def _start_writer(path: str, stack: AsyncExitStack) -> OpenNode:
 
 
 async def _start_reader(path: str, stack: AsyncExitStack) -> OpenNode:
-    """A node that takes no lock and writes nothing. It ends when a writer opens the directory."""
+    """Start a node that takes no lock and writes nothing. It ends when a writer opens the
+    directory."""
     from quorumlog.local.files.unchanged import UnchangedDirectory
 
     check_file_system(path)
     if SystemDisk().is_locked(f"{path}/{LOCK_NAME}"):
         raise _in_use(path)
     directory = stack.enter_context(closing(UnchangedDirectory(path)))
-    config = replace(_config_of(path), disk_reserve_bytes=0, scrub_bytes_s=0, audit_log="")
+    config = for_reading(config_of(path))
     executors = node_thread().executors()
     resources = Resources(directory.disk(), SystemClock(), executors, directory, random.Random())
     node = LocalNode(config, resources, is_read_only=True)
@@ -129,14 +147,13 @@ async def _start_reader(path: str, stack: AsyncExitStack) -> OpenNode:
     return OpenNode(node, may_receive=is_unchanged, may_respond=is_unchanged)
 
 
-def _config_of(path: str) -> NodeConfig:
-    settings = f"{path}/{shared.SETTINGS_NAME}"
-    return load_config({"data_dir": path}, {}, settings if os.path.exists(settings) else None)
-
-
 def _check_root_is_owner(path: str) -> None:
-    """Other users can only write through a group, which new files get too. But root would lock the
-    owner out. The process of the shared mode changes its user, which a library must not do."""
+    """Raise UnusableDirectory if this process is root's, and the data is another user's.
+
+    The owner could not write the files that root adds. Any other user can write only through a
+    group, which new files get too. The process of the shared mode changes its user instead, which a
+    library must not do to its program.
+    """
     try:
         owner = os.stat(f"{path}/{shared.IDENTITY_NAME}").st_uid
     except FileNotFoundError:
@@ -149,6 +166,7 @@ def _check_root_is_owner(path: str) -> None:
 
 
 def _in_use(path: str) -> LogLocked:
+    """Return the error for a directory whose lock another process has."""
     if shared.is_served(path):
         return LogLocked(
             f"other programs share {path}: connect without exclusive=1, or wait until they have "
@@ -167,6 +185,7 @@ async def _stop_moved_nodes() -> None:
 
 
 async def _stop_directories() -> None:
+    """Stop the nodes of all directories. Those of ``memory:NAME`` have nothing to save."""
     nodes = node_thread().nodes
     directories = [node for key, node in nodes.items() if isinstance(key, str | DirectoryAddress)]
     await asyncio.gather(*(node.stop() for node in directories))

@@ -1,10 +1,14 @@
-"""The files of exclusive directories, which share the process with a program (decision 0078).
+"""The disk of a node that shares its process with a program: ``exclusive=1`` (decision 0078).
+
+To the node, :class:`ExclusiveDisk` and :class:`ExclusiveKeyStores` are an ordinary disk and
+ordinary key indexes. They solve three problems that a node with its own process does not have:
 
 - **Descriptors.** An event store needs nine besides its locks, and a program may open hundreds of
-  directories. So a file is closed when others need its descriptor, and opened at its next use.
-- **Forks.** The child gets neither the lock, nor a file, nor a connection of SQLite.
-- **A directory that is moved or deleted.** Its path is not used again, because another store may
-  be there by now.
+  directories. So an open file or index *gives its descriptors back* when others need them, and
+  opens them again by its path at its next use. The node does not notice that.
+- **Forks.** The child of the program gets neither the lock, nor a file, nor a connection of SQLite.
+- **A directory that is moved or deleted.** Its path is not used again, because another store may be
+  there by now. All calls that need the path raise OSError.
 """
 
 import errno
@@ -31,7 +35,7 @@ _INDEX_DESCRIPTORS: Final = 5
 
 
 class _Holder(Protocol):
-    """Has descriptors that it can open again."""
+    """An open file or key index. It has ``descriptors`` that it can close, and open again later."""
 
     descriptors: int
 
@@ -41,7 +45,8 @@ class _Holder(Protocol):
 
 
 class _Process:
-    """What all exclusive directories of this process share."""
+    """What all exclusive directories of this process share: the budget of descriptors, and the
+    hooks for a fork."""
 
     def __init__(self) -> None:
         self.inherited_paths: set[str] = set()
@@ -53,11 +58,15 @@ class _Process:
         self.no_fork = threading.Lock()
         """Held while a lock or an index exists that its disk does not know yet, and by a fork."""
         self._fork = ExitStack()
+        """Undoes :meth:`before_fork` in the parent."""
         self._is_prepared = False
+        """Whether :meth:`before_fork` has run for the present fork. uWSGI forks without it."""
         self._holders: dict[_Holder, None] = {}
         """Those that have descriptors now, in the order in which they have opened them."""
         self._descriptors = 0
+        """The sum of the descriptors of ``_holders``."""
         self._counting = threading.Lock()
+        """Guards both. It is never held during ``give_back``, which calls :meth:`forget`."""
 
     def make_room(self, holder: _Holder) -> None:
         """Count the descriptors that ``holder`` is about to open, and close those of others."""
@@ -84,8 +93,11 @@ class _Process:
                 self._descriptors -= holder.descriptors
 
     def before_fork(self) -> None:
-        """SQLite keeps a table of the files that its process has locked. A child with a copy of
-        that table would damage an index that it opens later."""
+        """Disconnect all key indexes until the fork is done.
+
+        SQLite keeps a table of the files that its process has locked. A child with a copy of that
+        table would damage an index that it opens later.
+        """
         self.no_fork.acquire()
         self._fork.callback(self.no_fork.release)
         for disk in list(self.disks):
@@ -114,10 +126,16 @@ at_fork(
 
 
 class ExclusiveDisk:
-    """Implements ``Disk`` for the node of the directory ``path``. Any thread may use it."""
+    """The ``Disk`` of the node of the directory ``path``. Any thread may use it.
+
+    Attributes:
+        indexes: the open key indexes, by the Raft group of their partition.
+        has_lost_files: even files that have a descriptor must not be used any more.
+    """
 
     def __init__(self, path: str) -> None:
-        """Raises WrongContext."""
+        """Raises WrongContext if this process has inherited the directory's open indexes in a
+        fork."""
         if path in _process.inherited_paths:
             raise WrongContext(
                 f"{path} was open with exclusive=1 when the server forked this worker: make the "
@@ -129,21 +147,22 @@ class ExclusiveDisk:
         self._files: set[_File] = set()
         self._locks: list[_Lock] = []
         self._watched: _Lock | None = None
+        """The directory's lock. The directory is in its place while the path leads to this file."""
         self._has_moved = False
         self.has_lost_files = False
-        # These change nothing.
-        self.has_spare_handles, self.space, self.exists = (
-            real.has_spare_handles,
-            real.space,
-            real.exists,
-        )
-        self.directory_stamp, self.file_stamps = real.directory_stamp, real.file_stamps
+        # These need no check: they change nothing, or their caller has checked the path.
+        self.has_spare_handles = real.has_spare_handles
+        self.space = real.space
+        self.exists = real.exists
+        self.directory_stamp = real.directory_stamp
+        self.file_stamps = real.file_stamps
         self.is_locked = real.is_locked
         self.prepare_database = real.prepare_database
         _process.disks.add(self)
 
     def watch(self) -> None:
-        """From now on, the directory is the one whose lock this disk holds."""
+        """Begin to notice if the directory is moved. Call this when the node has taken its lock,
+        which is the first one of this disk."""
         self._watched = self._locks[0]
 
     def is_in_place(self) -> bool:
@@ -157,6 +176,7 @@ class ExclusiveDisk:
         self._has_moved = self.has_lost_files = True
 
     def check(self) -> None:
+        """Raise OSError unless the path still leads to the directory."""
         if not self.is_in_place():
             raise OSError(errno.ESTALE, "the directory was moved or deleted", self.path)
 
@@ -229,7 +249,8 @@ class ExclusiveDisk:
 
     @contextmanager
     def _losing(self, path: str) -> Iterator[None]:
-        """Files that lose their name could not be opened again, so they keep their descriptors."""
+        """Surround a call that removes or replaces ``path``. The open files at or below it could
+        not be opened again afterwards, so they keep their descriptors until they are closed."""
         with self._holding(path) as files:
             for file in files:
                 file.has_name = False
@@ -237,7 +258,8 @@ class ExclusiveDisk:
 
     @contextmanager
     def _holding(self, path: str) -> Iterator[list["_File"]]:
-        """Give descriptors to the open files at or below ``path``, while that path changes."""
+        """Yield the open files at or below ``path``. Each has a descriptor within the block, so no
+        thread opens it by its path while that changes."""
         self.check()
         held = []
         with ExitStack() as stack:
@@ -269,17 +291,23 @@ class _Lock:
         with _process.no_fork:
             if self in self._held:
                 self._held.remove(self)
-                # A child that has just been forked may not have closed its copy yet.
+                # Closing alone would not end the lock while a child that has just been forked
+                # still has its copy of the descriptor.
                 self.system_lock.unlock()
                 self.system_lock.release()
 
 
 class _ClosedFile(OSError):
-    """The node has closed the file."""
+    """The error for the use of a file that the node has closed."""
 
 
 class _File:
-    """Implements ``File``. Within ``with``, it has a descriptor.
+    """A ``File`` that can give its descriptor back. Within ``with``, it has one, and keeps it.
+
+    Args:
+        open_files: the set in which this file is until the node closes it.
+        first_time: arguments of ``open_file`` for the first time only. A file that has gone since
+            then must not be created again.
 
     Attributes:
         system_file: None while the descriptor is given back.
@@ -304,10 +332,13 @@ class _File:
         self._open_file = open_file
         self._mutex = threading.Lock()
         self._users = 0
+        """The number of ``with`` blocks that use the descriptor now."""
         self._is_closed = False
-        self._changes = self._synced_changes = 0
+        self._changes = 0
+        self._synced_changes = 0
+        """The value of ``_changes`` that the last sync has covered."""
         self._sync_error: OSError | None = None
-        """Of a sync that the node has not asked for. Its next sync raises it."""
+        """The error of a sync that :meth:`give_back` has made. The node's next sync raises it."""
         with self._mutex:
             self._open(**first_time)
         open_files.add(self)
@@ -324,18 +355,18 @@ class _File:
         with self._mutex:
             self._users -= 1
 
-    def read_at(self, position: int, size_bytes: int) -> bytes:
+    def read_at(self, byte_position: int, size_bytes: int) -> bytes:
         with self as file:
-            return file.read_at(position, size_bytes)
+            return file.read_at(byte_position, size_bytes)
 
     def size_bytes(self) -> int:
         with self as file:
             return file.size_bytes()
 
-    def write_at(self, position: int, buffers: Sequence[Buffer]) -> None:
+    def write_at(self, byte_position: int, buffers: Sequence[Buffer]) -> None:
         with self as file:
             self._changes += 1
-            file.write_at(position, buffers)
+            file.write_at(byte_position, buffers)
 
     def allocate(self, size_bytes: int) -> None:
         with self as file:
@@ -363,6 +394,7 @@ class _File:
             self._close_descriptor()
 
     def give_back(self) -> None:
+        """Close the descriptor, unless it is in use or could not be opened again."""
         if not self._mutex.acquire(blocking=False):
             return
         try:
@@ -370,7 +402,8 @@ class _File:
             if file is None or self._users or not self.has_name:
                 return
             if self._changes != self._synced_changes and self._sync_error is None:
-                # The kernel may forget a failed write of a file that no process has open.
+                # Sync now, because the kernel may forget a failed write of a file that no process
+                # has open. A later sync would then succeed although data is lost.
                 try:
                     file.sync()
                 except OSError as error:
@@ -427,7 +460,8 @@ class ExclusiveKeyStores(SqliteKeyStores):
 
 
 class _Index:
-    """Counts the descriptors of a key index."""
+    """An open key index as a holder of descriptors. Its store connects again by itself after
+    :meth:`give_back`."""
 
     descriptors = _INDEX_DESCRIPTORS
     store: "SqliteKeyStore"
@@ -455,6 +489,8 @@ class _Index:
         _process.forget(self)
 
     def _before_use_of_path(self) -> None:
+        """Called by the store before it opens its database, at first and after
+        :meth:`give_back`."""
         self._disk.check()
         _process.make_room(self)
         self._disk.prepare_database(self._path)

@@ -1,6 +1,14 @@
-"""A node in the process of its clients, which runs for as long as one of them is connected.
+"""Runs a node in the process of its clients, for as long as one of them is connected.
 
-``memory:`` and the exclusive mode of ``file:`` differ only in the disk that they give it.
+``memory:`` and the exclusive mode of ``file:`` both use this. They differ only in the function that
+starts their node. A client and a node exchange the same frames as over a socket, but each side
+hands its bytes directly to the event loop of the other::
+
+    ClientLink ── _PipeEnd ──> Session ──> the services of the LocalNode
+               <── _PipeEnd ──
+
+If a node cannot continue, its connections are ended. The clients then connect again, as after a
+restart of a server, and that starts a new node.
 """
 
 import asyncio
@@ -35,7 +43,7 @@ class OpenNode:
         may_receive: called before requests are passed to the node.
         may_respond: called before responses are passed to a client.
         keeps_data: the data outlasts the node, so due work is done before it stops.
-        watch: that of its directory, if the node writes to one.
+        watch: notices if the node's directory is moved or overwritten. None: it writes to none.
     """
 
     node: LocalNode
@@ -46,7 +54,9 @@ class OpenNode:
 
 
 class InProcessNode:
-    """Starts a node for the first client, and stops it when the last one has left. All methods run
+    """The owner of the successive nodes on one directory, or on one disk in memory.
+
+    It starts a node for the first client, and stops it when the last one has left. All methods run
     in the event loop of the node.
 
     Args:
@@ -59,7 +69,9 @@ class InProcessNode:
         self._stack = AsyncExitStack()
         self._sessions: set[Session] = set()
         self._is_usable = False
+        """False after the open node has failed, or one of its checks has."""
         self._finishing: asyncio.Task[None] | None = None
+        """Does the due work of a node that is stopping, such as retention."""
         self._turn = asyncio.Lock()
         """Held while the node starts or stops."""
         self.clients = 0
@@ -122,9 +134,11 @@ class InProcessNode:
             _connect(session, link, client_loop)
             await session.ended.wait()
         finally:
-            await finish(self._leave(session))
+            await finish(self._leave(session))  # to its end, even if this call is cancelled
 
     async def _usable_node(self) -> OpenNode:
+        """Return the open node, or stop what is left of it and start another. The caller holds
+        ``_turn``."""
         if self._open is not None and self._is_usable and not self.has_lost_its_place:
             return self._open
         await finish(self._stop())
@@ -152,10 +166,13 @@ class InProcessNode:
                 await self._stop()
 
     async def _stop(self) -> None:
+        """End all calls, do the due work, and close the node, if there is one. The caller holds
+        ``_turn``."""
         while self._sessions:
             await self._sessions.pop().end_calls()
         may_write = self._is_usable and not self.has_lost_its_place
-        opened, self._open = self._open, None
+        opened = self._open
+        self._open = None
         if opened is not None and opened.keeps_data and may_write:
             self._finishing = asyncio.create_task(opened.node.finish_due_work())
             await asyncio.wait([self._finishing])
@@ -168,7 +185,8 @@ class InProcessNode:
 
 
 async def serve_link(session: Session, link: ClientLink) -> None:
-    """Connect both within this event loop, until one of them ends the connection."""
+    """Connect ``session`` and ``link`` within this event loop, until one of them ends the
+    connection."""
     _connect(session, link, asyncio.get_running_loop())
     try:
         await link.ended.wait()
@@ -177,7 +195,8 @@ async def serve_link(session: Session, link: ClientLink) -> None:
 
 
 class _CheckedSession(Session):
-    """Applies the checks of an :class:`OpenNode`, and calls ``give_up`` if one fails."""
+    """A session that applies the checks of an :class:`OpenNode`, and calls ``give_up`` if one
+    fails."""
 
     def __init__(
         self, opened: OpenNode, give_up: Callable[[OpenNode], None], *, may_write: bool
@@ -204,13 +223,16 @@ class _CheckedSession(Session):
 
 
 def _connect(session: Session, link: ClientLink, client_loop: asyncio.AbstractEventLoop) -> None:
-    """Called in the event loop of ``session``."""
+    """Connect ``session`` with ``link``, which belongs to ``client_loop``. Call this in the event
+    loop of ``session``."""
     loop = asyncio.get_running_loop()
     if client_loop is loop:
-        to_node, to_client = loop.call_soon, loop.call_soon
+        to_node = to_client = loop.call_soon
     else:
-        to_node, to_client = loop.call_soon_threadsafe, client_loop.call_soon_threadsafe
-    node_end, client_end = _PipeEnd(session, link, to_client), _PipeEnd(link, session, to_node)
+        to_node = loop.call_soon_threadsafe
+        to_client = client_loop.call_soon_threadsafe
+    node_end = _PipeEnd(session, link, to_client)
+    client_end = _PipeEnd(link, session, to_node)
     session.connection_made(node_end)
     node_end.call_other(link.connection_made, client_end)
 

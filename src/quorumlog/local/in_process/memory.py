@@ -1,4 +1,13 @@
-"""``memory:`` and ``memory:NAME``: a node in this process on a disk in memory."""
+"""``memory:`` and ``memory:NAME``: a node in this process on a disk in memory.
+
+- ``memory:`` has one client. The node runs in the event loop of that client, and the data ends with
+  it.
+- ``memory:NAME`` is shared by all clients of this process with that name. They may have different
+  event loops, so the node runs in the thread of ``node_thread.py``. The data lasts until the last
+  of them is closed.
+
+A *connector* is the transport of one client, which ``connect`` gets from :func:`memory_connector`.
+"""
 
 import asyncio
 import random
@@ -28,10 +37,12 @@ SETTINGS: Final[dict[str, Any]] = {
     "disk_reserve_bytes": 0,
     "scrub_bytes_s": 0,
 }
+"""The settings of a node in memory, whose disk neither fills up nor rots."""
 
 
 def memory_connector(name: str = "") -> LocalConnector:
-    """The node starts at the first call. Without a ``name``, its data ends with the connector."""
+    """Return a client's transport to data in memory. The node starts at the first call. Without a
+    ``name``, the data ends with the connector."""
     return _NamedConnector(name) if name else _private_connector()
 
 
@@ -40,17 +51,25 @@ class _Data:
 
     def __init__(self) -> None:
         self.connectors: WeakSet[_NamedConnector] = WeakSet()
+        """The open connectors that have this data by its name."""
+        self._empty()
+
+    def _empty(self) -> None:
         self._forks = forks()
-        self._disk, self._key_stores = MemoryDisk(), MemoryKeyStores()
+        self._disk = MemoryDisk()
+        self._key_stores = MemoryKeyStores()
 
     async def start_node(self, stack: AsyncExitStack) -> OpenNode:
         if self._forks != forks():
-            # A thread of the parent may have been in the middle of a write.
-            self._forks = forks()
-            self._disk, self._key_stores = MemoryDisk(), MemoryKeyStores()
+            # The child of a fork begins without data, because a thread of the parent may have been
+            # in the middle of a write.
+            self._empty()
         at_once = InlineExecutor()
-        compaction = ThreadExecutor(1)  # it sleeps to keep its rate
-        executors = Executors(at_once, at_once, at_once, compaction)
+        # Compaction sleeps to keep its rate, so it must not run in the event loop.
+        compaction = ThreadExecutor(1)
+        executors = Executors(
+            disk=at_once, hard_state=at_once, key_index=at_once, compaction=compaction
+        )
         resources = Resources(
             self._disk, SystemClock(), executors, self._key_stores, random.Random()
         )
@@ -61,7 +80,8 @@ class _Data:
 
 
 def _private_connector() -> LocalConnector:
-    """Its node runs in the event loop of its client, which may have a virtual clock."""
+    """Return the connector of ``memory:``. Its node runs in the event loop of its client, which may
+    have a virtual clock."""
     node = InProcessNode(_Data().start_node)
     return LocalConnector("memory:", lambda link: node.serve(link, asyncio.get_running_loop()))
 
@@ -83,8 +103,11 @@ at_fork(after_in_child=_names.new_lock)
 
 
 class _NamedConnector(LocalConnector):
-    """It keeps the data from its creation on, and not only from its first call. So a test can
-    create a client, run an application, and then read what that has written."""
+    """The connector of ``memory:NAME``.
+
+    It keeps the data from its creation on, and not only from its first call. So a test can create a
+    client, run an application, and then read what the application has written.
+    """
 
     def __init__(self, name: str) -> None:
         with _names.lock:
@@ -97,6 +120,8 @@ class _NamedConnector(LocalConnector):
         self.node_thread = node_thread
 
     def release(self) -> None:
+        """Stop keeping the data. If no other connector keeps it, the next client of the name gets
+        new data."""
         with _names.lock:
             if self._data is not None:
                 self._data.connectors.discard(self)
@@ -112,7 +137,8 @@ async def _serve_named(data: _Data, link: ClientLink) -> None:
 
 
 class InlineExecutor:
-    """For a disk that never blocks."""
+    """An executor that runs each function at once in the event loop, for a disk that never
+    blocks."""
 
     def run(self, function: Callable[[], T]) -> Awaitable[T]:
         outcome: asyncio.Future[T] = asyncio.get_running_loop().create_future()
@@ -124,7 +150,8 @@ class InlineExecutor:
 
 
 class MemoryKeyStores:
-    """Implements :class:`~quorumlog.broker.reconcilers.key_indexes.KeyStores`."""
+    """The stores of the key indexes in memory, by Raft group. Implements
+    :class:`~quorumlog.broker.reconcilers.key_indexes.KeyStores`."""
 
     def __init__(self) -> None:
         self._stores: dict[RaftGroupId, MemoryKeyStore] = {}

@@ -30,9 +30,10 @@ class NodeThread(LoopThread):
     process, and sleeps while no node has work.
 
     Attributes:
-        nodes: those that have clients. The child of a fork must never finalize them, because
-            that would write to their files. Python keeps what the frames of a thread refer to when
-            the thread disappears in a fork, and so it keeps these.
+        nodes: the nodes that have clients, each by a key for its data, such as its path. The child
+            of a fork must never finalize them, because that would write to their files. Python
+            keeps what the frames of a thread refer to when the thread disappears in a fork, and so
+            it keeps these.
     """
 
     def __init__(self) -> None:
@@ -42,7 +43,8 @@ class NodeThread(LoopThread):
         super().__init__(shares_clock=False, name="quorumlog-node")
 
     def executors(self) -> Executors:
-        """Return the executors of one node, which closes them."""
+        """Return one node's shares of the executors. That node closes its shares, and the threads
+        stay."""
         disk, hard_state, key_index, compaction = self._executors
         return Executors(
             ExecutorShare(disk),
@@ -62,6 +64,9 @@ class NodeThread(LoopThread):
 
 
 class _OnePerProcess:
+    """The place of the one :class:`NodeThread`. It is emptied in the child of a fork, where that
+    thread does not exist."""
+
     def __init__(self) -> None:
         self.reset()
 
@@ -85,7 +90,7 @@ def node_thread() -> NodeThread:
 
 
 def started_thread() -> NodeThread | None:
-    """Like :func:`node_thread`, but it starts none."""
+    """Return the thread of this process, or None if it has not been started."""
     return _process.thread
 
 
@@ -122,7 +127,8 @@ async def in_node_thread(work: Coroutine[Any, Any, None]) -> None:
 
 @atexit.register
 def _end_in_subinterpreter() -> None:
-    """Python aborts the process if a subinterpreter ends while it has threads."""
+    """End the thread, because Python aborts the process if a subinterpreter ends while it has
+    threads."""
     if _process.thread is not None and is_subinterpreter():
         close_in_subinterpreter()  # the clients, which need the thread for that
         _process.thread.close()

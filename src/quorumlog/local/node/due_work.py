@@ -1,7 +1,9 @@
 """Does the periodic work of a directory's node before it stops (decision 0081).
 
-The node of a script does not live until its first interval is over. So it makes the turns of
-retention and compaction at its end, in the partitions that it has opened, and in some others.
+A node deletes and compacts old records at intervals. The node of a script does not live until its
+first interval is over, so its directory would only ever grow. It therefore does this work when its
+last client has left: in the partitions that the script has opened, and in some others, which it
+*visits*. A *turn* is one call of everything that deletes, compacts or uploads.
 """
 
 import asyncio
@@ -25,7 +27,8 @@ _PAUSE_S: Final = 0.002
 
 async def do_due_work(core: NodeCore, visited: Sequence[RaftGroupId]) -> None:
     """Open the ``visited`` partitions, and make turns until nothing is due in any open one."""
-    loop, controller = asyncio.get_running_loop(), core.controller
+    loop = asyncio.get_running_loop()
+    controller = core.controller
     deadline_s = loop.time() + TURNS_S
     await controller.open_partitions(visited)
     await core.broker.tables.do_due_work()
@@ -38,9 +41,14 @@ async def do_due_work(core: NodeCore, visited: Sequence[RaftGroupId]) -> None:
 def partitions_to_visit(
     metadata: MetadataState, *, since_ms: int, now_ms: int, interval_ms: int
 ) -> list[RaftGroupId]:
-    """One partition with retention or compaction for each interval that has begun since the last
-    run. They take turns. So a script that runs often visits at most one, however many there are,
-    and a daily one visits them all."""
+    """Return the Raft groups of the partitions to clean in this run, even if no client has used
+    them.
+
+    Each interval of ``interval_ms`` since the epoch belongs to one of the partitions with retention
+    or compaction, in turns. The result has those whose intervals have begun since the last run, at
+    ``since_ms``. So a script that runs often visits at most one partition, however many there are,
+    and a daily one visits them all.
+    """
     groups = sorted(
         partition.group
         for topic in metadata.topics()

@@ -1,4 +1,10 @@
-"""Lets a node wait for its own functions in an executor that other nodes use too."""
+"""Lets a node wait for its own functions in an executor that other nodes use too.
+
+A process may run hundreds of nodes for exclusive directories, which share their threads
+(``in_process/node_thread.py``). A node must not release the lock of its directory while a thread
+still writes for it. It cannot close the shared executor to be sure of that, so it closes its
+*share*.
+"""
 
 import asyncio
 import threading
@@ -45,18 +51,21 @@ class ExecutorShare:
 
 
 class _Job(NamedTuple):
+    """A function that waits for its turn, and the future that its caller awaits."""
+
     function: Callable[[], object]
     outcome: "asyncio.Future[Any]"
 
 
 class OrderedShare(ExecutorShare):
-    """Runs one function after the other, as an executor with one thread does. So the node takes at
-    most one thread of the executor, and leaves the others to the other nodes."""
+    """A share that runs one function after the other, as an executor with one thread does. So the
+    node takes at most one thread of the executor, and leaves the others to the other nodes."""
 
     def __init__(self, executor: ThreadExecutor) -> None:
         super().__init__(executor)
         self._jobs: deque[_Job] = deque()
-        """The first one is with the executor, also after its outcome was cancelled."""
+        """The first job is with the executor. It stays here until it has ended, even if its caller
+        was cancelled, so that the next one does not run beside it."""
 
     def run(self, function: Callable[[], T]) -> Awaitable[T]:
         outcome: asyncio.Future[T] = asyncio.get_running_loop().create_future()
@@ -71,13 +80,15 @@ class OrderedShare(ExecutorShare):
         running.add_done_callback(self._end_first)
 
     def _end_first(self, running: "asyncio.Future[object]") -> None:
-        outcome, error = self._jobs.popleft().outcome, running.exception()
-        if outcome.cancelled():
-            pass
-        elif error is None:
-            outcome.set_result(running.result())
-        else:
-            outcome.set_exception(error)
+        """Pass the outcome of the first job to its caller, and start the next job that is not
+        cancelled."""
+        outcome = self._jobs.popleft().outcome
+        error = running.exception()
+        if not outcome.cancelled():
+            if error is None:
+                outcome.set_result(running.result())
+            else:
+                outcome.set_exception(error)
         while self._jobs and self._jobs[0].outcome.cancelled():
             self._jobs.popleft()
         if self._jobs:

@@ -3,6 +3,9 @@
 Opening and closing a partition costs ten syncs, and a script uses few of them. A client asks for
 the metadata of a topic before it reads or writes, so that call opens the topic. Calls that may look
 at any partition, such as a status or a deletion, open all of them first.
+
+Services are treated alike. The *rare* ones, which few programs use, are imported and added only
+when a client first calls a method that the node lacks.
 """
 
 import asyncio
@@ -28,7 +31,8 @@ _SERVICES_WITH_ROUTES: Final = (
     "/quorumlog.v1.Records/",
     "/quorumlog.tables.v1.Tables/",
 )
-"""For a closed partition, their calls raise NotLeader. The client then asks for the metadata."""
+"""The calls of these services open nothing. For a closed partition they raise NotLeader, and the
+client then asks for the metadata, which opens it."""
 
 _TOPICS_OF_CALL: Final[Mapping[str, Callable[[Any], Sequence[str]]]] = {
     _ADMIN + "GetMetadata": lambda request: request.topics,
@@ -41,7 +45,8 @@ _Handler = Callable[[Any, Caller], Awaitable[Any]]
 
 
 class _Methods(dict[str, Method]):
-    """Calls ``complete`` once, when a path is first looked up that it lacks."""
+    """A table of methods that calls ``complete`` once, when a path is first looked up that it
+    lacks. ``complete`` may add that method."""
 
     def __init__(self, methods: Mapping[str, Method], complete: Callable[[], None]) -> None:
         super().__init__(methods)
@@ -55,13 +60,14 @@ class _Methods(dict[str, Method]):
 
 
 class FirstUse:
-    """Makes each method of ``services`` wait until the partitions that it needs are open, and adds
-    the rare services when a client first asks for one."""
+    """A layer around the methods of ``services``. It makes each method wait until the partitions
+    that it needs are open, and adds the rare services when a client first asks for one."""
 
     def __init__(self, controller: Controller, services: Services) -> None:
         self._controller = controller
         self._services = services
         self._is_deferring = bool(controller.deferred)
+        """Whether some partitions may still be closed."""
         self._guard(services.methods.values())
         services.methods = _Methods(services.methods, self._add_rare_services)
 
@@ -72,6 +78,7 @@ class FirstUse:
         self._guard(method for path, method in methods.items() if path not in before)
 
     def _guard(self, methods: Iterable[Method]) -> None:
+        """Make ``methods`` open their partitions before they run."""
         for method in methods:
             if not method.is_stream and not method.path.startswith(_SERVICES_WITH_ROUTES):
                 method.handler = partial(self._open_and_call, method.path, method.handler)
@@ -82,11 +89,13 @@ class FirstUse:
             await self._open_all()
 
     async def _open_and_call(self, path: str, call: _Handler, request: Any, caller: Caller) -> Any:
-        await self._open(_TOPICS_OF_CALL[path](request) if path in _TOPICS_OF_CALL else ())
+        topics_of = _TOPICS_OF_CALL.get(path)
+        await self._open(() if topics_of is None else topics_of(request))
         return await call(request, caller)
 
     async def _open(self, names: Sequence[str]) -> None:
-        # The node itself reads topics for groups and queues.
+        """Open the partitions of the topics with these names. Without names, open all."""
+        # For consumer groups and queues, the node itself reads topics, and asks for no metadata.
         if not names or any(name.startswith((GROUP_TABLE, QUEUE_TABLE)) for name in names):
             await self._open_all()
             return
@@ -96,10 +105,11 @@ class FirstUse:
 
     async def _open_all(self) -> None:
         if self._is_deferring:
-            # Also those that another call has begun to open.
+            # Not only the deferred ones: another call may have begun to open some, and not be done.
             await self._controller.open_partitions(_groups_of(self._controller.metadata.topics()))
             self._is_deferring = False
 
 
 def _groups_of(topics: Iterable[Topic]) -> list[RaftGroupId]:
+    """Return the Raft groups of all partitions of ``topics``."""
     return [partition.group for topic in topics for partition in topic.partitions]

@@ -18,23 +18,26 @@ IDLE_AFTER_S: Final = 5.0
 """A node sleeps after one or two of these periods without a write."""
 
 _LONGEST_WAIT_S: Final = 3600.0
-"""While something will be due. Timers do not count the time for which the machine is suspended."""
+"""The longest sleep if something will be due. It is limited, because timers do not count the time
+for which the machine is suspended."""
 _LONGEST_SLEEP_S: Final = 24 * 3600.0
-"""If nothing will be due. The node then wakes to check its files for corruption."""
+"""The sleep if nothing will be due. The node then wakes to check its files for corruption."""
 
 
 class Sleeper:
-    """Begins and ends the idleness of one node.
+    """The task that begins and ends the idleness of one node.
 
     Args:
-        interval_s: that of retention. Nothing is checked more often than by a node that is awake.
+        interval_s: the interval of retention. Work that is overdue is tried again at this interval,
+            as by a node that is awake.
         on_sleep: called whenever the node begins to sleep.
     """
 
     def __init__(
         self, core: NodeCore, interval_s: float, on_sleep: Callable[[], None], *, is_read_only: bool
     ) -> None:
-        self._controller, self._host = core.controller, core.host
+        self._controller = core.controller
+        self._host = core.host
         self._interval_s = interval_s
         self._on_sleep = on_sleep
         self._is_read_only = is_read_only
@@ -47,6 +50,7 @@ class Sleeper:
         while True:
             idleness.has_worked = False
             await asyncio.sleep(IDLE_AFTER_S)
+            # The second check is for writes that came during the due work.
             if self._is_quiet() and await self._has_done_all() and self._is_quiet():
                 await self._sleep()
 
@@ -55,6 +59,8 @@ class Sleeper:
         return host.is_quiesced and not host.idleness.has_worked and not host.space.is_low
 
     async def _has_done_all(self) -> bool:
+        """Make one turn of the due work, and return whether none is left."""
+        # The turn sets this again, to the earliest time at which a record reaches a limit of age.
         self._controller.ages.first_due_ms = None
         if self._is_read_only:
             return True
@@ -64,7 +70,9 @@ class Sleeper:
             return False  # the routine checks try again, and log the error
 
     async def _sleep(self) -> None:
-        idleness, woken = self._host.idleness, asyncio.Event()
+        """Stop the routine timers until the next write, or until something is due."""
+        idleness = self._host.idleness
+        woken = asyncio.Event()
         for replica in self._host.replicas.values():
             replica.log.maintenance.drop_cache()
         self._on_sleep()
@@ -76,6 +84,8 @@ class Sleeper:
         idleness.end()
 
     def _until_due_s(self) -> float:
+        """Return how long the node may sleep: until a record expires or a deleted topic is
+        purged."""
         controller = self._controller
         times_ms = [topic.kept_until_ms for topic in controller.metadata.deleted_topics()]
         if controller.ages.first_due_ms is not None:

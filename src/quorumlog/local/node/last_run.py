@@ -19,11 +19,15 @@ _SIZE_BYTES: Final = 1024
 
 
 class LastRun(NamedTuple):
-    """
+    """The content of the file, which a node writes at its start and at its end.
+
     Attributes:
-        settled_index: the last index of the metadata's log, if the node has stopped with all parts
-            of transactions delivered. Otherwise 0. Every start of every release appends to that
-            log, so a value that is out of date does not match it.
+        clock: the readings of the wall clock and of the monotonic clock. With them, the next node
+            tells time that has really passed from a wall clock that has jumped.
+        settled_index: the last index of the metadata's log, if the node has stopped *settled*: with
+            all parts of transactions delivered to their partitions. Otherwise 0. Only after a
+            settled stop may the next node leave partitions closed. Every start of every release
+            appends to that log, so a value that is out of date does not match it.
     """
 
     clock: ClockState
@@ -35,7 +39,7 @@ class LastRun(NamedTuple):
 
     @classmethod
     def decode(cls, content: bytes) -> "LastRun | None":
-        """None: it is damaged, or has another format."""
+        """Parse the file. Returns None if it is damaged, or has another format."""
         try:
             fields = json.loads(content)
             gaps = tuple(Gap(*map(_integer, gap)) for gap in fields["gaps"])
@@ -61,6 +65,7 @@ def load_last_run(disk: Disk, directory: str) -> LastRun | None:
 
 
 def save_last_run(disk: Disk, directory: str, run: LastRun) -> None:
-    """A disk that is full or fails must not keep the node from starting or stopping."""
+    """Write the file, and ignore errors: a disk that is full or fails must not keep the node from
+    starting or stopping."""
     with suppress(OSError), closing(disk.open(f"{directory}/{NAME}", create=True)) as file:
         file.write_at(0, [run.encode()])

@@ -1,4 +1,17 @@
-"""A cluster of one node without a network. Its data directory is that of any node."""
+"""The node behind ``memory:`` and ``file:``: a cluster of one node without a network.
+
+It has the same core, the same services and the same data directory as any node, so ``quorumlog
+serve`` can take the directory over. It has no gossip and no gRPC. Its owner connects clients to
+``services``: ``directory.py`` in a process of its own, or ``in_process/`` in that of the program.
+
+Such a node often lives for only a moment, or is idle for days. The modules beside this one adapt it
+to that:
+
+- ``first_use.py`` opens a partition only when a client needs it.
+- ``idle.py`` stops the timers while nothing happens.
+- ``due_work.py`` does retention and compaction before the node stops.
+- ``last_run.py`` keeps what the next start needs to know for these.
+"""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Sequence
@@ -47,13 +60,16 @@ _OWN_LOOP_FLUSH_S: Final = 0.004
 """Without peers, a flush in the event loop delays no heartbeat. And while the programs keep all
 cores busy, even a flush to a fast disk takes more than the usual limit (decision 0080)."""
 _SCRUB_AFTER_S: Final = 60.0
+"""A node begins to check its files for corruption after this time, so a script's never does."""
 _PARTITIONS_S: Final = 0.5
+"""How long a start waits for its partitions to open. After that, the calls of clients wait."""
 _FIRST_SETTINGS: Final = metadata_pb2.SetCluster(balance=True)
 """The directory may become the first node of a cluster. Only then does it keep deleted topics."""
 
 
 class LocalNode:
-    """
+    """A node that is the only one of its cluster, and has no network. Create it in its event loop.
+
     Args:
         is_read_only: append nothing to the logs but the empty batches of elections.
         owns_loop: no other node runs in this event loop.
@@ -61,6 +77,7 @@ class LocalNode:
 
     Attributes:
         failure: completes with the error after which the node must be closed.
+        core, services: exist after :meth:`start`. Clients call the methods of ``services``.
     """
 
     def __init__(
@@ -136,6 +153,7 @@ class LocalNode:
         await self._stack.aclose()
 
     async def _open(self) -> None:
+        """Lock the directory, create the parts, and open the metadata's log."""
         config, resources, stack = self._config, self._resources, self._stack
         keys = load_keys(config)
         data = self._data = DataDirectory.open(resources.disk, config.data_dir, "", self._new_id)
@@ -146,13 +164,7 @@ class LocalNode:
         self._form_cluster()
         identity = data.identity
         self._name = config.name or f"node-{identity.node_id[:8]}"
-        tags = {
-            "id": identity.node_id,
-            "cluster": identity.cluster_id,
-            "rpc": LOCAL_ADDRESS,
-            "ver": quorumlog.__version__,
-        } | (resources.capacity.tags() if resources.capacity else {})
-        self._peers = peers = _NoPeers(Member(self._name, "", 0, MemberState.ALIVE, tags))
+        self._peers = peers = _NoPeers(self._own_member())
         bucket = open_node_bucket(stack, config, resources.disk, is_read_only=self._is_read_only)
         self.core = NodeCore(
             stack,
@@ -188,16 +200,33 @@ class LocalNode:
         await controller.start(
             identity.cluster_id, voters, identity.first_level, _FIRST_SETTINGS, last_clock
         )
+        # Nodes that have joined later are in the metadata's log, and not in the identity.
         self._check_alone(controller.replica.core.members.all_nodes)
         self._defer_partitions()
-        self._save_run(is_settled=False)
+        self._save_run(is_settled=False)  # this is what the next node finds after a crash
+
+    def _own_member(self) -> Member:
+        """Return what gossip would say about this node. The controller registers it by that."""
+        identity = self._data.identity
+        tags = {
+            "id": identity.node_id,
+            "cluster": identity.cluster_id,
+            "rpc": LOCAL_ADDRESS,
+            "ver": quorumlog.__version__,
+        }
+        if self._resources.capacity:
+            tags |= self._resources.capacity.tags()
+        return Member(self._name, "", 0, MemberState.ALIVE, tags)
 
     def _defer_partitions(self) -> None:
-        """Leave the partitions closed until they are used. Call it before the reconcilers run.
+        """Leave the partitions closed until they are used. Call this before the reconcilers run.
 
-        After a crash, tables may have to complete transactions in any partition. And a node
-        recognises its bucket by the objects of all partitions."""
-        controller, last_run = self.core.controller, self._last_run
+        All are opened at once in two cases. Unless the last node has stopped settled, tables may
+        have to complete transactions in any partition. And a node with object storage recognises
+        its bucket by the objects of all partitions.
+        """
+        controller = self.core.controller
+        last_run = self._last_run
         found_index = controller.first_last_index - 1  # this start has elected the node already
         is_settled = last_run is not None and 0 < last_run.settled_index == found_index
         if is_settled and not controller.has_bucket:
@@ -206,10 +235,12 @@ class LocalNode:
         self._run(FirstUse(controller, self.services).open_all_later())
 
     def _is_settled(self) -> bool:
-        """Whether the next node may open the partitions late."""
+        """Return whether all parts of transactions are delivered, so that the next node may open
+        the partitions late. That is unknown if a partition should be open and is not."""
         controller = self.core.controller
-        held = {each.group for _, each in controller.metadata.groups_of(controller.node_id)}
-        if self.failure.done() or held - controller.deferred - self.core.host.replicas.keys():
+        held = controller.metadata.groups_of(controller.node_id)
+        wanted = {partition.group for _, partition in held} - controller.deferred
+        if self.failure.done() or not wanted <= self.core.host.replicas.keys():
             return False
         return self.core.broker.tables.has_delivered_all()
 
@@ -228,11 +259,16 @@ class LocalNode:
         return replace(config, replication=replication)
 
     def _form_cluster(self) -> None:
+        """Give a new directory the identity of a cluster whose only voter is this node.
+
+        Raises:
+            OwnedByNode: the identity names other nodes.
+        """
         identity = self._data.identity
         seats = identity.accepted.seats if identity.accepted else identity.voters
         self._check_alone([seat.node_id for seat in seats])
         if not identity.cluster_id:
-            # `quorumlog serve` completes the seat.
+            # The node has no address yet. `quorumlog serve` fills it in, with the name.
             seats = (Seat(identity.node_id, "", ""),)
             formed = replace(identity, cluster_id=self._new_id(), voters=seats, accepted=None)
             initial = self._config.initial_feature_level
@@ -250,15 +286,17 @@ class LocalNode:
         return f"{self._resources.rng.getrandbits(128):032x}"
 
     async def _wait_ready(self) -> None:
-        """A client would wait for partitions too, but in longer steps."""
+        """Wait until the metadata lists this node, and a moment for the partitions that are not
+        deferred. A client would wait for these too, but with longer pauses between its attempts."""
         controller = self.core.controller
         await controller.wait_applied(self._is_registered)
-        held = (each.group for _, each in controller.metadata.groups_of(controller.node_id))
+        held = controller.metadata.groups_of(controller.node_id)
+        wanted = [
+            partition.group for _, partition in held if partition.group not in controller.deferred
+        ]
         with suppress(TimeoutError):
             async with asyncio.timeout(_PARTITIONS_S):
-                await controller.open_partitions(
-                    [it for it in held if it not in controller.deferred]
-                )
+                await controller.open_partitions(wanted)
 
     def _is_registered(self) -> bool:
         controller = self.core.controller
@@ -266,6 +304,7 @@ class LocalNode:
         return controller.caught_up and controller.replica.serving and is_known
 
     async def _require_level(self, level: Level) -> None:
+        """Mark the directory, so that releases before the feature level ``level`` refuse it."""
         if level > self._data.identity.level:
             try:
                 self._data.save(replace(self._data.identity, level=level))
@@ -277,6 +316,8 @@ class LocalNode:
         self.core.scrub(self._stack, self._config.scrub_bytes_s)
 
     async def _problems(self, nodes: Sequence[NodeId]) -> "Reports":
+        """Return the problems that the status of the cluster shows. They are found in the
+        metrics."""
         if self._metrics is None:
             # Here, because few programs ask for the status.
             from quorumlog.node.metrics.node_metrics import NodeMetrics
@@ -294,11 +335,14 @@ class LocalNode:
         return await self._metrics.problems.of_nodes(nodes)
 
     def _run(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
+        """Start a task that :meth:`close` cancels, and whose error makes the node fail."""
+
         def ended(task: "asyncio.Task[Any]") -> None:
             if not task.cancelled() and (error := task.exception()) is not None:
                 self._fail(error)
 
-        self._tasks.append(task := asyncio.create_task(work))
+        task = asyncio.create_task(work)
+        self._tasks.append(task)
         task.add_done_callback(ended)
         return task
 
