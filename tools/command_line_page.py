@@ -22,15 +22,14 @@ Commands that connect to a cluster have these options, which follow the command:
 """
 
 
-def commands(group: click.Group, parent: click.Context) -> Iterator[click.Context]:
-    """A context for each command below ``group``, in alphabetical order."""
-    for name in group.list_commands(parent):
-        command = group.commands[name]
-        context = click.Context(command, parent=parent, info_name=name)
-        if isinstance(command, click.Group):
-            yield from commands(command, context)
-        else:
-            yield context
+def commands(command: click.Command, name: str, parent: click.Context) -> Iterator[click.Context]:
+    """The context of ``command``, or those of its subcommands in alphabetical order."""
+    context = click.Context(command, parent=parent, info_name=name)
+    if isinstance(command, click.Group):
+        for subcommand in command.list_commands(context):
+            yield from commands(command.commands[subcommand], subcommand, context)
+    else:
+        yield context
 
 
 def options(context: click.Context) -> Iterator[str]:
@@ -48,7 +47,7 @@ def options(context: click.Context) -> Iterator[str]:
 def section(context: click.Context, common: Collection[str]) -> str:
     command = context.command
     usage = " ".join([context.command_path, *command.collect_usage_pieces(context)])
-    text = f"\n## {context.command_path.partition(' ')[2]}\n\n`{usage}`\n\n"
+    text = f"\n### {context.command_path.partition(' ')[2]}\n\n`{usage}`\n\n"
     text += "\n".join(line.strip() for line in (command.help or "").strip().splitlines()) + "\n"
     if command.name == "serve":
         return text + "\nThe options are the [settings](configuration.md) of the node.\n"
@@ -57,12 +56,18 @@ def section(context: click.Context, common: Collection[str]) -> str:
 
 
 def page() -> str:
-    found = list(commands(cli, click.Context(cli, info_name="quorumlog")))
+    """The page, with the headings and the order of ``quorumlog --help``."""
+    root = click.Context(cli, info_name="quorumlog")
     # This command has no options of its own.
-    whoami = next(context for context in found if context.info_name == "whoami")
+    [whoami] = commands(cli.commands["whoami"], "whoami", root)
     common = list(options(whoami))
-    sections = (section(context, common) for context in found)
-    return INTRODUCTION.format(common="\n".join(common)) + "".join(sections)
+    text = INTRODUCTION.format(common="\n".join(common))
+    for heading, names in cli.sections.items():
+        text += f"\n## {heading}\n"
+        for name in names:
+            for context in commands(cli.commands[name], name, root):
+                text += section(context, common)
+    return text
 
 
 if __name__ == "__main__":

@@ -37,6 +37,7 @@ from quorumlog.cli.group import dead_letters, group, queue
 from quorumlog.cli.logs.commands import log
 from quorumlog.cli.outbox import outbox
 from quorumlog.cli.output import print_error, take_any_text
+from quorumlog.cli.overview import CommandsByPurpose
 from quorumlog.cli.records.consume import consume
 from quorumlog.cli.records.produce import produce
 from quorumlog.cli.serve import serve
@@ -53,6 +54,7 @@ INTERRUPTED = 130
 
 @click.group(
     name="quorumlog",
+    cls=CommandsByPurpose,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     epilog="Begin with `quorumlog dev` (a cluster in one terminal) or `quorumlog serve` (a node).",
 )
@@ -64,37 +66,12 @@ def cli() -> None:
     """
 
 
-for command in (
-    serve,
-    dev,
-    topic,
-    produce,
-    consume,
-    checkpoint,
-    group,
-    queue,
-    dead_letters,
-    work,
-    kv,
-    lock,
-    elect,
-    outbox,
-    cluster,
-    certs,
-    token,
-    permissions,
-    quota,
-    whoami,
-    can_i,
-    log,
-    backup,
-    restore,
-    import_,
-    context_group,
-    completion,
-    debug,
-):
-    cli.add_command(command)
+cli.add_section("Most used commands", dev, serve, topic, produce, consume, cluster)
+cli.add_section("Consumer groups and queues", group, checkpoint, work, queue, dead_letters)
+cli.add_section("Tables, locks and the outbox", kv, lock, elect, outbox)
+cli.add_section("Security and quotas", certs, token, permissions, quota, whoami, can_i)
+cli.add_section("Backups and files on disk", backup, restore, import_, log)
+cli.add_section("Setup and bug reports", context_group, completion, debug)
 for command in (cluster_backup, cluster_backups, cluster_restore):
     cluster.add_command(command)
 topic.add_command(topic_restore)
@@ -189,5 +166,5 @@ def _misplaced_option(error: click.UsageError) -> str | None:
 def _has_option(command: click.Command, option: str) -> bool:
     """Whether ``command`` or a command below it has ``option``."""
     if isinstance(command, click.Group):
-        return any(_has_option(each, option) for each in command.commands.values())
+        return any(_has_option(subcommand, option) for subcommand in command.commands.values())
     return any(option in parameter.opts for parameter in command.params)
