@@ -9,8 +9,9 @@
 
 from examples.local_cluster.cluster import LocalCluster, Place
 from examples.local_cluster.health import serves
-from examples.local_cluster.node_process import NodeFailed, NodeProcess
+from examples.local_cluster.node_process import NodeProcess
 from examples.local_cluster.ports import free_address
+from quorumlog.testing import NodeFailed
 
 __all__ = [
     "LocalCluster",

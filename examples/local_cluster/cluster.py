@@ -9,6 +9,7 @@ from typing import Self
 
 from examples.local_cluster.node_process import NodeProcess, wait_all_serving
 from examples.local_cluster.ports import free_address
+from quorumlog.cli.node_command import cluster_flags
 
 
 @dataclass(frozen=True)
@@ -46,16 +47,15 @@ class LocalCluster:
         directory = directory.absolute()
         if places is None:
             places = [Place(free_address(), free_address()) for _ in range(nodes)]
-        # Every node gets the addresses of all nodes, so that they find each other after all of them
-        # were stopped. A node ignores its own address.
-        joins = [argument for place in places for argument in ("--join", place.gossip)]
+        # A node ignores its own address among these.
+        flags = cluster_flags(len(places), [place.gossip for place in places])
         self.nodes = [
             NodeProcess(
                 f"node-{number}",
                 directory / f"node-{number}",
                 listen=place.listen,
                 gossip=place.gossip,
-                arguments=["--bootstrap-expect", str(len(places)), *joins],
+                arguments=flags,
                 environment={**(environment or {}), **place.environment},
                 launcher=place.launcher,
             )

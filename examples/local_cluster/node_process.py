@@ -1,8 +1,11 @@
-"""Runs a node as a process: ``python -m quorumlog serve`` with its own directory and ports."""
+"""Runs a node as a process, with the command line that ``quorumlog dev`` gives its nodes.
+
+The nodes of ``quorumlog.testing`` are forks of one interpreter. A node here is a command of its
+own, so it can run in a network namespace, under limits, or with the code of an earlier release.
+"""
 
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -10,16 +13,14 @@ from typing import ClassVar, Final
 
 from examples.local_cluster.health import serves
 from quorumlog import Tls
+from quorumlog.cli.node_command import serve_command
 from quorumlog.runtime.system import environment_without_settings
+from quorumlog.testing import NodeFailed
 
 STOP_TIMEOUT_S: Final = 15.0
 """A node exits within seconds after SIGTERM. One that does not exit in this time is killed."""
 
 _POLL_S: Final = 0.05
-
-
-class NodeFailed(Exception):
-    """A node ended, or did not serve in time. The message contains its last output."""
 
 
 class NodeProcess:
@@ -80,18 +81,14 @@ class NodeProcess:
         if self.running:
             raise NodeFailed(f"{self.name} is already running")
         self.output.parent.mkdir(parents=True, exist_ok=True)
-        command = [
-            *self._launcher,
-            *(sys.executable, "-m", "quorumlog", "serve"),
-            *("--name", self.name, "--data-dir", str(self.data)),
-            *("--listen", self.listen, "--gossip", self.gossip),
-            *self._arguments,
-        ]
+        command = serve_command(
+            self.name, self.data, listen=self.listen, gossip=self.gossip, flags=self._arguments
+        )
         environment = self._environment | dict(settings or {})
         self.tls = Tls.from_environment(environment)
         with self.output.open("ab") as output:
             self._process = type(self).popen(
-                command,
+                [*self._launcher, *command],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,

@@ -65,8 +65,8 @@ def test_dev_starts_every_node_with_the_others_as_seeds(monkeypatch: pytest.Monk
         "--gossip=127.0.0.1:8547",
         "--http=127.0.0.1:8081",
         "--kafka=127.0.0.1:9694",
-        "--bootstrap-expect=3",
         "--stop-at-eof",
+        "--bootstrap-expect=3",
         "--join=127.0.0.1:8546",
         "--join=127.0.0.1:8548",
     ]

@@ -11,6 +11,7 @@ from typing import Final
 import click
 
 from quorumlog.cli.connect import run_async
+from quorumlog.cli.node_command import cluster_flags, serve_command
 from quorumlog.errors import AddressInUse, QuorumlogError, Unavailable
 from quorumlog.runtime.system import absolute_path, environment_without_settings, require_posix
 
@@ -91,6 +92,8 @@ def check_ports(nodes: int, base_port: int) -> None:
 def _is_free(port: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> bool:
     with socket.socket(socket.AF_INET, kind) as probe:
         if kind == socket.SOCK_STREAM:
+            # As a node does. Otherwise the closed connections of the previous run would make the
+            # port look used.
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind((HOST, port))
@@ -100,7 +103,8 @@ def _is_free(port: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> bool:
 
 
 class DevCluster:
-    """Starts the nodes, prints their output, restarts those that end, and stops all of them."""
+    """The supervisor of the nodes: it starts them, prints their output, restarts those that end,
+    and stops all of them."""
 
     def __init__(self, nodes: int, data_dir: str, base_port: int) -> None:
         self._names = [f"node{number}" for number in range(1, nodes + 1)]
@@ -111,7 +115,7 @@ class DevCluster:
             for port, name in enumerate(self._names, base_port + HTTP_PORT_ABOVE)
             if _is_free(port)
         }
-        """Without the nodes whose HTTP ports are in use."""
+        """The HTTP address of each node. A node whose port is in use runs without one."""
         free = filter(_is_free, range(min(base_port + KAFKA_PORT_ABOVE, 65_000), 65_536))
         self._kafka = {name: f"{HOST}:{next(free)}" for name in self._names}
         self._processes: dict[str, asyncio.subprocess.Process] = {}
@@ -144,21 +148,21 @@ class DevCluster:
     def command(self, name: str) -> list[str]:
         """Return the command line of a node."""
         number = self._names.index(name)
-        others = [other for other in range(len(self._names)) if other != number]
+        node_count = len(self._names)
         gossip_port = self._base_port + GOSSIP_PORT_ABOVE
-        joins = [f"--join={HOST}:{gossip_port + other}" for other in others]
-        return [
-            *(sys.executable, "-m", "quorumlog", "serve"),
-            f"--name={name}",
-            f"--data-dir={self._data_dir / name}",
-            f"--listen={HOST}:{self._base_port + number}",
-            f"--gossip={HOST}:{gossip_port + number}",
-            f"--http={self._http.get(name, 'off')}",
-            f"--kafka={self._kafka[name]}",
-            f"--bootstrap-expect={len(self._names)}",
-            "--stop-at-eof",
-            *joins,
-        ]
+        others = [f"{HOST}:{gossip_port + other}" for other in range(node_count) if other != number]
+        return serve_command(
+            name,
+            self._data_dir / name,
+            listen=f"{HOST}:{self._base_port + number}",
+            gossip=f"{HOST}:{gossip_port + number}",
+            flags=[
+                f"--http={self._http.get(name, 'off')}",
+                f"--kafka={self._kafka[name]}",
+                "--stop-at-eof",
+                *cluster_flags(node_count, others),
+            ],
+        )
 
     async def _supervise(self, name: str) -> None:
         """Run a node, and restart it when it ends, until the cluster stops."""
@@ -174,6 +178,7 @@ class DevCluster:
                 self._print("dev", f"{name} left the cluster and is not started again")
                 return
             run_s = time.monotonic() - started_s
+            # A negative code is a signal, such as the user's `kill -9`, and no failure of the node.
             early_exits = early_exits + 1 if run_s < EARLY_EXIT_S and code > 0 else 0
             if early_exits >= EARLY_EXITS_LIMIT:
                 self._failure = f"{name} cannot run: its last lines above give the reason"
@@ -184,6 +189,7 @@ class DevCluster:
             await self._stopping_within(RESTART_AFTER_S)
 
     async def _run_once(self, name: str) -> int:
+        """Run a node until it ends or the cluster stops, and return its exit code."""
         process = await asyncio.create_subprocess_exec(
             *self.command(name),
             # This pipe closes when this process ends for any reason. Then the node stops.
@@ -227,6 +233,7 @@ class DevCluster:
             self._print(name, line.decode(errors="replace").rstrip())
 
     async def _stopping_within(self, delay_s: float) -> bool:
+        """Wait for ``delay_s``, but not beyond a request to stop. Returns whether one has come."""
         try:
             async with asyncio.timeout(delay_s):
                 await self._stop.wait()
