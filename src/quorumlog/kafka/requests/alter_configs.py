@@ -1,4 +1,12 @@
-"""AlterConfigs: replaces those settings of topics that Kafka's clients see."""
+"""AlterConfigs: replaces the settings of topics.
+
+Admin clients send it with a list of *resources*, each a type and a name. Only topics can be changed
+here. The request replaces all settings: one that it leaves out gets its default again. Settings
+that Kafka's clients cannot see or set, such as ``fsync``, are kept. With ``validate_only``, the
+request is checked and nothing changes.
+
+IncrementalAlterConfigs is the newer request, which keeps what it does not name.
+"""
 
 from typing import Final
 

@@ -1,4 +1,8 @@
-"""ApiVersions: the requests that this node serves."""
+"""ApiVersions: tells a client which requests this node serves, and in which versions.
+
+It is the first request of a connection, and needs no credentials. For each later request, the
+client uses the highest version that both sides know.
+"""
 
 from collections.abc import Sequence
 from typing import Final
@@ -18,9 +22,10 @@ clients move on when Metadata fails, and some would take a failure here for a ve
 
 
 def api_for(others: Sequence[AnyApi]) -> AnyApi:
+    """Return the declaration of ApiVersions, whose response lists ``others`` and itself."""
     versions = [_versions(api.request, api.advertised_from) for api in others]
     versions.append(_versions(ApiVersionsRequest))
-    versions.sort(key=lambda each: each.api_key)
+    versions.sort(key=lambda version: version.api_key)
 
     async def handle(call: Call, request: ApiVersionsRequest) -> ApiVersionsResponse:
         if call.version == _FAILS_WHEN_CUT_OFF:
@@ -38,5 +43,6 @@ def unsupported_version() -> ApiVersionsResponse:
 
 
 def _versions(kind: type[Request], first: int | None = None) -> ApiVersion:
+    """Return the range of versions of one request. ``first`` replaces its lowest version."""
     first = kind.MIN_VERSION if first is None else first
     return ApiVersion(api_key=kind.KEY, min_version=first, max_version=kind.MAX_VERSION)

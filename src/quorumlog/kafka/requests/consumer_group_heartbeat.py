@@ -1,7 +1,9 @@
-"""ConsumerGroupHeartbeat (KIP-848) is always refused, as by a Kafka that has it turned off.
+"""ConsumerGroupHeartbeat: the request of Kafka's newer consumer groups, which is always refused.
 
-Such a Kafka lists it in ApiVersions too. Without that, librdkafka looks for a coordinator forever.
-After the refusal, librdkafka and the Java client fail, and franz-go joins a classic group.
+In those groups (KIP-848, ``group.protocol=consumer``) the broker computes the assignment. A node
+has only the classic groups, and behaves like a Kafka that has the newer ones turned off. Such a
+Kafka lists the request in ApiVersions too. Without that, librdkafka looks for a coordinator
+forever. After the refusal, librdkafka and the Java client fail, and franz-go joins a classic group.
 """
 
 from typing import Final

@@ -1,4 +1,12 @@
-"""CreatePartitions: raises the number of partitions of topics."""
+"""CreatePartitions: raises the number of partitions of topics.
+
+An admin client names the new total for each topic, and not the number to add. The cluster chooses
+the nodes of the new replicas, so a request with its own assignment is refused. With
+``validate_only``, the request is checked and nothing changes.
+
+The response waits until this node knows the new partitions, and a short time for their first
+leaders. So the client's next Metadata request shows them.
+"""
 
 from typing import Final
 
@@ -31,7 +39,8 @@ async def _handle(call: Call, request: CreatePartitionsRequest) -> CreatePartiti
         request.timeout_ms,
     )
     if not request.validate_only:
-        await until_led(call, (topic.name for topic, (code, _) in outcomes if code == Code.NONE))
+        grown = [topic.name for topic, outcome in outcomes if outcome.code == Code.NONE]
+        await until_led(call, grown)
     return CreatePartitionsResponse(
         results=[
             CreatePartitionsTopicResult(name=topic.name, error_code=code, error_message=message)
@@ -55,6 +64,7 @@ async def _grow(call: Call, wanted: CreatePartitionsTopic, validate_only: bool) 
         await call.client.alter_topic(topic.name, count)
     except InvalidArgument as error:
         raise Refusal(Code.INVALID_PARTITIONS, str(error)) from error
+    # `now` is None if the topic was deleted meanwhile, and then there is nothing to wait for.
     await until_shown(call, topic.name, lambda now: not now or len(now.partitions) >= count)
 
 

@@ -1,4 +1,13 @@
-"""CreateTopics."""
+"""CreateTopics: creates topics, each with its own error code in the response.
+
+An admin client gives the number of partitions, the *replication factor* (the number of replicas)
+and settings under Kafka's names. -1 asks for the default. The cluster chooses the nodes of the
+replicas, so a request with its own assignment is refused. With ``validate_only``, the request is
+checked and nothing is created.
+
+The node makes the native call with the caller's permissions. The response waits until this node
+knows the topics, and a short time for their first leaders, so that the client can use them at once.
+"""
 
 from dataclasses import replace
 from typing import Any, Final
@@ -57,6 +66,10 @@ async def _handle(call: Call, request: CreateTopicsRequest) -> CreateTopicsRespo
 
 
 async def _create(call: Call, topic: CreatableTopic, validate_only: bool) -> CreatableTopicResult:
+    """Create one topic, and return what it has got. Raises QuorumlogError.
+
+    The checks come before the native call, because Kafka has an error code for each of them.
+    """
     node, name, metadata = call.node, topic.name, call.node.broker.metadata
     check_name(name)
     call.check(*_RULE.needs(pb.CreateTopicRequest(name=name)))
@@ -68,6 +81,7 @@ async def _create(call: Call, topic: CreatableTopic, validate_only: bool) -> Cre
         partitions = settings.default_partitions(node)
     check_partitions(partitions, topic.assignments)
     wanted = _wanted_replicas(call, topic.replication_factor)
+    # This only builds the command of the creation, to learn how many replicas the topic gets.
     replicas = creation(node.broker, name, partitions, wanted, {}).create_topic.replicas
     edits = (settings.Edit(each.name, each.value) for each in topic.configs)
     changes: dict[str, Any] = settings.changes(node, TopicConfig(), replicas, edits)
@@ -83,8 +97,10 @@ async def _create(call: Call, topic: CreatableTopic, validate_only: bool) -> Cre
     result.num_partitions, result.replication_factor = partitions, replicas
     if call.checked.allows((DESCRIBE, STORED, name)):
         result.configs = [
-            CreatableTopicConfigs(name=each.name, value=each.value, config_source=each.source)
-            for each in settings.of_topic(node, replace(TopicConfig(), **changes), replicas)
+            CreatableTopicConfigs(
+                name=setting.name, value=setting.value, config_source=setting.source
+            )
+            for setting in settings.of_topic(node, replace(TopicConfig(), **changes), replicas)
         ]
     else:
         result.topic_config_error_code = Code.TOPIC_AUTHORIZATION_FAILED
@@ -92,7 +108,8 @@ async def _create(call: Call, topic: CreatableTopic, validate_only: bool) -> Cre
 
 
 def _wanted_replicas(call: Call, factor: int) -> int:
-    """0 for the default, with which a topic gets more replicas as nodes join."""
+    """Return the number of replicas for the native call. That is 0 for the default, with which a
+    topic gets more replicas as nodes join."""
     if factor == _DEFAULT:
         return 0
     if factor < 1:

@@ -1,4 +1,9 @@
-"""DeleteGroups: deletes the tables of groups without members."""
+"""DeleteGroups: deletes consumer groups with their committed positions.
+
+Admin clients send it. A group is stored as a table here, so the node deletes that table with the
+caller's permissions. As in Kafka, a group that has members is refused with NON_EMPTY_GROUP. Each
+group has its own error code in the response.
+"""
 
 from typing import Final
 

@@ -1,4 +1,9 @@
-"""DeleteRecords: deletes the records of partitions before an offset."""
+"""DeleteRecords: deletes the records of partitions before an offset.
+
+An admin client sends it to the leader of the partitions. For each partition, the response has an
+error code and the new first offset, which Kafka calls the *low watermark*. As in Kafka, a topic
+whose ``cleanup.policy`` is only ``compact`` refuses the request.
+"""
 
 from typing import Final
 
@@ -20,6 +25,7 @@ from quorumlog.protocol.topic_config import DELETE
 from quorumlog.protocol.topic_id import text_of
 
 _HIGH_WATERMARK: Final = -1
+"""In place of an offset: delete all committed records."""
 
 
 async def _handle(call: Call, request: DeleteRecordsRequest) -> DeleteRecordsResponse:
@@ -48,9 +54,10 @@ async def _result(
 
 
 async def _delete(call: Call, name: str, partition: int, offset: int) -> int:
+    """Delete the records before ``offset``, and return the new first offset of the partition."""
     broker, topic = call.node.broker, call.topic(MANAGE, name)
     topic_id = broker.metadata.topic_id(name)
-    call.check_leader(name, partition, -1)
+    call.check_leader(name, partition, leader_epoch=-1)
     if DELETE not in policy_of(topic.config):
         raise Refusal(Code.POLICY_VIOLATION, "a topic with cleanup.policy compact keeps every key")
     if offset == _HIGH_WATERMARK:

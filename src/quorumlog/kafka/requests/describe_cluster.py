@@ -1,4 +1,9 @@
-"""DescribeCluster: the brokers, as in Metadata."""
+"""DescribeCluster: the id of the cluster and its brokers, as in Metadata but without topics.
+
+Admin clients send it. A *broker* is a running node with a Kafka port. Clients send administrative
+requests to the broker that is named as the *controller*. Every node takes those, so each names
+itself.
+"""
 
 from typing import Final
 
@@ -15,7 +20,8 @@ from quorumlog.kafka.wire.messages.describe_cluster import (
 
 _BROKERS: Final = 1
 _CONTROLLERS: Final = 2
-"""The types of endpoints."""
+"""The types of endpoints for which a client can ask. Kafka's controllers have ports of their own,
+for ``bootstrap.controllers``. Nodes have none."""
 
 
 async def _handle(call: Call, request: DescribeClusterRequest) -> DescribeClusterResponse:

@@ -1,4 +1,12 @@
-"""DescribeConfigs: the settings of topics, and of this node."""
+"""DescribeConfigs: the settings of topics and of this node, under Kafka's names.
+
+An admin client names *resources*: a topic, or a broker by its id. For each it may name the settings
+that it wants, and otherwise gets all. ``kafka/settings.py`` derives the values. Those of a broker
+are read-only.
+
+The *synonyms* of a setting are all places that give it a value in Kafka, such as the topic and the
+broker. Here the only synonym is the setting itself.
+"""
 
 from typing import Final
 
@@ -46,9 +54,9 @@ def _result(call: Call, asked: DescribeConfigsResource, synonyms: bool) -> Descr
     result = DescribeConfigsResult(resource_type=kind, resource_name=name, error_message=None)
     try:
         result.configs = [
-            _entry(each, kind == Resource.BROKER, synonyms)
-            for each in _settings(call, kind, name)
-            if not keys or each.name in keys
+            _entry(setting, kind == Resource.BROKER, synonyms)
+            for setting in _settings(call, kind, name)
+            if not keys or setting.name in keys
         ]
     except QuorumlogError as error:
         result.error_code, result.error_message = outcome_of(call, error)
@@ -69,7 +77,8 @@ def _settings(call: Call, kind: int, name: str) -> list[Setting]:
     call.check((DESCRIBE, CLUSTER, ""))
     if not name:
         return []  # the settings that were changed for all brokers while they run
-    if name != str(own_id := broker_id(call.node.broker.node_id)):
+    own_id = broker_id(call.node.broker.node_id)
+    if name != str(own_id):
         raise Refusal(
             Code.INVALID_REQUEST, f"this is broker {own_id}, not {name[:20]!r}: ask that broker"
         )
@@ -77,14 +86,14 @@ def _settings(call: Call, kind: int, name: str) -> list[Setting]:
 
 
 def _entry(setting: Setting, read_only: bool, synonyms: bool) -> DescribeConfigsResourceResult:
-    name, value, kind, source = setting
+    itself = DescribeConfigsSynonym(name=setting.name, value=setting.value, source=setting.source)
     return DescribeConfigsResourceResult(
-        name=name,
-        value=value,
+        name=setting.name,
+        value=setting.value,
         read_only=read_only,
-        config_source=source,
-        synonyms=[DescribeConfigsSynonym(name=name, value=value, source=source)] * synonyms,
-        config_type=kind,
+        config_source=setting.source,
+        synonyms=[itself] if synonyms else [],
+        config_type=setting.kind,
         documentation=None,
     )
 

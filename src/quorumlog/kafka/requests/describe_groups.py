@@ -1,4 +1,11 @@
-"""DescribeGroups: the state and the members of groups."""
+"""DescribeGroups: the state and the members of consumer groups.
+
+Admin clients and consoles send it to the *coordinator* of a group, which is the leader of the
+group's table. The coordinator answers from memory. Any other node reads the table, and answers too.
+
+*Native* members, which use quorumlog's client, are shown as the members of a stable group without
+assignments. A group that does not exist is no error in Kafka: it has the state "Dead".
+"""
 
 from typing import Final
 
@@ -22,6 +29,7 @@ from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.topic_id import ANY_TOPIC
 
 _MISSING: Final = "Dead"
+_MAX_SHOWN_CHARACTERS: Final = 255
 
 
 async def _handle(call: Call, request: DescribeGroupsRequest) -> DescribeGroupsResponse:
@@ -60,7 +68,10 @@ def _described(name: str, group: Group, natives: list[keys.Member]) -> Described
             group_state=State.STABLE.value,
             protocol_type=CONSUMER,
             members=[
-                DescribedGroupMember(member_id=each.seat[:255], client_id=each.client[:255])
+                DescribedGroupMember(
+                    member_id=each.seat[:_MAX_SHOWN_CHARACTERS],
+                    client_id=each.client[:_MAX_SHOWN_CHARACTERS],
+                )
                 for each in natives
             ],
         )
@@ -74,6 +85,7 @@ def _described(name: str, group: Group, natives: list[keys.Member]) -> Described
 
 
 def _members(group: Group) -> list[DescribedGroupMember]:
+    """Return the members. As in Kafka, only a stable group shows subscriptions and assignments."""
     is_stable = group.state is State.STABLE
     return [
         DescribedGroupMember(

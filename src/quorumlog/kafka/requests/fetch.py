@@ -1,10 +1,18 @@
-"""Fetch: committed records from leaders. There are no fetch sessions, and no aborted records.
+"""Fetch: gives a consumer the committed records of the partitions that this node leads.
+
+The request names an offset for each partition, and limits in bytes. It waits up to ``max_wait_ms``
+until there are ``min_bytes``. There are no *fetch sessions*, with which a client names only the
+partitions that have changed, and no aborted records.
 
 A request makes passes over its partitions until it has enough bytes, or its time is over. A pass
 never waits. What may take long, a read of the bucket or the confirmation of a leader, runs in a
 task, and a later pass takes its result. The tasks end with the request, but their work is not lost:
 a download continues into the cache of the node, and a confirmation renews the leader's lease. So
 the next request gets further (docs/decisions/0066).
+
+A *hole* is a run of offsets whose records compaction has removed. If a partition ends in a hole, a
+consumer would never reach its end. So newer clients get a *marker* at the last offset, which moves
+their position without a record. Older clients are told that the partition ends before the hole.
 """
 
 import asyncio
@@ -91,6 +99,8 @@ async def _handle(call: Call, request: FetchRequest) -> FetchResponse:
 
 
 def _plan(request: FetchRequest) -> tuple[list[_Read], FetchResponse]:
+    """Return a read for each partition, and the response, into which the reads write
+    their results."""
     reads, response = [], FetchResponse()
     for topic in request.topics:
         of_topic = FetchableTopicResponse(topic=topic.topic)
@@ -119,7 +129,7 @@ def _abandon(task: asyncio.Task[Fetch]) -> None:
 
 
 class _Passes:
-    """Fills the reads of one request."""
+    """The passes of one request over its partitions, and the bytes that they have found so far."""
 
     def __init__(self, call: Call, request: FetchRequest, reads: list[_Read]) -> None:
         self._call = call
@@ -169,6 +179,7 @@ class _Passes:
         The first batch of a response is added whatever its size, so that a consumer makes progress.
         """
         room_bytes = min(self._max_bytes - self._size_bytes, read.room_bytes)
+        # A fetch of 0 bytes only tells the range of the log. One of 1 byte returns a whole batch.
         step_bytes = max(room_bytes, 0 if self._size_bytes else 1)
         while True:
             fetched = await self._fetch(read, step_bytes)
@@ -186,11 +197,14 @@ class _Passes:
             if fetched.next_offset >= fetched.high_watermark:
                 self._pass_last_hole(read, fetched.high_watermark, room_bytes)
                 return
+            # These batches had no records. Go on through the hole, in steps that are not too small.
             read.offset = fetched.next_offset
             step_bytes = max(step_bytes, holes.STEP_BYTES)
             await self._call.node.slices.pause_if_due()
 
     def _add(self, read: _Read, data: bytes, end: int, room_bytes: int) -> None:
+        """Add batches that end before offset ``end``, if they fit or the response is
+        still empty."""
         if len(data) <= room_bytes or not self._size_bytes:
             read.chunks.append(data)
             read.position = read.offset = end
@@ -232,6 +246,8 @@ class _Passes:
             read.set_range(error.start, error.end)
             return await self._start(read, self._confirm_out_of_range(read))
         read.set_range(fetched.log_start_offset, fetched.high_watermark)
+        # A local read that makes no progress before the end means that only the bucket has the
+        # offset.
         is_uploaded = fetched.next_offset == read.offset < fetched.high_watermark
         if not is_uploaded or not max_bytes:
             return fetched
@@ -290,8 +306,8 @@ class _Passes:
                 [*waits, *slow], timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
             )
         finally:
-            for each in waits:
-                each.cancel()
+            for waiting in waits:
+                waiting.cancel()
 
 
 API: Final = Api(FetchRequest, CHECKED, _handle)

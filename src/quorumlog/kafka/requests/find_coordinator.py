@@ -1,4 +1,11 @@
-"""FindCoordinator: the coordinator of a group is the leader of its table."""
+"""FindCoordinator: tells a client to which broker it sends the requests about a consumer group.
+
+That broker is the group's *coordinator*. A group is stored as a table here, and its coordinator is
+the node that leads the table. A client asks again whenever a request fails with NOT_COORDINATOR.
+
+A producer with ``transactional.id`` begins with this request too, for the coordinator of its
+transactions. So this is where it learns that they are not supported.
+"""
 
 from typing import Final
 
@@ -17,6 +24,7 @@ from quorumlog.permissions.rules import DESCRIBE
 
 _GROUP: Final = 0
 _TRANSACTION: Final = 1
+"""The types of keys: the key of the request is a group id or a transactional id."""
 
 
 async def _handle(call: Call, request: FindCoordinatorRequest) -> FindCoordinatorResponse:
@@ -36,15 +44,15 @@ async def _handle(call: Call, request: FindCoordinatorRequest) -> FindCoordinato
     view = await call.node.cluster.view([broker.metadata.partition(table, 0)] if has_table else [])
     # Any node can answer for a group without a table. Its first join or commit creates that.
     node = view.leaders[0].node if has_table else broker.node_id
-    found = None if node is None else view.brokers.get(node)
-    if found is None:
+    coordinator = None if node is None else view.brokers.get(node)
+    if coordinator is None:
         raise Refusal(
             Code.COORDINATOR_NOT_AVAILABLE,
             f"table {table!r} has no leader with a Kafka port: if the error persists, start all "
             "nodes with --kafka",
         )
     return FindCoordinatorResponse(
-        error_message=None, node_id=found.id, host=found.host, port=found.port
+        error_message=None, node_id=coordinator.id, host=coordinator.host, port=coordinator.port
     )
 
 

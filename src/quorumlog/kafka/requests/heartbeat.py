@@ -1,4 +1,9 @@
-"""Heartbeat: keeps the session of a member, and tells it about a rebalance. It writes nothing."""
+"""Heartbeat: tells the coordinator of a consumer group that a member is still alive.
+
+Each member sends it every few seconds. One that is silent for its session timeout is removed. The
+response is also how a member learns of a rebalance: after REBALANCE_IN_PROGRESS, it sends
+JoinGroup. Sessions are only in the coordinator's memory, so a heartbeat writes nothing.
+"""
 
 from typing import Final
 

@@ -1,4 +1,10 @@
-"""InitProducerId: a new id for an idempotent producer, also if it asks for a new epoch."""
+"""InitProducerId: gives an idempotent producer its id.
+
+Such a producer numbers its batches, and a partition recognizes a repeated batch by the id and the
+number. After some errors, a producer sends its id to get a higher *epoch*, in which its numbers
+begin at 0 again. It gets a new id instead, which has the same effect. Kafka's transactions are
+refused.
+"""
 
 from typing import Final
 

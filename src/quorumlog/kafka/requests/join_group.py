@@ -1,4 +1,12 @@
-"""JoinGroup: the first round of a rebalance. It waits until all members have joined."""
+"""JoinGroup: the first round of a rebalance, in which a consumer group shares out its partitions.
+
+Each member sends its *protocols*: the ways of assigning that it knows, each with its subscription.
+The response waits until all members have joined, or their time is over. It names the new
+*generation* of the group, and one member as its *leader*. Only the leader gets all subscriptions.
+It computes the assignment, and sends it with SyncGroup.
+
+The first join creates the table of the group. ``kafka/groups/rebalance.py`` has the rules.
+"""
 
 from typing import Final
 
@@ -21,21 +29,24 @@ from quorumlog.kafka.wire.messages.join_group import (
 from quorumlog.permissions.rules import WRITE
 
 _CLIENT_ID_CHARACTERS: Final = 100
+"""The client id is cut to this length, because it becomes part of the member's id and key."""
 _REQUIRES_ID_FROM: Final = 4
+"""From this version on, a new member first gets only its id, and joins again with it."""
 _SKIPS_ASSIGNMENT_FROM: Final = 9
+"""From this version on, a leader can be told to keep the present assignment."""
 
 
 async def _handle(call: Call, request: JoinGroupRequest) -> JoinGroupResponse:
     table, groups = calls.checked_table(call, WRITE, request.group_id), call.node.groups
     session_ms, rebalance_ms = request.session_timeout_ms, request.rebalance_timeout_ms
     member = Member(
-        request.member_id,
-        request.group_instance_id or None,
-        call.client_id[:_CLIENT_ID_CHARACTERS],
-        call.peer.credentials.origin,
-        session_ms,
-        rebalance_ms if rebalance_ms > 0 else session_ms,
-        {each.name: bytes(each.metadata) for each in request.protocols},
+        id=request.member_id,
+        instance=request.group_instance_id or None,
+        client_id=call.client_id[:_CLIENT_ID_CHARACTERS],
+        host=call.peer.credentials.origin,
+        session_ms=session_ms,
+        rebalance_ms=rebalance_ms if rebalance_ms > 0 else session_ms,
+        protocols={each.name: bytes(each.metadata) for each in request.protocols},
     )
     check_member(member, request.protocol_type)
     led = await groups.find(table)
@@ -75,6 +86,7 @@ def _response(joined: Joined, version: int) -> JoinGroupResponse:
     )
     if joined.replaced_leader is None:
         return response
+    # The leader has restarted under its `group.instance.id`, and the group keeps its assignment.
     if version >= _SKIPS_ASSIGNMENT_FROM:
         # Only a member that knows that it leads joins again for new partitions (KIP-814).
         response.skip_assignment = True

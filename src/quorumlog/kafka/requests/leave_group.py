@@ -1,4 +1,9 @@
-"""LeaveGroup: a member leaves, or an operator removes members."""
+"""LeaveGroup: removes members from a consumer group, without waiting for their sessions to end.
+
+A consumer sends it when it closes, and an admin client to remove *static* members, which have a
+``group.instance.id`` and do not leave by themselves. The remaining members rebalance. The response
+waits until the change is committed in the group's table.
+"""
 
 from typing import Final
 
@@ -17,6 +22,8 @@ from quorumlog.kafka.wire.messages.leave_group import (
 from quorumlog.permissions.rules import WRITE
 
 _LISTS_MEMBERS_FROM: Final = 3
+"""From this version on, a request has a list of members, each with its own error code. An older
+request has one ``member_id``, and its list is empty."""
 
 
 async def _handle(call: Call, request: LeaveGroupRequest) -> LeaveGroupResponse:

@@ -1,4 +1,9 @@
-"""ListGroups: the consumer groups whose tables this node leads. Clients ask every node."""
+"""ListGroups: the consumer groups that this node coordinates, with their states.
+
+An admin client asks every broker, and joins the lists. So a node lists only the groups whose tables
+it leads, and each group appears once. Groups that the caller may not describe are left out. The
+request may name the states that it wants, such as "Stable" or "Empty".
+"""
 
 from contextlib import suppress
 from typing import Final
@@ -27,11 +32,12 @@ async def _handle(call: Call, request: ListGroupsRequest) -> ListGroupsResponse:
             with suppress(NotLeader, NotFound):
                 listed.append(await _listed(call, name))
     return ListGroupsResponse(
-        groups=[each for each in listed if not wanted or each.group_state.lower() in wanted]
+        groups=[group for group in listed if not wanted or group.group_state.lower() in wanted]
     )
 
 
 async def _listed(call: Call, name: str) -> ListedGroup:
+    """Return the entry of one group. Raises NotLeader if another node coordinates it."""
     replica = call.node.broker.tables.table(GROUP_TABLE + name, ANY_TOPIC).replica
     await replica.lead()
     led = call.node.groups.loaded(GROUP_TABLE + name)
@@ -40,6 +46,7 @@ async def _listed(call: Call, name: str) -> ListedGroup:
 
 
 def _refuse(_: ListGroupsRequest, error: QuorumlogError) -> ListGroupsResponse:
+    """Return the error after which a client asks this node again."""
     return ListGroupsResponse(error_code=Code.COORDINATOR_LOAD_IN_PROGRESS)
 
 

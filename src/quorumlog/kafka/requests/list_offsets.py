@@ -1,4 +1,12 @@
-"""ListOffsets: the start or the end of a partition, or its first record from an event time on."""
+"""ListOffsets: the start or the end of a partition, or its first record from an event time on.
+
+Consumers send it to the leader to learn where to begin, and tools to compute the lag. The request
+has a time for each partition, and two negative times stand for the start and the end. The leader
+first confirms that it still leads, because a deposed one would report an old end.
+
+Event times need not grow with the offsets, so a search for a time goes through the log from its
+start. If no record is that late, the offset in the response is -1.
+"""
 
 import asyncio
 from functools import partial
@@ -27,6 +35,7 @@ from quorumlog.types import Record
 _LATEST: Final = -1
 _EARLIEST: Final = -2
 _STEP_BYTES: Final = 256 * 1024
+"""The size of one read of a search. Other tasks run between two reads."""
 _SEARCHES_AT_ONCE: Final = 16
 
 
@@ -60,6 +69,7 @@ class _Listing:
     async def look_up(
         self, topic: str, asked: ListOffsetsPartition, result: ListOffsetsPartitionResponse
     ) -> None:
+        """Write the offset of one partition, or its error code, into ``result``."""
         call, partition, time_ms = self._call, asked.partition_index, asked.timestamp
         try:
             await call.node.slices.pause_if_due()
@@ -82,6 +92,8 @@ class _Listing:
             result.error_code = call.failed(error)
 
     async def _end(self, topic: str, partition: int, offsets: range) -> int:
+        """Return the end of a partition. Some clients need it before the offsets that compaction
+        has emptied (``kafka/holes.py``)."""
         if self._needs_last_record:
             return await holes.end_of_records(self._call.node, topic, partition, offsets)
         return offsets.stop
@@ -95,21 +107,22 @@ class _Listing:
             while offset < offsets.stop:
                 await self._call.node.slices.pause_if_due()
                 try:
-                    found = await self._step(topic, partition, offset, wanted)
+                    fetched = await self._step(topic, partition, offset, wanted)
                 except OffsetOutOfRange as error:
                     if offset >= error.start:
                         raise
                     offset = error.start  # retention has passed the search
                     continue
-                for batch in iterate_batches(found.data):
+                for batch in iterate_batches(fetched.data):
                     if batch.header.kind is Kind.RECORDS:
                         for record in decode_records(batch.header, batch.body, offset):
                             return record
-                offset = found.next_offset
+                offset = fetched.next_offset
         return None
 
     async def _step(self, topic: str, partition: int, offset: int, wanted: ReadFilter) -> Fetch:
-        """A request waits for a silent bucket once, and not once for each of its partitions."""
+        """Read the next batches of a search. A request waits for a silent bucket once, and not once
+        for each of its partitions."""
         is_uploaded = offset < self._broker.local_start(topic, partition)
         if is_uploaded and self._has_bucket_failed:
             raise Unavailable("the records are in object storage, which has just failed")

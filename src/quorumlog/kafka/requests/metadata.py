@@ -1,4 +1,14 @@
-"""Metadata: the brokers, and the leaders of partitions. It can create the topics that it names."""
+"""Metadata: the brokers of the cluster, and the leader of each partition.
+
+A client sends it to any node, first at its start and again after errors. It then sends Produce and
+Fetch straight to the leaders. The request names topics, by name or by id, or asks for all. Tables,
+and topics that the caller may not describe, are not listed. A missing topic is created if both the
+request and the node's settings allow that.
+
+Kafka's *leader epoch* is the term of the partition's Raft group here, and its *ISR* are the
+replicas that are in sync with the leader. A node that may know less than the others ends the
+connection instead of answering (``kafka/cluster.py``).
+"""
 
 import asyncio
 from collections.abc import Container, Sequence
@@ -38,9 +48,11 @@ _UUID_PREFIX: Final = b"quorumlg"
 _CREATION_WAIT_S: Final = 1.0
 """For all topics of a request. The client's records to other topics wait behind it."""
 _INTERNAL_IN_KAFKA: Final = ("__consumer_offsets", "__transaction_state", "__share_group_state")
+"""Topics that Kafka creates for itself. A tool that asks for one must not create it here."""
 
 
 def topic_uuid(topic_id: TopicId) -> bytes:
+    """Return the 16 bytes by which Kafka's clients know a topic: a fixed prefix, and our id."""
     return _UUID_PREFIX + topic_id.to_bytes(8)
 
 
@@ -48,6 +60,7 @@ async def _handle(call: Call, request: MetadataRequest) -> MetadataResponse:
     cluster = call.node.cluster
     await cluster.until_started()
     refused: list[MetadataResponseTopic] = []
+    # Version 0 has no null, and asks for all topics with an empty list.
     asks_for_all = request.topics is None or (call.version == 0 and not request.topics)
     if asks_for_all:
         topics = _visible(call)
@@ -57,6 +70,7 @@ async def _handle(call: Call, request: MetadataRequest) -> MetadataResponse:
         [partition for topic in topics for partition in topic.partitions],
         needs_all_topics=asks_for_all or bool(refused),
     )
+    # The leaders come as one list, in the order of the topics and their partitions.
     remaining_leaders, described = iter(view.leaders), []
     for topic in topics:
         await call.node.slices.pause_if_due()
@@ -90,35 +104,37 @@ def _visible(call: Call) -> list[Topic]:
 async def _named(
     call: Call, request: MetadataRequest
 ) -> tuple[list[Topic], list[MetadataResponseTopic]]:
+    """Return the topics that the request names, and an entry with an error for each other one."""
     topics, refused = [], []
     by_uuid: dict[bytes, Topic] | None = None
     # Once each, so that a small request cannot ask for a huge response.
-    asked = {each.name or each.topic_id: each for each in request.topics or ()}
+    distinct = {asked.name or asked.topic_id: asked for asked in request.topics or ()}
     create_by_s = None
     if request.allow_auto_topic_creation and call.node.auto_partitions:
         create_by_s = asyncio.get_running_loop().time() + _CREATION_WAIT_S
-    for each in asked.values():
+    for asked in distinct.values():
         await call.node.slices.pause_if_due()
         try:
-            if each.name or not any(each.topic_id):
-                topics.append(await _find(call, each.name or "", create_by_s))
+            if asked.name or not any(asked.topic_id):
+                topics.append(await _find(call, asked.name or "", create_by_s))
                 continue
             if by_uuid is None:
                 topic_id = call.node.broker.metadata.topic_id
-                by_uuid = {topic_uuid(topic_id(it.name)): it for it in _visible(call)}
-            if each.topic_id not in by_uuid:
+                by_uuid = {topic_uuid(topic_id(topic.name)): topic for topic in _visible(call)}
+            if asked.topic_id not in by_uuid:
                 raise Refusal(Code.UNKNOWN_TOPIC_ID, "no topic has this id")
-            topics.append(by_uuid[each.topic_id])
+            topics.append(by_uuid[asked.topic_id])
         except QuorumlogError as error:
             code = call.failed(error)
             refused.append(
-                MetadataResponseTopic(error_code=code, name=each.name, topic_id=each.topic_id)
+                MetadataResponseTopic(error_code=code, name=asked.name, topic_id=asked.topic_id)
             )
     return topics, refused
 
 
 async def _find(call: Call, name: str, create_by_s: float | None) -> Topic:
-    """``create_by_s`` is None if a missing topic must not be created."""
+    """Return the topic ``name``. If it is missing, try to create it until ``create_by_s`` on the
+    clock of the event loop. With None, a missing topic is not created."""
     try:
         check_topic_name(name)
     except InvalidArgument as error:
@@ -138,6 +154,7 @@ async def _find(call: Call, name: str, create_by_s: float | None) -> Topic:
 
 
 async def _create(call: Call, name: str) -> None:
+    """Create a topic. Raises only errors that the client's next request would meet again."""
     partitions = call.node.auto_partitions
     try:
         creation(call.node.broker, name, partitions, 0, {})  # the client would wait for nodes
@@ -174,9 +191,9 @@ def _partition(
         partition_index=partition.partition,
         leader_id=broker_id(node) if node else NO_BROKER,
         leader_epoch=leader.term or -1,
-        replica_nodes=[broker_id(each) for each in replicas],
-        isr_nodes=[broker_id(each) for each in replicas if each in leader.in_sync],
-        offline_replicas=[broker_id(each) for each in replicas if each not in brokers],
+        replica_nodes=[broker_id(replica) for replica in replicas],
+        isr_nodes=[broker_id(replica) for replica in replicas if replica in leader.in_sync],
+        offline_replicas=[broker_id(replica) for replica in replicas if replica not in brokers],
     )
 
 

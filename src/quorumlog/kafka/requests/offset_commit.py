@@ -1,4 +1,9 @@
-"""OffsetCommit: stores positions, for a member or while the group has no members.
+"""OffsetCommit: stores how far a consumer group has read partitions.
+
+A member commits with its *generation*, the number of the group's last rebalance. The write has that
+generation as a condition, so a member that has lost its partitions cannot move their positions. An
+*outsider* commits without a generation: a tool that resets a group, or a consumer that chooses its
+own partitions. It may commit only while the group has no members.
 
 A client that gets no response in time closes its connection, and sends its next commit on another
 one. The first commit is then dropped, or stored before the second. But a commit has no sequence
@@ -32,7 +37,8 @@ from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
 
 _ARRIVAL_S: Final = 2.0
-"""Far less than the time after which a client gives a request up, and sends a later one."""
+"""The limit for reading the stored positions when a commit arrives. It is far less than the time
+after which a client gives a request up, and sends a later one."""
 
 
 async def _handle(call: Call, request: OffsetCommitRequest) -> OffsetCommitResponse:
@@ -98,6 +104,7 @@ async def _store_for_member(
 
 
 async def _store_for_outsider(call: Call, table: str, commits: dict[Source, Commit]) -> None:
+    """Store the commits while the group has no members, at its coordinator or at any other node."""
     groups = call.node.groups
     try:
         led = await groups.find(table)
@@ -136,6 +143,7 @@ async def _replaceable(positions: Positions, commits: dict[Source, Commit]) -> d
 
 
 def _response(request: OffsetCommitRequest, code: Code) -> OffsetCommitResponse:
+    """Return a response that has ``code`` for every partition of the request."""
     return OffsetCommitResponse(
         topics=[
             OffsetCommitResponseTopic(

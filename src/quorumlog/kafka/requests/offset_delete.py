@@ -1,4 +1,10 @@
-"""OffsetDelete: deletes the positions in topics that no member reads."""
+"""OffsetDelete: deletes the committed positions of a consumer group in some partitions.
+
+Admin clients send it, for example when a group no longer reads a topic. As in Kafka, a position
+stays if a member subscribes to its topic, and that partition gets GROUP_SUBSCRIBED_TO_TOPIC. The
+deletion has the condition that no member has joined since the check, and is otherwise checked
+again. Any node takes the request.
+"""
 
 from typing import Final
 
@@ -30,7 +36,8 @@ async def _handle(call: Call, request: OffsetDeleteRequest) -> OffsetDeleteRespo
     topic_id, response = metadata.topic_id(table), OffsetDeleteResponse()
     wanted: list[tuple[Source, OffsetDeleteResponsePartition]] = []
     for topic in request.topics:
-        response.topics.append(results := OffsetDeleteResponseTopic(name=topic.name))
+        results = OffsetDeleteResponseTopic(name=topic.name)
+        response.topics.append(results)
         for each in topic.partitions:
             await call.node.slices.pause_if_due()
             result = OffsetDeleteResponsePartition(partition_index=each.partition_index)
@@ -44,11 +51,11 @@ async def _handle(call: Call, request: OffsetDeleteRequest) -> OffsetDeleteRespo
     async def delete(seen: Seen) -> None:
         if not all(member.topics for member in seen.members):
             raise Refusal(Code.NON_EMPTY_GROUP, "the group has members whose topics are not known")
-        read = {topic for member in seen.members for topic in member.topics}
+        subscribed = {topic for member in seen.members for topic in member.topics}
         for source, result in wanted:
-            is_read = source.topic in read
+            is_read = source.topic in subscribed
             result.error_code = Code.GROUP_SUBSCRIBED_TO_TOPIC if is_read else Code.NONE
-        unread = [source for source, _ in wanted if source.topic not in read]
+        unread = [source for source, _ in wanted if source.topic not in subscribed]
         await calls.positions_in(call, table, topic_id).delete(unread, seen.begin)
 
     await while_none_joins(call.node.groups.table(table, topic_id), delete)

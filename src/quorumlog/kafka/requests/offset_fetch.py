@@ -1,4 +1,13 @@
-"""OffsetFetch: the positions of a group. Any node answers, with a read at the table's leader."""
+"""OffsetFetch: the committed positions of a consumer group.
+
+A consumer sends it when it has got partitions, to learn where to continue. Tools send it without
+topics, and get all positions. A partition without a commit has the offset -1, and the consumer then
+begins where ``auto.offset.reset`` says. Any node answers, with a read at the leader of the group's
+table.
+
+Positions are stored by ``Source``: a topic, a partition, and a number that tells the topic from an
+earlier one with its name. That number is the id of the Raft group of its first partition.
+"""
 
 from typing import Final
 
@@ -22,6 +31,7 @@ from quorumlog.protocol.topic_id import ANY_TOPIC
 from quorumlog.types import RaftGroupId
 
 _Results = dict[str, dict[int, OffsetFetchResponsePartition]]
+"""The entries of a response, by topic and partition."""
 
 
 async def _handle(call: Call, request: OffsetFetchRequest) -> OffsetFetchResponse:
@@ -50,13 +60,19 @@ async def _handle(call: Call, request: OffsetFetchRequest) -> OffsetFetchRespons
 
 
 async def _check_missing(call: Call, positions: Positions, missing: set[tuple[str, int]]) -> None:
-    """A client resets a partition without a commit. So a node that lags must not claim that."""
+    """Raise Unavailable if the group has a position in a partition that this node has yet to learn.
+
+    ``missing`` are the topics and partitions of the request that this node does not know. If it
+    answered that they have no commit, the client would reset its position.
+    """
     metadata = call.node.broker.metadata
     for source in await positions.sources():
-        if (source.topic, source.partition) in missing and (
-            source.number >= metadata.next_group
-            or metadata.group(RaftGroupId(source.number)) is not None
-        ):
+        if (source.topic, source.partition) not in missing:
+            continue
+        is_newer_topic = source.number >= metadata.next_group
+        has_grown = metadata.group(RaftGroupId(source.number)) is not None
+        # Otherwise the position is that of a deleted topic.
+        if is_newer_topic or has_grown:
             raise Unavailable(f"this node does not know partition {source} yet")
 
 
@@ -71,6 +87,7 @@ async def _all(call: Call, positions: Positions) -> _Results:
 
 
 def _is_visible(call: Call, source: Source) -> bool:
+    """Whether the partition of a position still exists, and the caller may describe its topic."""
     metadata = call.node.broker.metadata
     return (
         metadata.has_topic(source.topic)
@@ -91,11 +108,14 @@ def _result(partition: int, commit: Commit, code: Code = Code.NONE) -> OffsetFet
 
 
 def _without_commits(request: OffsetFetchRequest, code: Code) -> _Results:
-    """Has each partition once, so that a small request cannot ask for a huge response."""
+    """Return an entry without a commit for each partition of the request. Each is there once, so
+    that a small request cannot ask for a huge response."""
     results: _Results = {}
     for topic in request.topics or ():
         partitions = results.setdefault(topic.name, {})
-        partitions.update({at: _result(at, Commit(), code) for at in topic.partition_indexes})
+        partitions.update(
+            {partition: _result(partition, Commit(), code) for partition in topic.partition_indexes}
+        )
     return results
 
 

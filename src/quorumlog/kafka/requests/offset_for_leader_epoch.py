@@ -1,5 +1,10 @@
-"""OffsetForLeaderEpoch: where the records of a term end. After an election, a consumer checks by
-this that what it has read is still in the log."""
+"""OffsetForLeaderEpoch: the offset at which the records of one leader end.
+
+Kafka's *leader epoch* is the term of a partition's Raft group here. After an election, a consumer
+asks the new leader where the epoch of its last record ends. An end before its position would mean
+that records which it has read are gone. Consumers read only committed records here, which no
+election removes, but they ask nevertheless. If the end is not known, the response has -1.
+"""
 
 from functools import partial
 from typing import Final

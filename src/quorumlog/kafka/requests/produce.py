@@ -1,4 +1,15 @@
-"""Produce: appends one batch to each partition. Any ``acks`` waits for a majority."""
+"""Produce: appends one batch to each of some partitions that this node leads.
+
+With ``acks``, a producer says what the response waits for in Kafka: 1 for the leader, and -1 for
+all replicas that are in sync. Both wait for the commit by a majority here. With 0, there is no
+response.
+
+A request has two steps, so that a producer can have several in flight:
+
+1. Each batch is translated and appended. The next request of the connection waits for this, which
+   keeps the batches in order.
+2. The response waits for the commits, while the next requests are already handled.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -41,6 +52,7 @@ ROOM_WAIT_WITHOUT_ACKS_S: Final = 600.0
 """With ``acks=0``, a client repeats nothing: a refusal loses its records."""
 
 _Outcome = asyncio.Future[ProduceAck] | QuorumlogError
+"""The future of a batch's commit, or the reason why the batch was not appended."""
 
 
 class _Appended(NamedTuple):
@@ -71,7 +83,11 @@ async def _handle(call: Call, request: ProduceRequest) -> Later:
 
     async def respond() -> ProduceResponse | None:
         outcomes = [outcome for topic in topics for _, outcome in topic.outcomes]
-        waiting = [it for it in outcomes if isinstance(it, asyncio.Future) and not it.done()]
+        waiting = [
+            outcome
+            for outcome in outcomes
+            if isinstance(outcome, asyncio.Future) and not outcome.done()
+        ]
         if waiting:
             await asyncio.wait(waiting, timeout=deadline_s - loop.time())
         if acks != _NO_ACKS:
@@ -99,7 +115,10 @@ def _patience(call: Call, acks: int) -> Callable[[], bool]:
 async def _append(
     call: Call, acks: int, topic: str, data: PartitionProduceData, may_wait: Callable[[], bool]
 ) -> _Outcome:
-    """Raises ProtocolError. Other errors concern only this partition, and are returned."""
+    """Append the batch of one partition, and return the future of its commit.
+
+    Raises ProtocolError. Other errors concern only this partition, and are returned.
+    """
     try:
         await call.node.slices.pause_if_due()
         if acks not in (_ALL_ACKS, _NO_ACKS, _LEADER_ACKS):
@@ -115,6 +134,7 @@ async def _append(
         if isinstance(error, Overloaded | DiskFull):
             # The later batches of this connection must not overtake the retry of this one.
             call.peer.is_refused = True
+        # A traceback would keep the records in memory until the response is sent.
         return _with_code(error).with_traceback(None)
     # The connection may end first, and asyncio would log an error that nothing has read.
     outcome.add_done_callback(lambda done: done.cancelled() or done.exception())
@@ -122,6 +142,7 @@ async def _append(
 
 
 async def _draft_of(call: Call, data: PartitionProduceData) -> Draft:
+    """Translate a Kafka batch into ours, with the id and the sequence of an idempotent producer."""
     limits = call.node.limits
     batch = await call.node.in_slices(
         incoming.translate(data.records or b"", limits.max_record_bytes, limits.max_batch_bytes)
@@ -139,6 +160,7 @@ async def _draft_of(call: Call, data: PartitionProduceData) -> Draft:
 
 
 def _with_code(error: QuorumlogError) -> QuorumlogError:
+    """Give an error the code that it has in a response to Produce, if that is a special one."""
     code = _CODES.get(type(error))
     return error if code is None else Refusal(code, str(error))
 
@@ -152,6 +174,7 @@ def _topic_result(call: Call, appended: _Appended) -> TopicProduceResponse:
 
 
 def _result(call: Call, topic: str, partition: int, outcome: _Outcome) -> PartitionProduceResponse:
+    """Return the entry of one partition in the response: its first new offset, or its error."""
     result = PartitionProduceResponse(index=partition, base_offset=-1)
     if isinstance(outcome, asyncio.Future):
         # Also after an error: by it, Java's client tells deleted records from lost ones.

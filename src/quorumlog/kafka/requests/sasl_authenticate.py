@@ -1,6 +1,10 @@
-"""SaslAuthenticate: takes a token of the cluster, as the password of PLAIN (RFC 4616) or as the
-bearer token of OAUTHBEARER (RFC 7628). The principal is that of the token, whatever the user name
-is. Each later request checks the token again, so a revocation takes effect at once."""
+"""SaslAuthenticate: the second step of signing in, in which the client sends its secret.
+
+SaslHandshake has chosen the mechanism. The secret is a token of the cluster: the password of PLAIN
+(RFC 4616), or the bearer token of OAUTHBEARER (RFC 7628). The principal is that of the token,
+whatever the user name is. Each later request checks the token again, so a revocation takes effect
+at once. After a refusal, the connection ends.
+"""
 
 from typing import Final
 
@@ -52,11 +56,18 @@ def authenticate(gate: Gate, peer: Peer, message: bytes) -> None:
 
 
 def _token(mechanism: str, message: str) -> str:
+    """Return the token in a SASL message. Raises Unauthenticated if it has none.
+
+    The parts of a message are separated by the byte 0 or 1::
+
+        PLAIN         identity <0> user name <0> TOKEN
+        OAUTHBEARER   header <1> auth=Bearer TOKEN <1> further pairs <1> <1>
+    """
     if mechanism == PLAIN:
         parts = message.split("\0")
         token = parts[2].strip() if len(parts) == 3 else ""
     else:
-        pairs = (each.partition("=") for each in message.split("\1")[1:])
+        pairs = (pair.partition("=") for pair in message.split("\1")[1:])
         token = next((token_in(value) for name, _, value in pairs if name == "auth"), "")
     if not token:
         raise Unauthenticated(f"the message of {mechanism} has no token: pass one as the password")

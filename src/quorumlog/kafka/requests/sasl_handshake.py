@@ -1,4 +1,9 @@
-"""SaslHandshake: chooses the mechanism that carries a token."""
+"""SaslHandshake: the first step of signing in, in which the client names its SASL mechanism.
+
+A node has two mechanisms, which both carry a token of the cluster. The client sends that next: in a
+SaslAuthenticate request, or after version 0 of the handshake as a bare frame without a header. A
+connection signs in once, and ends after a refusal.
+"""
 
 from typing import Final
 

@@ -1,4 +1,9 @@
-"""SyncGroup: the second round of a rebalance. It waits for the assignment of the group's leader."""
+"""SyncGroup: the second round of a rebalance, in which each member of a group gets its partitions.
+
+All members send it after JoinGroup. The member that was named as the leader includes the assignment
+of each member, as bytes that the node does not read. The others wait for the leader. Each response
+has the member's own part, and is sent when the assignment is committed in the group's table.
+"""
 
 from typing import Final
 
