@@ -1,1 +1,1 @@
-"""Kafka's protocol on a node (decision 0049)."""
+"""Serves Kafka's protocol on a node, for Kafka's clients and tools. README.md has the way in."""

@@ -1,4 +1,8 @@
-"""The requests that a node serves. Clients refuse by themselves what needs another one."""
+"""The list of the Kafka requests that a node serves.
+
+A session finds the handler of each request here, and ApiVersions tells clients the same list. So
+clients refuse by themselves what needs another request.
+"""
 
 from typing import Final
 
@@ -71,4 +75,4 @@ _SERVED: Final[list[AnyApi]] = [
 ]
 
 APIS: Final = {api.request.KEY: api for api in (api_versions.api_for(_SERVED), *_SERVED)}
-"""By their keys."""
+"""By their keys: the number with which the header of a request says what it is."""

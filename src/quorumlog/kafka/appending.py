@@ -3,6 +3,10 @@
 Kafka's producers send further batches before the first one is answered. If the node refused one and
 accepted the next, the retry would come too late. So the connection waits for an obstacle that
 passes, as it does in Kafka, and TCP slows the producer down (decision 0064).
+
+An *idempotent* producer has an id, and gives each batch a sequence number. Its batches can still be
+refused for other reasons, such as a change of the leader. Those behind a refused batch are then
+refused too, until the producer has gone back to it.
 """
 
 import asyncio
@@ -32,10 +36,14 @@ _RETRIED_BY_CLIENTS: Final = frozenset(
         Code.UNKNOWN_TOPIC_OR_PARTITION,
     }
 )
+"""After these errors, a producer sends the same batch again."""
 
 
 class Appender:
-    """The state of one connection's producers. Its calls must not overlap."""
+    """The writer of one connection's batches, which remembers those that it has refused.
+
+    Its calls must not overlap.
+    """
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -64,6 +72,7 @@ class Appender:
         is_repeated = self._refused.start_again(sender, number)
 
         def append_in_turn() -> "asyncio.Future[ProduceAck]":
+            # A producer repeats its oldest batch first, so no earlier one can still come.
             if not is_repeated:
                 self._check_turn(sender, number)
             return append()
@@ -80,7 +89,8 @@ class Appender:
 
     def _check_turn(self, sender: Sender, number: BatchNumber) -> None:
         """Raise Refusal if an earlier batch of the sender may still come."""
-        topic, partition = sender.topic, sender.partition
+        topic = sender.topic
+        partition = sender.partition
         expected = self._broker.next_sequence(topic, partition, sender.producer_id, number.epoch)
         if number.sequence == (expected or 0) % KAFKA_SEQUENCES:
             return
@@ -100,6 +110,7 @@ class Appender:
     def _note_loss(
         self, sender: Sender, number: BatchNumber, outcome: "asyncio.Future[ProduceAck]"
     ) -> None:
+        """Remember a batch that was appended but not committed, if its producer will repeat it."""
         error = None if outcome.cancelled() else outcome.exception()
         if isinstance(error, QuorumlogError) and code_of(error) in _RETRIED_BY_CLIENTS:
             self._refused.add_lost(sender, number)

@@ -1,4 +1,9 @@
-"""The operations that a caller may do, as the bits by which Kafka's responses list them."""
+"""The operations that a caller may do, as the bits by which Kafka's responses list them.
+
+Metadata, DescribeCluster and DescribeGroups include them on request, and consoles use them to hide
+what a user cannot do. Each function maps Kafka's operations to the permissions that they need here.
+Nothing is enforced here: each request checks its own permissions.
+"""
 
 from enum import IntEnum
 
@@ -8,7 +13,7 @@ from quorumlog.permissions.rules import CLUSTER, CREATE, DESCRIBE, GROUP, MANAGE
 
 
 class _Operation(IntEnum):
-    """The number of each operation is that of its bit."""
+    """An operation of Kafka's access control. Its number is that of its bit."""
 
     READ = 3
     WRITE = 4
@@ -22,7 +27,8 @@ class _Operation(IntEnum):
 
 
 def on_topic(call: Call, name: str) -> int:
-    describes, manages = (DESCRIBE, STORED, name), (MANAGE, STORED, name)
+    describes = (DESCRIBE, STORED, name)
+    manages = (MANAGE, STORED, name)
     needs = {
         _Operation.READ: [(READ, STORED, name)],
         _Operation.WRITE: [(WRITE, STORED, name)],
@@ -37,7 +43,8 @@ def on_topic(call: Call, name: str) -> int:
 
 
 def on_group(call: Call, name: str) -> int:
-    reads, writes = (READ, GROUP, name), (WRITE, GROUP, name)
+    reads = (READ, GROUP, name)
+    writes = (WRITE, GROUP, name)
     needs = {
         _Operation.READ: [reads, writes],  # Kafka's word for consuming in a group
         _Operation.DELETE: [(MANAGE, GROUP, name)],
@@ -57,6 +64,7 @@ def on_cluster(call: Call) -> int:
 
 
 def _allowed(call: Call, needs: dict[_Operation, list[Need]]) -> int:
+    """Return the bits of the operations for which the caller has all ``needs``."""
     return sum(
         1 << operation for operation in needs if all(map(call.checked.allows, needs[operation]))
     )

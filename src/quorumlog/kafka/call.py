@@ -1,4 +1,12 @@
-"""What the handler of a request gets, and how it is declared."""
+"""What the handler of a Kafka request gets, and how a handler is declared.
+
+Each module of ``requests/`` declares an :class:`Api`. The session calls its handler with a
+:class:`Call`, which leads to three kinds of state::
+
+    Call          one request: its version, and the permissions of its caller
+      Peer        one connection: its credentials, and the batches of its producers
+      KafkaNode   all connections: the broker, the cluster, the consumer groups
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -47,8 +55,14 @@ class KafkaNode:
 
     Attributes:
         clients: returns a client with the permissions of a caller, and a time limit for its calls.
-        auto_partitions: of a topic that a Metadata request creates. 0: it creates none.
-        segment_bytes: of a topic without a size of its own.
+        gate: authenticates callers, and knows their permissions.
+        auto_partitions: the partitions of a topic that a Metadata request creates. 0: it creates
+            none.
+        segment_bytes: the size of the segments of a topic without a size of its own.
+        tenants: the quotas of rates and connections.
+        large_requests: limits how many large requests are in memory at a time.
+        slices: long loops call its ``pause_if_due``, so that they do not delay Raft's heartbeats.
+        groups: the coordinator of the consumer groups whose tables this node leads.
     """
 
     broker: Broker
@@ -87,9 +101,10 @@ class Peer:
 
     Attributes:
         appender: appends its batches.
-        mechanism: that of its SASL handshake.
+        mechanism: the SASL mechanism that it has chosen. Empty before its handshake.
         sends_bare_token: its next frame is a SASL message without a header.
         is_refused: the connection ends after the present response.
+        client: the native client that acts for it, once a request has needed one.
         has_left: it has closed the connection, and may have sent later requests on another one.
     """
 
@@ -104,7 +119,14 @@ class Peer:
 
 @dataclass(slots=True)
 class Call:
-    """One request of a caller that its rule has admitted."""
+    """One request of a caller that its rule has admitted.
+
+    Attributes:
+        path: the name of the request in metrics and in the audit log.
+        version: the version of the request, which the response has too.
+        client_id: the ``client.id`` of the caller, which proves nothing.
+        checked: the principal of the caller, and what it may do.
+    """
 
     node: KafkaNode
     peer: Peer
@@ -115,7 +137,8 @@ class Call:
 
     @property
     def client(self) -> AsyncClient:
-        """Acts for the caller. So its calls are checked, audited and led to the right node."""
+        """The native client that acts for the caller. Its calls are checked, audited and led to the
+        right node."""
         if self.peer.client is None:
             self.peer.client = self.node.clients(self.peer.credentials, CALL_TIMEOUT_S)
         return self.peer.client
@@ -133,9 +156,17 @@ class Call:
         return topic
 
     def check_leader(self, topic: str, partition: int, leader_epoch: int) -> None:
-        """Raise NotLeader, or Refusal if the client knows another term. -1: it knows none."""
-        term = self.node.broker.leader_epochs(topic, partition, ANY_TOPIC)[1]
-        if 0 <= leader_epoch != term:
+        """Check that this node leads a partition, in the term that the client knows.
+
+        Args:
+            leader_epoch: Kafka's name for the term. -1 if the client knows none.
+
+        Raises:
+            NotLeader: another node leads the partition.
+            Refusal: the client or this node knows only an older term.
+        """
+        _, term, _ = self.node.broker.leader_epochs(topic, partition, ANY_TOPIC)
+        if leader_epoch >= 0 and leader_epoch != term:
             code = Code.FENCED_LEADER_EPOCH if leader_epoch < term else Code.UNKNOWN_LEADER_EPOCH
             raise Refusal(code, f"the leader epoch is {term}, not {leader_epoch}")
 
@@ -147,19 +178,24 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Later:
-    """A response that need not be awaited before the next request begins. None: there is none."""
+    """A response that is not ready yet, and for which the next request need not wait.
+
+    ``response`` waits for it, and returns None if the request gets no response.
+    """
 
     response: Callable[[], Awaitable[Response | None]]
 
 
 @dataclass(frozen=True, slots=True)
 class Api(Generic[RequestT]):
-    """
+    """The declaration of one request: its type, who may send it, and its handler.
+
     Attributes:
         handle: the next request of the connection begins when this has returned.
         refuse: the response if ``handle`` raises a QuorumlogError. None: the connection ends, as it
             does if the caller is not admitted.
-        advertised_from: a lower version than the first one that works.
+        advertised_from: the lowest version that ApiVersions lists, if that is below the first one
+            that works. Some clients conclude from the list what else a broker can do.
     """
 
     request: type[RequestT]

@@ -3,6 +3,9 @@
 A client replaces its list of brokers and leaders by what one node tells it, and asks the same node
 again while the connection works. So a node that may know less than the others gives no answer. It
 ends the connection, and the client asks another node (decision 0065).
+
+Metadata, DescribeCluster and FindCoordinator take their answers from :meth:`Cluster.view`. A
+*broker* is a running node with a Kafka port, whose address the others learn by gossip.
 """
 
 import asyncio
@@ -25,7 +28,8 @@ from quorumlog.types import NodeId
 NO_BROKER: Final = -1
 
 _ID_BITS: Final = 30
-"""Java's client names its connection to a coordinator 2**31 - 1 minus the broker id."""
+"""A broker id has only this many bits, because Java's client names its connection to a coordinator
+2**31 - 1 minus the broker id."""
 _START_WAIT_S: Final = 3.0
 """For a node that has just started to load the metadata, and to learn the addresses of brokers."""
 _CATCH_UP_WAIT_S: Final = 1.0
@@ -34,7 +38,8 @@ _POLL_S: Final = 0.02
 
 
 class CannotVouch(Unavailable):
-    """This node may know less about the cluster than others. The connection has to end."""
+    """The error of a node that may know less about the cluster than others. It ends
+    the connection."""
 
 
 class KafkaBroker(NamedTuple):
@@ -54,8 +59,9 @@ class ClusterView(NamedTuple):
 
 
 def broker_id(node: NodeId) -> int:
-    """Derived from the node's id, so all nodes agree on it for ever without storing it."""
-    return int.from_bytes(sha256(node.encode()).digest()[:4]) >> 32 - _ID_BITS
+    """Return the number by which Kafka's clients know a node. It is a hash of the node's id, so all
+    nodes agree on it for ever without storing it."""
+    return int.from_bytes(sha256(node.encode()).digest()[:4]) >> (32 - _ID_BITS)
 
 
 class Cluster:
@@ -123,10 +129,10 @@ class Cluster:
     def _view_of_minority(
         self, partitions: Sequence[PartitionInfo], needs_all_topics: bool
     ) -> ClusterView:
-        """Such a node knows only the partitions that work on its side, such as those with one
-        replica."""
+        """The view of a node that is cut off from the majority. It answers only about partitions
+        that work on its side, such as those with one replica, and otherwise raises CannotVouch."""
         leaders = self.leaders.known(partitions)
-        are_led = all(each.node and self.leaders.has_answered(each.node) for each in leaders)
+        are_led = all(leader.node and self.leaders.has_answered(leader.node) for leader in leaders)
         has_majorities = all(map(self.leaders.can_elect, partitions))
         if needs_all_topics or not (partitions and are_led and has_majorities):
             raise CannotVouch(
@@ -141,7 +147,8 @@ class Cluster:
         but does not answer this one.
 
         Raises:
-            CannotVouch: so it is, and the partition has several replicas.
+            CannotVouch: there is such a node, and the partition has several replicas. With one
+                replica, that node must be the leader.
         """
         for node in partition.replicas:
             if self.leaders.has_answered(node) or not self._gossip.is_alive(node):
@@ -176,15 +183,18 @@ class Cluster:
 
     def _brokers(self, *, with_failed: bool = False) -> dict[NodeId, KafkaBroker]:
         """The running nodes that have a Kafka port."""
-        found, claims = {}, self._gossip.claims()
+        brokers = {}
+        claims = self._gossip.claims()
         stopped = self.leaders.stopped_nodes()
         for node in self._broker.metadata.nodes():
             members = claims.get(node.id, [])
+            # Gossip does not know the node yet, or several processes claim its id.
             if len(members) != 1:
                 continue
-            state, tags = members[0].state, members[0].tags
+            state = members[0].state
+            tags = members[0].tags
             if node.id not in stopped or (with_failed and state is MemberState.FAILED):
                 with suppress(ConfigError):
                     host, port = parse_address(KAFKA_TAG, tags.get(KAFKA_TAG, ""))
-                    found[node.id] = KafkaBroker(broker_id(node.id), host, port, tags.get("rack"))
-        return found
+                    brokers[node.id] = KafkaBroker(broker_id(node.id), host, port, tags.get("rack"))
+        return brokers

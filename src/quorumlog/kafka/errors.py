@@ -1,4 +1,9 @@
-"""Kafka's error code for each of our errors."""
+"""Kafka's error code for each of our errors.
+
+A response carries a number, and clients decide by it whether they retry, look for another leader or
+give up. So each code is chosen for what clients do after it. These are the codes for topics and
+partitions; ``groups/names.py`` has those for consumer groups.
+"""
 
 from typing import Final
 
@@ -48,5 +53,6 @@ def code_of(error: QuorumlogError) -> Code:
     """The code of an error that concerns a topic or a partition."""
     if isinstance(error, Refusal):
         return error.code
+    # The nearest base class with a code decides.
     known = (_CODES[kind] for kind in type(error).__mro__ if kind in _CODES)
     return next(known, Code.UNKNOWN_SERVER_ERROR)

@@ -7,7 +7,8 @@ that wait for the end of such a partition get there in one of two ways:
 - A fetch in the hole returns a transaction marker at the last offset.
 - The partition is reported to end after its last remaining record.
 
-Each way harms some clients, so the version of the request decides.
+A *marker* is the batch with which Kafka ends a transaction: it has an offset, but no record for the
+program. Each way harms some clients, so Fetch and ListOffsets decide by the version of the request.
 """
 
 from typing import Final
@@ -17,7 +18,7 @@ from quorumlog.kafka.batches import outgoing
 from quorumlog.kafka.call import KafkaNode
 
 STEP_BYTES: Final = 64 * 1024
-"""Of one read in a hole, which may contain many headers and commands."""
+"""The size of one read in a hole, which may contain many headers and commands."""
 
 _FETCH_WITH_MARKERS: Final = 11
 _LIST_OFFSETS_WITH_EPOCHS: Final = 4

@@ -3,6 +3,9 @@
 Kafka's controller names a leader when it creates a partition, and goes from one leader straight to
 the next. Some clients rely on that, and fail for good at a partition without one. So a node waits
 for an election before it says that there is no leader.
+
+A *survey* is one round of asking all nodes for the states of their replicas. Requests that come at
+the same time share one. Partitions are known by the id of their Raft group here.
 """
 
 import asyncio
@@ -22,7 +25,8 @@ from quorumlog.protocol.workers import machines_of
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 ELECTION_WAIT_S: Final = 3.0
-"""From when a partition is first found without a leader. Later requests do not wait again."""
+"""The wait for an election, from when a partition is first found without a leader. Later requests
+do not wait again."""
 _SAME_ELECTION_S: Final = 60.0
 """After this time, the partition may have had a leader while no client asked this node."""
 NEW_S: Final = 30.0
@@ -44,11 +48,12 @@ class Leader(NamedTuple):
 
 
 NO_LEADER: Final = Leader(None, 0, frozenset())
-"""Without the term of a candidate: clients would ignore a leader with a lower one."""
+"""Its term is 0, and not that of a candidate: clients would then ignore a leader with a lower one.
+"""
 
 
 class Leaders:
-    """The last survey of the nodes, and the partitions for whose election requests have waited."""
+    """What this node knows about leaders: the last survey, and the elections that it waits for."""
 
     def __init__(self, broker: Broker, gossip: GossipView) -> None:
         self._broker = broker
@@ -59,7 +64,8 @@ class Leaders:
         self._answered: set[NodeId] = set()
         self._leaderless_since_s: dict[RaftGroupId, float] = {}
         self._created_s: dict[RaftGroupId, float] = {}
-        """Of the topics that may be new, by the group of their first partition."""
+        """When the topics that may be new were created, by the Raft group of their first partition.
+        """
         broker.known_metadata.on_change(self._metadata_changed)
 
     # -- nodes ---------------------------------------------------------------------------------
@@ -75,7 +81,7 @@ class Leaders:
         return self._is_from_majority(states)
 
     def has_answered(self, node: NodeId) -> bool:
-        """In the last survey."""
+        """Whether ``node`` has answered the last survey."""
         return node in self._answered
 
     def stopped_nodes(self) -> set[NodeId]:
@@ -98,6 +104,7 @@ class Leaders:
         return 2 * len(machines_of(states.reports)) > len(machines)
 
     async def _survey(self) -> None:
+        """Take a new survey, or join the one that runs. If that is slow, a recent one has to do."""
         loop = asyncio.get_running_loop()
         if self._surveying is None or self._surveying.done():
             self._surveying = loop.create_task(self._take_survey())
@@ -108,7 +115,8 @@ class Leaders:
             surveying.result()
 
     async def _take_survey(self) -> None:
-        """In a task of its own, so that a slow survey serves the next request."""
+        """Ask all nodes. This runs in a task of its own, so that a slow survey serves the next
+        request."""
         self._states = await self._broker.replica_states(may_be_recent=True)
         self._answered = set(self._states.reports)
         self._surveyed_s = asyncio.get_running_loop().time()
@@ -122,9 +130,11 @@ class Leaders:
     async def of(self, partitions: Sequence[PartitionInfo]) -> list[Leader]:
         """The leader of each partition, after waiting for the elections that are due. Call
         :meth:`reaches_majority` first, which takes the survey."""
-        leaders = dict(zip((it.group for it in partitions), self.known(partitions), strict=True))
+        raft_groups = [partition.group for partition in partitions]
+        leaders = dict(zip(raft_groups, self.known(partitions), strict=True))
         now_s = asyncio.get_running_loop().time()
-        electing, deadline_s = [], now_s
+        electing = []
+        deadline_s = now_s
         for partition in partitions:
             if leaders[partition.group].node is None and self.can_elect(partition):
                 since_s = self._leaderless_since_s.get(partition.group, -math.inf)
@@ -161,17 +171,22 @@ class Leaders:
     def _running_leaders(
         self, states: ReplicaStates, partitions: Sequence[PartitionInfo]
     ) -> list[Leader]:
-        """A leader that has stopped since ``states`` were taken is about to be replaced."""
+        """The leaders in ``states``, without those that have stopped since and are about to be
+        replaced."""
         stopped = self.stopped_nodes()
-        leaders = [self._leader_in(states, each.group) for each in partitions]
-        return [NO_LEADER if each.node in stopped else each for each in leaders]
+        leaders = [self._leader_in(states, partition.group) for partition in partitions]
+        return [NO_LEADER if leader.node in stopped else leader for leader in leaders]
 
     def _leader_in(self, states: ReplicaStates, group: RaftGroupId) -> Leader:
-        view, term = states.view(group), states.term(group)
+        """The leader of a Raft group by ``states``, or by this node's replica if that
+        knows better."""
+        view = states.view(group)
+        term = states.term(group)
         node = view.leader if view else None
         own = self._broker.partition_status(group)
         if own.term and (own.term > term or node == self._broker.node_id):
-            node, term = own.leader, own.term
+            node = own.leader
+            term = own.term
         if node is None:
             return NO_LEADER
         is_reported = view is not None and view.leader == node

@@ -1,4 +1,9 @@
-"""The Kafka port: accepts connections, with TLS if the node has it."""
+"""The Kafka port: accepts connections, with TLS if the node has it.
+
+A node with ``--kafka`` creates one :class:`Listener`. That runs a ``Session`` for each connection,
+which reads the requests. This module knows only sockets and TLS, and logs why connections were
+ended.
+"""
 
 import asyncio
 import socket
@@ -22,13 +27,18 @@ _RETRY_S: Final = 0.5
 """After an error of ``accept``, usually because the process has no free file descriptor."""
 _LOG_INTERVAL_S: Final = 10.0
 _TLS_HANDSHAKE: Final = b"\x16"
+"""The first byte that a client of TLS sends."""
 _LINGER_FOR_NO_TIME: Final = struct.pack("ii", 1, 0)
+"""With this value of ``SO_LINGER``, closing a socket resets the connection."""
 
 _log = get_logger(__name__)
 
 
 class _Reader(asyncio.StreamReader):
-    """Reports the end of the connection while a request is handled, and nothing reads."""
+    """A stream reader that calls ``on_end`` as soon as the client closes the connection.
+
+    Nothing reads while a request is handled, so its handler would not learn of the end otherwise.
+    """
 
     on_end: Callable[[], None] = staticmethod(lambda: None)
 
@@ -42,8 +52,10 @@ class _Reader(asyncio.StreamReader):
 
 
 class Listener:
-    """Serves from its creation until :meth:`close`. Clients beyond ``max_connections`` wait in the
-    queue of the listening socket."""
+    """The server of the Kafka port. It serves from its creation until :meth:`close`.
+
+    Clients beyond ``max_connections`` wait in the queue of the listening socket.
+    """
 
     def __init__(
         self,
@@ -130,8 +142,10 @@ class Listener:
             await writer.drain()
 
         certificate = None if self._uses_tokens else transport.get_extra_info("peercert")
-        is_required = bool(context) and not self._accepts_clear_text
-        needs_permissions = is_required and not (certificate or self._uses_tokens)
+        requires_tls = bool(context) and not self._accepts_clear_text
+        # Where TLS is required, a client without a certificate gets in only by a token, and tokens
+        # are checked only while permissions are on.
+        needs_permissions = requires_tls and not (certificate or self._uses_tokens)
         credentials = credentials_of_http("", certificate, origin)
         session = Session(
             self._node, credentials, reader.readexactly, send, needs_permissions, port
@@ -147,7 +161,8 @@ class Listener:
             transport.abort()
 
     async def _begins_tls(self, accepted: socket.socket) -> bool:
-        """No request is so large that its size begins with the first byte of TLS."""
+        """Whether the client's first byte is that of TLS. No request is so large that its size
+        begins with that byte."""
         readable = asyncio.Event()
         self._loop.add_reader(accepted.fileno(), readable.set)
         try:
@@ -168,7 +183,8 @@ class Listener:
 
 
 def _reset_at_close(transport: asyncio.BaseTransport) -> None:
-    """After an orderly end of its first connection, KafkaJS would ask the same node again."""
+    """Make the close of a connection a reset. After an orderly end of its first connection, KafkaJS
+    would ask the same node again."""
     connection = transport.get_extra_info("socket")
     if connection is not None:
         with suppress(OSError):  # the client has closed it already

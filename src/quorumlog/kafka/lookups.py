@@ -1,4 +1,9 @@
-"""Reads that need other nodes: their time limits, and running many of them at once."""
+"""Reads that need other nodes: their time limits, and running many of them at once.
+
+A *lookup* answers one partition of a request, such as ListOffsets. It waits until a majority of the
+replicas confirms the leader. A connection handles one request at a time, so a lookup without a
+limit would hold up all requests behind it.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -11,7 +16,8 @@ from quorumlog.runtime.tasks import for_each
 T = TypeVar("T")
 
 READ_LIMIT_S: Final = 5.0
-"""For a group. Longer than an election, and shorter than the session of a member."""
+"""The limit for reading the table of a consumer group. It is longer than an election, and shorter
+than the session of a member."""
 
 _AT_ONCE: Final = 256
 _CONFIRMATION_S: Final = 2.5

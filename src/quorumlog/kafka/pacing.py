@@ -2,6 +2,10 @@
 
 A request is carried out at once. Its response has the time that pays for it in
 ``throttle_time_ms``, and the connection is not read for that time.
+
+To *book* a request is to charge its bytes to the quotas of its principal and its topics. The result
+is a ``Turn``: the time at which the quotas allow it. For each request, the session calls ``begin``,
+the handler, ``end`` and ``pause``.
 """
 
 import math
@@ -20,9 +24,12 @@ _MAX_THROTTLE_MS: Final = (1 << 31) - 1
 
 
 class Pacing:
+    """The pause that one connection owes for its last request."""
+
     def __init__(self, rates: Rates) -> None:
         self._rates = rates
         self._kinds: set[type] = set()
+        """The types of the requests that the connection has sent so far."""
         self._pause: Turn | None = None
 
     async def begin(self, call: Call, request: Any, size_bytes: int, *, is_large: bool) -> None:
@@ -49,7 +56,7 @@ class Pacing:
             return 0
         if isinstance(outcome, FetchResponse):
             sizes = [
-                (topic.topic, sum(len(each.records or b"") for each in topic.partitions))
+                (topic.topic, sum(len(partition.records or b"") for partition in topic.partitions))
                 for topic in outcome.responses
             ]
             read = self._rates.book_read(call.checked.principal, sizes).next()
@@ -57,14 +64,19 @@ class Pacing:
         return min(math.ceil(1000 * self._pause.wait_s), _MAX_THROTTLE_MS)
 
     async def pause(self) -> None:
-        """Call this before the next request is read."""
-        if (pause := self._pause) is not None:
+        """Wait until the last request is paid for. Call this before the next request is read."""
+        pause = self._pause
+        if pause is not None:
             self._pause = None
             await pause.wait()
 
 
 def _cost_of(call: Call, request: Any, size_bytes: int) -> Cost:
-    """Requests that change topics become calls of gRPC's methods, which have their own costs."""
+    """Return what a request is charged, by topic. The name "" stands for no topic.
+
+    The records of a Fetch are charged when they are known. Requests that change topics become calls
+    of gRPC's methods, which have their own costs.
+    """
     allows = call.checked.allows
     if isinstance(request, ProduceRequest):
         return Cost(

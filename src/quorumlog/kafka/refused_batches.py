@@ -15,10 +15,11 @@ from typing import Final, NamedTuple
 from quorumlog.errors import ProtocolError
 
 MAX_SENDERS: Final = 20_000
-"""Of one connection. A client has one for each partition that this node has refused."""
+"""The most senders that one connection remembers. A client has one for each partition that this
+node has refused."""
 
 _MAX_BATCHES: Final = 32
-"""Of one sender. More than a connection has unanswered."""
+"""The most refused batches of one sender. That is more than a connection has unanswered."""
 
 
 class Sender(NamedTuple):

@@ -2,6 +2,17 @@
 
 Kafka carries out the requests of a connection one by one, and responds in their order. Only the
 commit of a Produce overlaps with later requests.
+
+Each request is a *frame*: its size in four bytes, a header and a body. Two tasks serve a
+connection:
+
+1. ``_serve`` reads a frame, admits the caller, and runs the handler. It sends a response that is
+   ready itself, after all earlier ones. One that waits for a commit goes into a queue.
+2. ``_respond`` waits for the responses in that queue, and sends them in order.
+
+A caller is *admitted* once a request has shown that its credentials are accepted. If the node needs
+credentials, a connection gets only small requests and a few seconds until then, so that strangers
+cannot use up the node's memory or connections.
 """
 
 import asyncio
@@ -28,12 +39,14 @@ from quorumlog.kafka.wire.primitives import Response
 
 MAX_REQUEST_BYTES: Final = 32 * 1024 * 1024
 MAX_OPEN_REQUEST_BYTES: Final = 16 * 1024
-"""Of a caller that is not admitted, and of the requests that need no credentials."""
+"""The limit for a caller that is not admitted, and for the requests that need no credentials."""
 LARGE_REQUEST_BYTES: Final = 2 * 1024 * 1024
 """Only a few connections of a node read a larger request at a time."""
 MAX_UNANSWERED: Final = 16
+"""The length of the queue of responses. When it is full, the connection is not read."""
 
 ADMISSION_S: Final = 10.0
+"""The time in which a new connection has to authenticate."""
 IDLE_S: Final = 600.0
 TRANSFER_S: Final = 60.0
 """The time for sending the rest of a request, and for taking a response."""
@@ -49,6 +62,7 @@ _USE_SASL: Final = (
 _EMPTY_FRAME: Final = bytes(4)
 
 _Answer = Callable[[], Awaitable[bytes | None]]
+"""Waits for a response, and returns its frame, or None if the request gets no response."""
 
 
 class Session:
@@ -77,6 +91,7 @@ class Session:
         self._is_admitted = False
         self._port = port
         self._counted: connections.Peer | None = None
+        """The entry under which the connection counts for the quota of its principal."""
         self._pacing = Pacing(node.tenants.rates)
         self._answers: asyncio.Queue[_Answer] = asyncio.Queue(MAX_UNANSWERED)
 
@@ -135,6 +150,8 @@ class Session:
             await self._pacing.pause()
 
     def _may_stay(self) -> bool:
+        """Whether the connection is free of the limits for strangers: admitted, or in no need of
+        it."""
         return self._is_admitted or (self._node.gate.is_open and not self._needs_permissions)
 
     def _check_size(self, size_bytes: int) -> None:
@@ -147,6 +164,7 @@ class Session:
             self._admit("/kafka", CHECKED)
 
     async def _take(self, size_bytes: int, admit_by_s: float) -> None:
+        """Read the frame whose size has just arrived, handle it, and send or queue its response."""
         now_s = asyncio.get_running_loop().time()
         async with asyncio.timeout_at(now_s + TRANSFER_S if self._may_stay() else admit_by_s):
             frame = await self._read(size_bytes)
@@ -185,6 +203,12 @@ class Session:
             self._answers.task_done()
 
     async def _begin(self, frame: bytes) -> bytes | _Answer:
+        """Decode a request and run its handler. Returns the frame of the response, or a function
+        that waits for it.
+
+        Raises:
+            QuorumlogError: no response can carry the error, so the connection has to end.
+        """
         arrived_s = perf_counter()
         header, reader = read_header(frame)
         api = APIS.get(header.key)
@@ -232,6 +256,8 @@ class Session:
         return answer
 
     def _admit(self, path: str, rule: CallRule) -> CheckedCall:
+        """Check the credentials for one request. Raises Unauthenticated, with advice for Kafka's
+        clients, or QuotaExceeded."""
         gate = self._node.gate
         try:
             checked = CheckedCall(gate, path, rule, Caller(self._peer.credentials))
@@ -249,7 +275,7 @@ class Session:
         return checked
 
     def _connect(self, path: str, principal: str) -> None:
-        """Raises QuotaExceeded."""
+        """Count the connection for ``principal``. Raises QuotaExceeded if that has too many."""
         self._disconnect()
         peer = connections.peer_at("kafka", self._peer.credentials.origin, self._port, principal)
         self._node.tenants.connect(peer, path)
@@ -262,6 +288,7 @@ class Session:
 
 
 def _refuse_version(header: Header) -> bytes:
+    """Answer a request that this node does not serve. Only ApiVersions has a response for that."""
     if header.key != ApiVersionsRequest.KEY:
         raise ProtocolError(
             f"this node does not serve version {header.version} of Kafka's request {header.key}"

@@ -1,6 +1,18 @@
 """Kafka's settings of topics and brokers, and what they are here.
 
 Nothing is stored for Kafka alone: every value is derived from the topic's ``TopicConfig``.
+
+The requests that create, describe and alter topics use this module. Kafka's settings are of five
+kinds here:
+
+- ``cleanup.policy`` follows from our ``cleanup`` and the limits of retention.
+- ``_NUMBERS`` are settings of ours under another name.
+- ``_FIXED`` have one value here. A request may name them with a value that is true.
+- ``_FLUSH`` and ``_WITHOUT_EFFECT`` are accepted and not stored, because programs set them by
+  habit.
+- ``_NATIVE`` are settings of ours that Kafka lacks. They are shown, but cannot be changed.
+
+Any other name is refused, so that no program relies on a setting that does nothing.
 """
 
 import re
@@ -37,17 +49,23 @@ _DEFAULTS: Final = TopicConfig()
 
 
 class Resource(IntEnum):
+    """The type of a thing that has settings, by its number in Kafka's protocol."""
+
     TOPIC = 2
     BROKER = 4
 
 
 class Source(IntEnum):
+    """The place that a value comes from, by its number in Kafka's protocol."""
+
     TOPIC = 1
     NODE = 4
     DEFAULT = 5
 
 
 class Kind(IntEnum):
+    """The type of a value, by its number in Kafka's protocol. Values are sent as text."""
+
     BOOLEAN = 1
     STRING = 2
     INT = 3
@@ -56,6 +74,8 @@ class Kind(IntEnum):
 
 
 class Operation(IntEnum):
+    """What an edit does, by its number in Kafka's protocol. The last two are for lists."""
+
     SET = 0
     DELETE = 1
     APPEND = 2
@@ -63,13 +83,15 @@ class Operation(IntEnum):
 
 
 class Edit(NamedTuple):
+    """One change of a setting that a request asks for. Its ``operation`` is not checked yet."""
+
     name: str
     value: str | None
     operation: int = Operation.SET
 
 
 class Setting(NamedTuple):
-    """As Kafka's clients read it."""
+    """A setting with its value, as Kafka's clients read it."""
 
     name: str
     value: str
@@ -78,7 +100,12 @@ class Setting(NamedTuple):
 
 
 class _Number(NamedTuple):
-    """``unlimited`` is Kafka's value for our ``UNSET``; None: the size of the node's segments."""
+    """A numeric setting of Kafka that is a field of ``TopicConfig``.
+
+    Attributes:
+        ours: the name of the field.
+        unlimited: Kafka's value for our ``UNSET``. None: the size of the node's segments.
+    """
 
     ours: str
     unlimited: int | None
@@ -100,9 +127,11 @@ class _Fixed(NamedTuple):
 
     kind: Kind
     value: Callable[[KafkaNode, int], str | int]
-    """For a topic with this number of replicas."""
+    """Returns the value for a topic with this number of replicas."""
     reason: str
+    """Why it cannot be changed, for the message of the error."""
     also_true: Callable[[int, int], Iterable[int]] = lambda value, replicas: ()
+    """Returns the other values that a request may name, from the value and the replicas."""
 
 
 _FIXED: Final = {
@@ -136,9 +165,17 @@ _FLUSH: Final = ("flush.messages", "flush.ms")
 _WITHOUT_EFFECT: Final = ("segment.ms", "segment.index.bytes", "min.cleanable.dirty.ratio")
 """They only tune Kafka's storage."""
 
+
+class _Native(NamedTuple):
+    """A field of ``TopicConfig`` for which Kafka has no setting."""
+
+    ours: str
+    kind: Kind
+
+
 _NATIVE: Final = {
-    "quorumlog.retention.records": ("retention_records", Kind.LONG),
-    "quorumlog.fsync": ("fsync", Kind.STRING),
+    "quorumlog.retention.records": _Native("retention_records", Kind.LONG),
+    "quorumlog.fsync": _Native("fsync", Kind.STRING),
 }
 """Settings that Kafka lacks, and without which the others would promise too much."""
 
@@ -170,13 +207,16 @@ def default_replicas(node: KafkaNode) -> int:
 
 
 def policy_of(config: TopicConfig) -> frozenset[str]:
-    """Retention limits apply with every cleanup here, and in Kafka only with ``delete``."""
+    """Return the ``cleanup.policy`` of a topic. Retention limits apply with every cleanup here, and
+    in Kafka only with ``delete``. So a compacted topic with a limit has both words."""
     if config.cleanup != COMPACT:
         return frozenset([DELETE])
     return frozenset([COMPACT, DELETE] if config.retention.is_limited else [COMPACT])
 
 
 def of_topic(node: KafkaNode, config: TopicConfig, replicas: int) -> list[Setting]:
+    """Return the settings of a topic that has ``config`` and this number of ``replicas``."""
+
     def stored(name: str, kind: Kind) -> Setting:
         value = _value(node, config, name)
         is_default = value == _value(node, _DEFAULTS, name)
@@ -198,7 +238,9 @@ def of_topic(node: KafkaNode, config: TopicConfig, replicas: int) -> list[Settin
 
 
 def of_broker(node: KafkaNode) -> list[Setting]:
-    own_id, replicas = str(broker_id(node.broker.node_id)), default_replicas(node)
+    """Return the settings of this node, which include the defaults of topics."""
+    own_id = str(broker_id(node.broker.node_id))
+    replicas = default_replicas(node)
     creates_topics = "true" if node.auto_partitions else "false"
     return [
         Setting("broker.id", own_id, Kind.INT, Source.NODE),
@@ -208,13 +250,14 @@ def of_broker(node: KafkaNode) -> list[Setting]:
         Setting("default.replication.factor", str(replicas), Kind.INT, Source.DEFAULT),
         Setting("delete.topic.enable", "true", Kind.BOOLEAN, Source.DEFAULT),
         *(
-            each._replace(name=_BROKER_NAMES.get(each.name, each.name))
-            for each in of_topic(node, _DEFAULTS, replicas)
+            setting._replace(name=_BROKER_NAMES.get(setting.name, setting.name))
+            for setting in of_topic(node, _DEFAULTS, replicas)
         ),
     ]
 
 
 def _value(node: KafkaNode, config: TopicConfig, name: str) -> str:
+    """Return the text of ``cleanup.policy``, or of one of ``_NUMBERS``."""
     if name == POLICY:
         return ",".join(sorted(policy_of(config)))
     ours, unlimited, kind = _NUMBERS[name]
@@ -245,13 +288,14 @@ def changes(
     """
     policy = policy_of(_DEFAULTS if resets_others else before)
     numbers: dict[str, int] = {
-        each.ours: getattr(_DEFAULTS if resets_others else before, each.ours)
-        for each in _NUMBERS.values()
+        number.ours: getattr(_DEFAULTS if resets_others else before, number.ours)
+        for number in _NUMBERS.values()
     }
     named = set()
     for edit in edits:
         _check_form(edit)
-        name, text = edit.name, (edit.value or "").strip()
+        name = edit.name
+        text = (edit.value or "").strip()
         if name in named:
             raise Refusal(Code.INVALID_REQUEST, f"{name} is given twice: give it only once")
         named.add(name)
@@ -262,12 +306,13 @@ def changes(
             ours = _NUMBERS[name].ours
             numbers[ours] = getattr(_DEFAULTS, ours) if is_reset else _our_number(name, text)
         elif name in _NATIVE:
-            if text != str(getattr(before, _NATIVE[name][0])):
+            if text != str(getattr(before, _NATIVE[name].ours)):
                 raise _invalid(f"{name} cannot be changed here: use `quorumlog topic alter`")
         elif not is_reset:
             _check_is_true(node, before, replicas, name, text)
     # mypy cannot tell that these names are those of integer fields.
     after = _with_policy(replace(before, **numbers), policy)  # type: ignore[arg-type]
+    # Remove the limit that `_with_policy` has set only to tell compact,delete from compact.
     if policy_of(before) == {COMPACT, DELETE} and policy == {DELETE}:
         after = replace(after, retention_ms=_unlimited_if_longest(after.retention_ms))
     try:
@@ -299,8 +344,10 @@ def _edited_policy(policy: frozenset[str], operation: int, text: str) -> frozens
     given = frozenset(each.strip() for each in text.split(",", 10))
     if operation == Operation.SET:
         policy = given
+    elif operation == Operation.APPEND:
+        policy = policy | given
     else:
-        policy = policy | given if operation == Operation.APPEND else policy - given
+        policy = policy - given
     if not policy or not given <= {COMPACT, DELETE}:
         result = repr(text[:100]) if policy else "empty"
         raise _invalid(f"{POLICY} must be 'delete', 'compact' or 'compact,delete', not {result}")
@@ -308,11 +355,14 @@ def _edited_policy(policy: frozenset[str], operation: int, text: str) -> frozens
 
 
 def _with_policy(config: TopicConfig, policy: frozenset[str]) -> TopicConfig:
+    """Return ``config`` with the cleanup and the limits for which :func:`policy_of`
+    is ``policy``."""
     if COMPACT not in policy:
         return config if config.cleanup == SCAVENGE else replace(config, cleanup=DELETE)
     config = replace(config, cleanup=COMPACT)
     if DELETE in policy:
-        # Only a limit tells it from compact, so it gets one that no record reaches.
+        # Only a limit tells compact,delete from compact. So a topic without one gets a limit that
+        # no record reaches.
         has_limit = config.retention.is_limited
         return config if has_limit else replace(config, retention_ms=MAX_RETENTION_MS)
     if config.retention_records != UNSET:
@@ -329,7 +379,9 @@ def _unlimited_if_longest(time_ms: int) -> int:
 
 
 def _our_number(name: str, text: str) -> int:
-    ours, value = _NUMBERS[name].ours, _integer(name, text)
+    """Return our value for Kafka's value of one of ``_NUMBERS``. Raises Refusal."""
+    ours = _NUMBERS[name].ours
+    value = _integer(name, text)
     if name == "min.compaction.lag.ms":
         value = min(value, MAX_RETENTION_MS)
     elif name.endswith(".ms"):
@@ -347,6 +399,7 @@ def _our_number(name: str, text: str) -> int:
 def _check_is_true(
     node: KafkaNode, config: TopicConfig, replicas: int, name: str, text: str
 ) -> None:
+    """Raise Refusal unless the topic already behaves as a setting that is not stored asks for."""
     if name in _FLUSH and config.fsync != "always":
         raise _invalid(
             f"{name} does not apply to a topic with fsync {config.fsync}: set fsync always with "

@@ -1,4 +1,12 @@
-"""What the requests that change topics have in common."""
+"""What the requests that change topics have in common.
+
+CreateTopics, DeleteTopics, CreatePartitions and the two requests that alter settings each name
+several topics, and get an error code for each. A change has three steps:
+
+1. The node checks it, so that each mistake gets the code that Kafka has for it.
+2. The caller's native client makes it, perhaps through another node.
+3. The node waits until its own metadata shows it, because the client will ask here next.
+"""
 
 import asyncio
 from collections import Counter
@@ -28,11 +36,15 @@ _FORCE: Final = "To do it nevertheless, use the command `quorumlog topic` with -
 
 
 class Outcome(NamedTuple):
+    """The result of one change, as a response has it. The default is success."""
+
     code: Code = Code.NONE
     message: str | None = None
 
 
 def outcome_of(call: Call, error: QuorumlogError) -> Outcome:
+    """Count ``error``, and return its code, with a message whose advice fits a user of Kafka's
+    tools."""
     code = call.failed(error)
     if isinstance(error, Unavailable):
         code = Code.REQUEST_TIMED_OUT  # no other node would do better
@@ -53,11 +65,13 @@ async def change_each(
     """
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + max(timeout_ms / 1000, CALL_TIMEOUT_S)
-    counts, outcomes = Counter(map(key_of, items)), []
+    counts = Counter(map(key_of, items))
+    outcomes = []
     for item in items:
         await call.node.slices.pause_if_due()
-        if not (count := counts.pop(key_of(item), 0)):
-            continue
+        count = counts.pop(key_of(item), 0)
+        if not count:
+            continue  # an earlier item with this key has the outcome
         try:
             if count > 1:
                 raise Refusal(Code.INVALID_REQUEST, f"the request names this {count} times")
@@ -96,6 +110,7 @@ async def managed_topic(call: Call, name: str) -> Topic:
     """
     check_name(name)
     call.check((MANAGE, STORED, name))
+    # An empty change goes through the log of the metadata, behind all earlier changes.
     no_change = metadata_pb2.Command(alter_topic=metadata_pb2.AlterTopic(name=name))
     await apply_command(call.node.broker, no_change)
     return call.topic(MANAGE, name)
@@ -120,7 +135,9 @@ async def until_led(call: Call, names: Iterable[str]) -> None:
     metadata = call.node.broker.metadata
     topics = [metadata.topic(name) for name in names if metadata.has_topic(name)]
     with suppress(CannotVouch):  # the change is made nevertheless
-        await call.node.cluster.view([each for topic in topics for each in topic.partitions])
+        await call.node.cluster.view(
+            [partition for topic in topics for partition in topic.partitions]
+        )
 
 
 async def alter_settings(
@@ -132,6 +149,8 @@ async def alter_settings(
     validate_only: bool,
     resets_others: bool = False,
 ) -> None:
+    """Change the settings of one topic. With ``resets_others``, those that ``edits`` do not name
+    get their defaults."""
     if resource_type != settings.Resource.TOPIC:
         raise Refusal(
             Code.INVALID_REQUEST,

@@ -2,6 +2,10 @@
 
 gzip needs only the standard library. The other codecs need cramjam, which is imported on first use.
 It decompresses lz4, zstd and raw snappy in one step, which takes up to 8 ms for 4 MiB.
+
+A few bytes can expand to gigabytes, so the limit applies during the work and not after it. The
+functions are generators: they yield when ``work`` says that other tasks should run, and return the
+bytes.
 """
 
 import zlib
@@ -16,6 +20,7 @@ from quorumlog.kafka.batches.work import Work
 _NAMES: Final = {1: "gzip", 2: "snappy", 3: "lz4", 4: "zstd"}
 
 _GZIP_WINDOW: Final = 16 + zlib.MAX_WBITS
+"""With 16 added, zlib expects the header of gzip."""
 _GZIP_INPUT_BYTES: Final = 64 * 1024
 _GZIP_OUTPUT_BYTES: Final = 256 * 1024
 
@@ -24,12 +29,13 @@ _XERIAL_HEADER_SIZE: Final = 16
 
 _BYTE_COST: Final = 3
 _BLOCK_COST: Final = 3_000
+"""The estimated nanoseconds for a byte, and for a block of snappy."""
 
 
 def decompress(
     data: bytes, codec: int, limit_bytes: int, work: Work
 ) -> Generator[None, None, bytes]:
-    """``codec`` is the number in the attributes of the batch, and not 0.
+    """Return the plain records. ``codec`` is the number in the attributes of the batch, and not 0.
 
     Raises:
         BatchTooLarge: the output would have more than ``limit_bytes``.
@@ -67,6 +73,7 @@ def _gzip(data: bytes, limit_bytes: int, work: Work) -> Generator[None, None, by
             piece = data[at : at + _GZIP_INPUT_BYTES]
             at += len(piece)
         try:
+            # One byte more than there is room for shows that the output is too large.
             part = stream.decompress(piece, min(room_bytes + 1, _GZIP_OUTPUT_BYTES))
         except zlib.error as error:
             raise _damaged("gzip", str(error)) from error

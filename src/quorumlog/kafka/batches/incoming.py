@@ -1,4 +1,13 @@
-"""Translates the batch of a Kafka producer into a draft.
+"""Translates the batch of a Kafka producer into a *draft*: a batch of ours that has no offsets yet.
+
+Produce calls it for each partition. The body of a draft is protobuf. Its bytes are put together
+here without protobuf's objects, because this runs for every record::
+
+    Kafka   length | attributes | time delta | offset delta | key | value | headers
+    ours    field 1 of the body, a record: key 1 | value 2 | headers 3 | event time 9
+
+Kafka's numbers and lengths are *zigzag* varints: n is stored as 2n, and a negative number as an odd
+one. So ``>> 1`` gives a length, and the lowest bit shows an invalid one.
 
 The draft passes ``Limits.checked`` with the same limits, so the caller need not parse it again.
 """
@@ -28,13 +37,16 @@ _SECOND: Final = Encodings(lambda length: b"\x12" + varint(length))
 _THIRD: Final = Encodings(lambda length: b"\x1a" + varint(length))
 
 _TIME_TAG: Final = b"\x48"
+"""Begins the field 9 of a record, its event time."""
 _IS_NULL: Final = b"\x18\x01"
+"""The field 3 of a header with the value true: the header's value is null, and not empty."""
 _NULL: Final = 1
 """The length -1 as a zigzag number. All other odd numbers are invalid lengths."""
 
 
 class Incoming(NamedTuple):
-    """``draft`` has no producer. The other fields are as the client sent them, -1 for none."""
+    """A translated batch. ``draft`` has no producer. The other fields are as the client sent them,
+    -1 for none."""
 
     draft: Draft
     producer_id: int
@@ -76,6 +88,7 @@ def translate(
 
 
 def _check_frame(records: bytes, max_batch_bytes: int) -> None:
+    """Check that ``records`` is one whole batch of the present format, with the right checksum."""
     size_bytes = len(records)
     if size_bytes > layout.MAGIC_AT and records[layout.MAGIC_AT] < layout.MAGIC:
         raise OldFormat(
@@ -114,10 +127,15 @@ def _body(
     max_batch_bytes: int,
     work: Work,
 ) -> Generator[None, None, bytes]:
-    """Raises IndexError if ``data`` ends early.
+    """Return our body for the ``count`` records in ``data``. Raises IndexError if ``data`` ends
+    early.
 
-    Short varints are decoded inline, because calls would double the time. A slice never takes more
-    memory than ``data`` has, so the lengths in a record are checked together, at its end.
+    This is one long function, and decodes varints of one or two bytes inline, because calls would
+    double the time. A slice never takes more memory than ``data`` has, so the lengths in a record
+    are checked together, at its end.
+
+    ``at`` is the next byte to read, and ``end`` the end of the present record. ``signs`` collects
+    the lowest bits of its lengths. ``parts`` are joined into one of ``chunks`` before each yield.
     """
     chunks: list[bytes] = []
     parts: list[bytes] = []
@@ -125,7 +143,9 @@ def _body(
     # Neighbors often have the same time and the same headers.
     last_time, time = -1, b""
     last_headers, headers, header_bytes = b"\x00", b"", 0
+    # The offset deltas must be 0, 1, 2 and so on, which are 0, 2, 4 as zigzag numbers.
     for expected_delta in range(0, 2 * count, 2):
+        # The length of the record.
         size = data[end]
         if size < 0x80:
             at = end + 1
@@ -136,6 +156,7 @@ def _body(
             size, at = read_varint(data, end)
         end = at + (size >> 1)
 
+        # The time delta, after one byte of attributes that has no meaning.
         number = data[at + 1]
         if number < 0x80:
             at += 2
@@ -145,6 +166,7 @@ def _body(
             last_time, time = number, _time_field(base_time_ms, number)
             done += RECORD
 
+        # The offset delta.
         delta = data[at]
         if delta < 0x80:
             at += 1
@@ -153,6 +175,7 @@ def _body(
             at += 2
         else:
             delta, at = read_varint(data, at)
+        # The key.
 
         number = data[at]
         if number < 0x80:
@@ -165,6 +188,7 @@ def _body(
             key_bytes, signs = number >> 1, size | number
             key = _FIRST[key_bytes] + data[at : at + key_bytes]
             at += key_bytes
+        # The value.
 
         number = data[at]
         if number < 0x80:
@@ -184,10 +208,12 @@ def _body(
 
         if signs & 1 or delta != expected_delta:
             raise _malformed(expected_delta // 2)
+        # The rest of the record is its headers.
         if (rest := data[at:end]) != last_headers:
             work.done = done
             headers, header_bytes = yield from _headers(rest, work)
             last_headers, done = rest, work.done
+        # Only a record near the limit is worth the exact sum.
         if size > max_record_bytes - MAX_TIME_BYTES:
             content_bytes = key_bytes + value_bytes + header_bytes + (MAX_TIME_BYTES if time else 0)
             if content_bytes > max_record_bytes:
@@ -212,7 +238,8 @@ def _body(
 
 
 def _time_field(base_time_ms: int, delta: int) -> bytes:
-    """``delta`` is a zigzag number."""
+    """Return the field with a record's event time, or nothing if it has none. ``delta`` is a zigzag
+    number."""
     time_ms = base_time_ms + (~(delta >> 1) if delta & 1 else delta >> 1)
     if time_ms == layout.NO_TIME:
         return b""
@@ -224,7 +251,8 @@ def _time_field(base_time_ms: int, delta: int) -> bytes:
 
 
 def _headers(data: bytes, work: Work) -> Generator[None, None, tuple[bytes, int]]:
-    """The fields for ``data``, the end of a record, and the size of the names and values."""
+    """Translate ``data``, the headers at the end of a record. Returns their fields, and the size of
+    their names and values."""
     count, at = read_varint(data, 0)
     fields, size_bytes, signs = bytearray(), 0, count
     for _ in range(count >> 1):

@@ -3,6 +3,11 @@
 A batch is a header and the records, which may be compressed. A record is its length, a byte of
 attributes, the deltas of its time and offset, its key, its value and its headers. Numbers in a
 record are zigzag varints, and the length -1 means null.
+
+The *magic* is the version of the format, which is 2 since Kafka 0.11. A *varint* has seven bits in
+each byte, the lowest first, and the eighth bit says that another byte follows. Protobuf, in which
+our batches are stored, has the same. *Zigzag* maps 0, -1, 1, -2 to 0, 1, 2, 3, so that small
+negative numbers are short too.
 """
 
 import struct
@@ -18,7 +23,7 @@ sequence, and the number of records."""
 
 HEADER_SIZE: Final = PREFIX.size + FIELDS.size
 LENGTH_END: Final = 12
-"""The length of a batch counts the bytes from this position on."""
+"""The length of a batch counts the bytes from this byte position on."""
 
 MAGIC: Final = 2
 MAGIC_AT: Final = 16
@@ -28,6 +33,7 @@ CODEC_MASK: Final = 0x07
 LOG_APPEND_TIME: Final = 0x08
 TRANSACTIONAL: Final = 0x10
 CONTROL: Final = 0x20
+"""The bits of a batch's attributes. A control batch has a marker, and no records for programs."""
 
 _MAX_VARINT_BYTES: Final = 10
 _MAX_KNOWN: Final = 1 << 14
@@ -48,7 +54,8 @@ def zigzag(number: int) -> bytes:
 
 
 def read_varint(data: bytes, at: int) -> tuple[int, int]:
-    """The number at ``at`` and its end. Raises IndexError if it does not end."""
+    """Return the number that begins at byte ``at``, and where it ends. Raises IndexError if it does
+    not end."""
     number = data[at]
     if number < 0x80:
         return number, at + 1

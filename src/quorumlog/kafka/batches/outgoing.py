@@ -3,6 +3,15 @@
 Each stored batch that has records becomes one Kafka batch, which ends with its last record. The
 offsets that compaction has removed get no batch: several clients loop or crash on one without
 records.
+
+Fetch calls it for each partition. A stored body is protobuf, from which keys and values are cut
+without protobuf's objects, because this runs for every record::
+
+    ours    a record: key | value | the rest (headers, event time)
+    Kafka   length | attributes | time delta | offset delta | key | value | headers
+
+The *deltas* of a stored batch are the offsets of its records, counted from its first offset. They
+have gaps after compaction.
 """
 
 import struct
@@ -86,8 +95,8 @@ def end_of_records(data: Buffer) -> int:
 
 
 def marker(offset: int) -> bytes:
-    """The control batch with which Kafka commits a transaction. A client that knows it moves its
-    position past ``offset``, and gives nothing to the program."""
+    """Return the control batch with which Kafka commits a transaction. A client that knows it moves
+    its position past ``offset``, and gives nothing to the program."""
     no_deltas = zigzag(0) + zigzag(0)
     key = zigzag(len(_COMMIT_KEY)) + _COMMIT_KEY
     value = zigzag(len(_COMMIT_VALUE)) + _COMMIT_VALUE
@@ -117,7 +126,9 @@ def _batch(
     count: int,
     chunks: Sequence[bytes],
 ) -> bytes:
-    """``times`` are the first time and the largest one."""
+    """Return a Kafka batch for the offsets from ``start`` up to ``end``, whose ``count`` records
+    are in ``chunks``. ``times`` are the first time and the largest one."""
+    # The three -1 say that the batch has no producer id, producer epoch and sequence.
     fields = layout.FIELDS.pack(attributes, end - start - 1, *times, -1, -1, -1, count)
     checksum, length = crc32c(fields), layout.HEADER_SIZE - layout.LENGTH_END
     for chunk in chunks:
@@ -130,8 +141,16 @@ def _batch(
 def _records(
     header: BatchHeader, data: bytes, deltas: Sequence[int], start: int, stop: int, work: Work
 ) -> Generator[None, None, bytes]:
-    """Keys and values in the usual encoding are cut out inline. Protobuf decodes the rest of a
-    record, unless that is only a time or equals that of the previous record."""
+    """Return the Kafka batch with the records of one stored batch, from offset ``start`` up to
+    ``stop``.
+
+    This is one long function, because calls for each record are slow. Keys and values in the usual
+    encoding are cut out inline. Protobuf decodes the rest of a record, unless that is only a time
+    or equals that of the previous record.
+
+    ``at`` is the next byte to read, and ``end`` the end of the present record. ``lead`` is the
+    attributes and the time delta of the Kafka record.
+    """
     chunks: list[bytes] = []
     parts: list[bytes] = []
     skipped, append_time_ms = start - header.base_offset, header.timestamp_ms
@@ -185,6 +204,8 @@ def _records(
                 time_ms = cut_time(rest) if rest else None
             except Unusual:
                 record = Record.FromString(rest)
+                # Another encoder may put the key or the value last. Such a rest says more than time
+                # and headers, so it is not remembered for the next record.
                 if record.HasField("key"):
                     key, last_rest = _ZIGZAG[len(record.key)] + record.key, None
                 if record.HasField("value"):
@@ -213,12 +234,14 @@ def _records(
         raise _mismatch(header)
     work.done = done
     chunks.append(b"".join(parts))
+    # Without any event time, the batch says that its time is that of the append.
     attributes = 0 if has_times else layout.LOG_APPEND_TIME
     times = (first_ms, largest_ms) if has_times else (append_time_ms, append_time_ms)
     return _batch(start, stop, header.term, attributes, times, count, chunks)
 
 
 def _headers(record: Record, work: Work) -> Generator[None, None, bytes]:
+    """Return the headers of ``record`` in Kafka's encoding, after their number."""
     items = record.headers
     encoded = bytearray(_ZIGZAG[len(items)])
     for index in range(len(items)):

@@ -1,6 +1,9 @@
 """Estimates the time of a translation without a clock, so that simulations are repeatable.
 
 The unit is about a nanosecond, which is also the cost of copying a byte a few times.
+
+A large batch would block the event loop. So a translation adds up the costs of its steps, and
+yields whenever they fill a *slice* of about 1 ms.
 """
 
 from typing import Final
@@ -9,10 +12,14 @@ SLICE: Final = 1_000_000
 RECORD: Final = 1_000
 HEADER: Final = 1_000
 BATCH: Final = 10_000
+"""The length of a slice, and the costs of one record, one header and one batch."""
 
 
 class Work:
-    """Loops over records keep ``done`` in a local variable, because a call for each is slow."""
+    """The cost of a translation since it has last yielded.
+
+    Loops over records keep ``done`` in a local variable, because a call for each is slow.
+    """
 
     __slots__ = ("done",)
 

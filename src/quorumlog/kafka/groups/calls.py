@@ -1,4 +1,9 @@
-"""The steps that the requests about groups share."""
+"""The steps that Kafka's requests about consumer groups share.
+
+A group is stored as a table, which has its members and its committed positions. The node that leads
+the table is the group's *coordinator*. A handler begins with :func:`checked_table`, because the
+coordinator reads and writes the table with the permissions of a node.
+"""
 
 from quorumlog.errors import PartitionOutOfRange, QuorumlogError, Unavailable
 from quorumlog.kafka.call import Call
@@ -27,7 +32,8 @@ def checked_table(call: Call, operation: str, group: str) -> str:
 
 
 async def create_if_missing(call: Call, table: str) -> TopicId:
-    """The caller creates the table, so that needs its permission and is audited."""
+    """Return the id of a group's table. A missing one is created by the caller's own client, so
+    that this needs the caller's permission and is audited."""
     metadata = call.node.broker.metadata
     if metadata.has_topic(table):
         return metadata.topic_id(table)
@@ -37,6 +43,8 @@ async def create_if_missing(call: Call, table: str) -> TopicId:
 
 
 async def group_of_member(call: Call, table: str) -> LedGroup:
+    """Return the group for a request that only a member can send. Without a table it has no
+    members, so this raises UNKNOWN_MEMBER_ID, after which the client joins again."""
     led = await call.node.groups.find(table)
     if led is None:
         raise unknown_member()
@@ -44,6 +52,8 @@ async def group_of_member(call: Call, table: str) -> LedGroup:
 
 
 def positions_in(call: Call, table: str, topic_id: TopicId) -> Positions:
+    """Return the positions in a group's table. They work at any node, not only at
+    the coordinator."""
     groups = call.node.groups
 
     async def start_of(source: Source) -> int:
@@ -54,6 +64,9 @@ def positions_in(call: Call, table: str, topic_id: TopicId) -> Positions:
 
 
 def source_of(call: Call, operation: str, name: str, partition: int) -> Source:
+    """Return the name under which a group stores its position in a partition, if the caller may do
+    ``operation`` on the topic. It has the id of the topic's first Raft group, so that a new topic
+    with the same name does not inherit the position."""
     partitions = call.topic(operation, name).partitions
     if not 0 <= partition < len(partitions):
         raise PartitionOutOfRange(name, partition, len(partitions))
@@ -67,6 +80,7 @@ def check_connected(call: Call) -> None:
 
 
 def check_count(count: int, limit: int, what: str) -> None:
+    """Raise Refusal if a request names more than ``limit`` of ``what``, such as "groups"."""
     if count > limit:
         raise Refusal(Code.INVALID_REQUEST, f"a request can name {limit} {what}, not {count}")
 

@@ -1,8 +1,13 @@
-"""Runs the groups whose tables this node leads.
+"""Runs the consumer groups of Kafka's clients whose tables this node leads.
 
 A group is loaded by its first request, and stays in memory while it has members and the term lasts.
 Its changes are appended to the table in the step that makes them, and the answers wait for their
 commit. So a coordinator that was deposed can neither begin a generation nor give out partitions.
+
+``rebalance.Group`` has the rules of a group. :class:`LedGroup` connects one to its table, and
+:class:`Coordinator` keeps all of them for the handlers of requests. A *generation* is the result of
+one rebalance. The keys of the members belong to a *lease* of the table, so they disappear when no
+coordinator renews it.
 """
 
 import asyncio
@@ -41,8 +46,11 @@ _NOT_IN_IDS: Final = re.compile(r"[^a-zA-Z0-9._-]")
 
 
 class _OneTerm(ClusterTable):
-    """Writes only at this node, while ``is_current``. A client would repeat a write at the next
-    leader, where it could replace the later commits of its sender."""
+    """A port to a table that writes only at this node, and only while ``is_current``.
+
+    An ordinary client would repeat a write at the next leader, where it could replace the later
+    commits of its sender.
+    """
 
     def __init__(
         self, port: ClusterTable, server: TableServer, is_current: Callable[[], bool]
@@ -62,7 +70,14 @@ class _OneTerm(ClusterTable):
 
 
 class LedGroup:
-    """One group in one term of its table. Change ``group`` only within :meth:`changing`."""
+    """One consumer group in one term of its table. Change ``group`` only within :meth:`changing`.
+
+    Attributes:
+        replica: this node's replica of the table.
+        table: for the commits of positions. Its writes fail when the term is over.
+        users: the number of requests that keep the group in memory.
+        size_bytes: what the coordinator has last counted for the group.
+    """
 
     def __init__(
         self, server: TableServer, port: ClusterTable, new_id: Callable[[str], str]
@@ -76,7 +91,8 @@ class LedGroup:
         self._now_s = asyncio.get_running_loop().time
         self.group = Group(new_id)
         self._lease = stored.lease_of(replica.state)
-        """Its number in the rows. Its id in commands is greater by ``_first_token``."""
+        """The lease of the members, by its number in the rows, or 0. Its id in commands is greater
+        by ``_first_token``."""
         self._granting = asyncio.Lock()
         self._is_closed = False
         self.table = AsyncTable[bytes](_OneTerm(port, server, lambda: self.is_current), None)
@@ -85,9 +101,11 @@ class LedGroup:
         stored.load(self.group, replica.state, self._now_s())
         # Keys of members that could not be loaded are deleted by the first change.
         self._stored_version = -1 if self._lease and not self.group.members else 0
+        """The ``version`` of the group that the table has."""
 
     @property
     def is_current(self) -> bool:
+        """Whether memory still matches the table: the term goes on, and the lease has not ended."""
         replica = self.replica
         is_leading = replica.term == replica.log.term == self._term
         has_lease = not self._lease or self._lease in replica.state.leases
@@ -105,6 +123,7 @@ class LedGroup:
                 self._store()
 
     def _store(self) -> None:
+        """Append the changes of the group to its table, without waiting for their commit."""
         replica = self.replica
         writes = stored.writes(self.group, replica.state, self._lease)
         changes = replica.new_changes()
@@ -114,6 +133,7 @@ class LedGroup:
         try:
             replica.append(changes)
         except BaseException:
+            # Memory is now ahead of the table. The next request loads the group again.
             self.close()
             raise
         self._stored_version = self.group.version
@@ -135,6 +155,8 @@ class LedGroup:
         return answer
 
     async def committed(self) -> None:
+        """Wait until all changes so far are committed. Raises NOT_COORDINATOR if the term
+        is over."""
         await self.replica.committed()
         if not self.is_current:
             raise _moved()
@@ -143,8 +165,9 @@ class LedGroup:
     async def in_order(self, sources: Collection[Source]) -> AsyncIterator[None]:
         """Wait for the commits to these partitions that have got here earlier. A client that gets
         no response in time sends its next commit on another connection."""
-        last, ended = self._last_commits, asyncio.Event()
-        earlier = dict.fromkeys(last[each] for each in sources if each in last)
+        last = self._last_commits
+        ended = asyncio.Event()
+        earlier = dict.fromkeys(last[source] for source in sources if source in last)
         last.update(dict.fromkeys(sources, ended))
         try:
             for commit in earlier:
@@ -152,11 +175,13 @@ class LedGroup:
             yield
         finally:
             ended.set()
-            for each in sources:
-                if last.get(each) is ended:
-                    del last[each]
+            for source in sources:
+                if last.get(source) is ended:
+                    del last[source]
 
     async def join(self, member: Member, protocol_type: str, needs_id: bool) -> Joined:
+        """Add a member, and wait for the end of the round. The first member gets the group its
+        lease."""
         async with self._granting:
             if not self._lease:
                 grant = pb.Grant(ttl_ms=LEASE_MS)
@@ -182,12 +207,14 @@ class LedGroup:
             await asyncio.sleep(_RENEW_S)
 
     def close(self) -> None:
-        """The lease remains for the next coordinator."""
+        """Send the waiting members to the next coordinator. The lease remains for that one."""
         self._is_closed = True
         self.group.refuse_waiting(_moved(), self._now_s())
 
 
 class Coordinator:
+    """The consumer groups that this node has in memory, each with a task that ends its sessions."""
+
     def __init__(self, broker: Broker, new_client: Callable[[], AsyncClient]) -> None:
         """``new_client`` returns a client with the permissions of a node."""
         self._broker = broker
@@ -199,16 +226,19 @@ class Coordinator:
 
     @cached_property
     def client(self) -> AsyncClient:
-        """Has the permissions of a node, so a handler checks those of its caller first."""
+        """The node's own client. It may do everything, so a handler checks its caller's permissions
+        first."""
         return self._new_client()
 
     async def close(self) -> None:
         await self._tasks.close()
+        # Only if the cached property has created one.
         if "client" in vars(self):
             await self.client.close()
 
     def table(self, name: str, topic_id: TopicId) -> AsyncTable[bytes]:
-        """With a ``topic_id``, a write does not create the table again after its deletion."""
+        """Return a group's table, wherever it is led. With a ``topic_id``, a write does not create
+        the table again after its deletion."""
         return AsyncTable(self._port(name, topic_id), None)
 
     def _port(self, name: str, topic_id: TopicId) -> ClusterTable:
@@ -217,11 +247,13 @@ class Coordinator:
         return port
 
     def check_room(self, size_bytes: int) -> None:
-        """Call this before a group takes subscriptions or assignments."""
+        """Raise Refusal unless there is memory for further subscriptions or assignments of this
+        size."""
         if self._size_bytes + size_bytes > limits.MAX_NODE_BYTES:
             raise _full(f"{limits.MAX_NODE_BYTES} bytes of subscriptions and assignments")
 
     def loaded(self, table: str) -> LedGroup | None:
+        """Return the group of ``table`` if it is in memory and current."""
         known = self._groups.get(table)
         return known if known is not None and known.is_current else None
 
@@ -238,8 +270,10 @@ class Coordinator:
             raise NotLeader(f"this node does not know table {table!r} yet")
 
     async def find(self, table: str) -> LedGroup | None:
-        """Return None if the table does not exist. Use the group before the next ``await``, or
-        within :meth:`using`.
+        """Return the group of a table that this node leads, or None if the table does not exist.
+
+        The group is loaded if necessary. Use it before the next ``await``, or within :meth:`using`,
+        because one without members is soon dropped again.
 
         Raises:
             NotLeader, Unavailable, Refusal
@@ -290,7 +324,8 @@ class Coordinator:
                 del self._groups[table]
 
     def _step(self, table: str, led: LedGroup) -> bool:
-        """Returns whether the group has to stay in memory."""
+        """Remove the members whose time is over. Returns whether the group has to stay
+        in memory."""
         if self._broker.tables.table(table, ANY_TOPIC).replica is not led.replica:
             return False
         with led.changing() as (group, now_s):

@@ -1,12 +1,18 @@
-"""The bounds of groups."""
+"""The limits of the consumer groups of Kafka's clients.
+
+A node keeps the groups that it *coordinates* in memory, with bytes that their members choose: a
+*subscription* says what a member wants to read, and an *assignment* what it has got. These limits
+keep clients from filling that memory.
+"""
 
 from typing import Final
 
 MAX_GROUPS: Final = 10_000
-"""That one node coordinates at a time. A group without members does not count."""
+"""The groups that one node coordinates at a time. A group without members does not count."""
 MAX_MEMBERS: Final = 500
-"""Of a group. Each has a key, and all keys end with one lease."""
+"""The members of a group. Each has a key, and all keys end with one lease."""
 MAX_PROTOCOLS: Final = 16
+"""The ways of assigning partitions that one member offers."""
 MAX_NAME_BYTES: Final = 249
 """Of a protocol, its type, and the name of a static member."""
 MAX_GROUP_BYTES: Final = 2 * 1024 * 1024
@@ -16,9 +22,9 @@ MAX_NODE_BYTES: Final = 256 * 1024 * 1024
 MAX_METADATA_BYTES: Final = 4096
 """Of the text in a commit."""
 MAX_PARTITIONS: Final = 100_000
-"""That one request names."""
+"""The partitions that one request names."""
 MAX_NAMED_GROUPS: Final = 1000
-"""That one request names."""
+"""The groups that one request names."""
 
 MIN_SESSION_MS: Final = 1000
 MAX_SESSION_MS: Final = 30 * 60_000

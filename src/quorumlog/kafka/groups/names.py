@@ -1,4 +1,5 @@
-"""The tables of groups, and the codes of errors that concern a group."""
+"""Translates for Kafka's consumer groups: a group id into the name of the table that stores the
+group, and our errors into the codes that Kafka has for groups."""
 
 from quorumlog import errors
 from quorumlog.client.groups.joining import MAX_NAME_CHARACTERS
@@ -9,7 +10,8 @@ from quorumlog.protocol.names import GROUP_TABLE, check_name
 
 
 def table_of(group: str) -> str:
-    """A group id is not escaped, so rules and operators use the same name as the client."""
+    """Return the name of a group's table. A group id is not escaped, so rules and operators use the
+    same name as the client."""
     try:
         check_name("group", group, MAX_NAME_CHARACTERS)
     except errors.InvalidArgument as error:
@@ -18,7 +20,11 @@ def table_of(group: str) -> str:
 
 
 def group_code(error: QuorumlogError) -> Code:
-    """After NOT_COORDINATOR, a client asks for the coordinator and repeats its request."""
+    """Return the code for an error of a request about a group.
+
+    Any other error becomes NOT_COORDINATOR, after which a client asks for the coordinator and
+    repeats its request.
+    """
     if isinstance(error, Refusal):
         return error.code
     if isinstance(error, errors.PermissionDenied):

@@ -1,8 +1,17 @@
-"""The commits of Kafka's clients. They are the positions that native members use.
+"""The committed offsets of a consumer group of Kafka's clients, as keys of the group's table.
 
-What else a commit has is in a second key, its *note*. A note applies only while it has the revision
-of the position, so a native commit or a reset ends it. The time in the newest note of a topic tells
-native members where to begin in the partitions that have no commit.
+They are the same keys that *native* members use, those with quorumlog's client. So a group can move
+from one kind of client to the other. Each partition (a ``Source``) has two keys:
+
+- Its *position* is the offset of the next record to read.
+- Its *note* has what else a Kafka commit has: a leader epoch, a text, and the time. A note applies
+  only while it has the revision of the position, so a native commit or a reset ends it. The time in
+  the newest note of a topic tells native members where to begin in the partitions that have no
+  commit.
+
+Native members take a topic without a position in partition 0 for one that the group has never read,
+and set all its positions. So partition 0 has a position whenever another one has. If no client has
+committed there, that is a placeholder whose note says "no commit".
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -27,11 +36,15 @@ from quorumlog.protocol.commit_notes import (
 from quorumlog.protocol.group_keys import Source
 
 _PER_CALL: Final = 64
-"""Partitions. Their notes fit into one transaction even if JSON escapes each character."""
+"""The partitions in one call. Their notes fit into one transaction even if JSON escapes each
+character."""
 
 
 class Commit(NamedTuple):
-    """A negative ``offset`` is none: the consumer begins where ``auto.offset.reset`` says."""
+    """What a Kafka client has committed for one partition.
+
+    A negative ``offset`` is no commit: the consumer begins where ``auto.offset.reset`` says.
+    """
 
     offset: int = NO_OFFSET
     leader_epoch: int = NO_EPOCH
@@ -39,6 +52,8 @@ class Commit(NamedTuple):
 
 
 class Positions:
+    """The reader and writer of the positions in one group's table."""
+
     def __init__(
         self,
         table: AsyncTable[bytes],
@@ -53,7 +68,8 @@ class Positions:
         self._start_of = start_of
 
     async def read(self, sources: Sequence[Source]) -> dict[Source, Commit]:
-        found = {}
+        """Return the commits of those ``sources`` that have a position."""
+        commits = {}
         for some in _chunks(sources):
             async with reading_within():
                 entries = await self._table.get_many(
@@ -61,10 +77,11 @@ class Positions:
                 )
             for source in some:
                 if (position := entries.get(position_key(source))) is not None:
-                    found[source] = self._decode(position, entries.get(note_key(source)))
-        return found
+                    commits[source] = self._decode(position, entries.get(note_key(source)))
+        return commits
 
     async def revisions(self, sources: Sequence[Source]) -> dict[Source, int]:
+        """Return the revisions of the positions that exist, for the conditions of :meth:`write`."""
         found: dict[Source, int] = {}
         for some in _chunks(sources):
             keyed = {position_key(source): source for source in some}
@@ -73,10 +90,10 @@ class Positions:
         return found
 
     async def sources(self) -> list[Source]:
-        """Those with a position, also of deleted topics."""
+        """Return the partitions that have a position, also those of deleted topics."""
         async with reading_within():
             entries = await self._table.list(keys.POSITION)
-        found = (Source.parse(each.key.removeprefix(keys.POSITION)) for each in entries)
+        found = (Source.parse(entry.key.removeprefix(keys.POSITION)) for entry in entries)
         return sorted(filter(None, found))
 
     async def write(
@@ -87,14 +104,18 @@ class Positions:
         *,
         by_member: bool = False,
     ) -> None:
-        """``begin`` returns a transaction with the conditions of the writer. With ``revisions``,
-        each position must also have its revision there, or be absent.
+        """Store ``commits``, in transactions of up to ``_PER_CALL`` partitions.
+
+        Args:
+            begin: returns a transaction with the conditions of the writer.
+            revisions: each position must also have its revision here, or be absent.
 
         Raises:
-            ComparisonFailed: they are not met. Some of many commits may be stored.
+            ComparisonFailed: the conditions are not met. Some of many commits may be stored.
         """
         for some in _chunks(sorted(commits)):
-            # Without a position in partition 0, a native member would replace those in the others.
+            # Partition 0 of each topic needs a position too. It usually has one, so the first
+            # attempt assumes that, and a failed comparison tells which are `missing`.
             firsts = {_first(each) for each in some}.difference(some)
             missing: set[Source] = set()
             while True:
@@ -115,19 +136,25 @@ class Positions:
                     failed = {each.key for each in error.failed}
                     if not failed.issubset(map(position_key, firsts)):
                         raise
+                    # Each failed assumption is turned around: missing becomes present, and the
+                    # reverse.
                     missing ^= {each for each in firsts if position_key(each) in failed}
 
     async def delete(
         self, sources: Iterable[Source], begin: Callable[[], AsyncTransaction[bytes]]
     ) -> None:
-        """Takes and raises what :meth:`write` does."""
-        deleted, existing = set(sources), await self.sources()
+        """Delete the positions of ``sources``. Takes ``begin`` and raises as :meth:`write` does."""
+        deleted = set(sources)
+        existing = await self.sources()
+        # Partition 0 keeps a placeholder while other partitions of its topic have positions.
         needed = {_first(each) for each in existing if each.partition and each not in deleted}
+        # A placeholder goes with the last position of its topic.
         for first in sorted({_first(each) for each in deleted} - needed - deleted):
             if (await self.read([first])).get(first) == Commit():
                 deleted.add(first)
         await self.write(dict.fromkeys(deleted & needed, Commit()), begin)
         removed = deleted.intersection(existing) - needed
+        # In reverse, so that partition 0 is the last one to go.
         for some in _chunks(sorted(removed, reverse=True)):
             transaction = begin()
             for source in some:
@@ -142,6 +169,8 @@ class Positions:
     async def _put(
         self, transaction: AsyncTransaction[bytes], source: Source, commit: Commit, by_member: bool
     ) -> None:
+        """Add a position and its note to ``transaction``. Native members need an offset in every
+        position, so that of "no commit" is the start of the partition."""
         position = commit.offset if commit.offset >= 0 else await self._start_of(source)
         transaction.put(position_key(source), b"%d" % position)
         transaction.put(note_key(source), self._note_of(commit, by_member))
@@ -161,6 +190,7 @@ class Positions:
 
 
 def _first(source: Source) -> Source:
+    """Return partition 0 of the same topic."""
     return source._replace(partition=0)
 
 

@@ -1,7 +1,23 @@
-"""The members of one group and their rebalances, without IO and without a clock.
+"""The members of one consumer group of Kafka's clients and their rebalances, without IO and without
+a clock.
 
-A rebalance has two rounds. First all members join, and one of them, the leader, gets the
-subscriptions of all. Then all members sync, and each gets its part of the leader's assignment.
+A *rebalance* shares out the partitions again, in two rounds. First all members join, and one of
+them, the *leader*, gets the subscriptions of all. Then all members sync, and each gets its part of
+the leader's assignment::
+
+             a member joins          all have joined          the leader syncs
+    EMPTY -----------------> JOINING ---------------> SYNCING ----------------> STABLE
+                                ^                        |                        |
+                                +------------------------+------------------------+
+                                      a member joins, leaves or falls silent
+
+Each completed round of joins begins a new *generation*, and requests of an older one are refused. A
+*protocol* is a way of assigning, such as "range". A *static* member has a name of its own
+(``group.instance.id``). It can restart and keep its partitions, and its former self is then
+*fenced*.
+
+The coordinator calls :class:`Group` with the time. A request that waits for other members leaves a
+``Reply``, which a later call answers.
 """
 
 from collections import Counter
@@ -17,7 +33,7 @@ from quorumlog.kafka.wire.codes import Code
 
 
 class State(StrEnum):
-    """The values are Kafka's names."""
+    """The stage of a group. The values are Kafka's names."""
 
     EMPTY = "Empty"
     JOINING = "PreparingRebalance"
@@ -26,7 +42,7 @@ class State(StrEnum):
 
 
 class Identity(NamedTuple):
-    """``instance`` is the name of a static member."""
+    """How a request names its member: by the id from the group, and the name of a static member."""
 
     id: str
     instance: str | None = None
@@ -34,7 +50,15 @@ class Identity(NamedTuple):
 
 @dataclass(slots=True)
 class Member:
-    """``protocols`` has its subscription for each protocol, the preferred one first."""
+    """A member of a group, as it has described itself when it joined.
+
+    Attributes:
+        instance: its name if it is static.
+        session_ms: it is removed after a silence of this length.
+        rebalance_ms: the time that it may need for a round. The longest one applies to all.
+        protocols: its subscription for each protocol, the preferred one first.
+        assignment: its part of the leader's assignment. Empty during the second round.
+    """
 
     id: str
     instance: str | None
@@ -51,7 +75,7 @@ class Member:
 
 
 class Joined(NamedTuple):
-    """Only the leader gets ``subscriptions``.
+    """The answer to a join. Only the leader gets ``subscriptions``.
 
     Attributes:
         replaced_leader: the former id of a static leader that has restarted without a rebalance.
@@ -68,12 +92,16 @@ class Joined(NamedTuple):
 
 
 class Synced(NamedTuple):
+    """The answer to a sync: the member's part of the assignment."""
+
     protocol_type: str
     protocol: str
     assignment: bytes
 
 
 class MemberIdRequired(Refusal):
+    """The refusal of a first join, which tells the new member its id."""
+
     def __init__(self, member: str) -> None:
         super().__init__(Code.MEMBER_ID_REQUIRED, f"join again as member {member!r}")
         self.member = member
@@ -84,7 +112,7 @@ Reply = Callable[[Answer], None]
 
 
 class Group:
-    """A call that raises Refusal has not changed the members.
+    """The state machine of one group. A call that raises Refusal has not changed the members.
 
     Attributes:
         version: grows with each change that must be stored before any later answer is sent.
@@ -100,6 +128,7 @@ class Group:
         self._invited: dict[str, float] = {}
         """The ids that were given out and have not joined yet, with the time when they expire."""
         self._heard_s: dict[str, float] = {}
+        """When the session of each member was last renewed."""
         self._waiting: dict[str, Reply] = {}
         """The members that wait for the end of the present round."""
         self._round_ends_s = 0.0
@@ -119,7 +148,9 @@ class Group:
 
     @property
     def size_bytes(self) -> int:
-        return sum(each.subscription_bytes + len(each.assignment) for each in self.members.values())
+        return sum(
+            member.subscription_bytes + len(member.assignment) for member in self.members.values()
+        )
 
     def topics_of(self, member: Member) -> tuple[str, ...]:
         return topics_in(self.protocol_type, next(iter(member.protocols.values()), b""))
@@ -129,7 +160,9 @@ class Group:
     def join(
         self, member: Member, protocol_type: str, needs_id: bool, reply: Reply, now_s: float
     ) -> None:
-        """
+        """Add a member, or take a known one's new subscription. ``reply`` gets the answer, at once
+        if the generation goes on, and otherwise at the end of the round.
+
         Args:
             member: its id is empty if it is new.
             needs_id: a new member first gets its id, so a repeated request adds no second member.
@@ -168,12 +201,14 @@ class Group:
         reply: Reply,
         now_s: float,
     ) -> None:
-        """``protocol`` is the type and the name that the member expects, if it tells them."""
+        """Give a member its assignment through ``reply``, as soon as the leader has sent all.
+
+        ``protocol`` is the type and the name that the member expects, if it tells them.
+        """
         member = self._current(who, generation, now_s)
-        if protocol[0] not in (None, self.protocol_type) or protocol[1] not in (
-            None,
-            self.protocol,
-        ):
+        expected_type, expected_name = protocol
+        is_other_type = expected_type not in (None, self.protocol_type)
+        if is_other_type or expected_name not in (None, self.protocol):
             raise Refusal(Code.INCONSISTENT_GROUP_PROTOCOL, f"the protocol is {self.protocol!r}")
         if self.state is State.JOINING:
             raise _rebalancing()
@@ -203,7 +238,8 @@ class Group:
             raise _rebalancing()
 
     def leave(self, who: Identity, now_s: float) -> None:
-        """An operator can name a static member without its id."""
+        """Remove a member, or withdraw an id that has not joined yet. An operator can name a static
+        member without its id."""
         if self._invited.pop(who.id, None) is None:
             static = None if who.id else self._static(who.instance)
             self._remove([(static or self._member(who)).id], now_s)
@@ -212,7 +248,7 @@ class Group:
         """Remove the members that are silent, or late for the present round."""
         self._invited = {id: end_s for id, end_s in self._invited.items() if now_s < end_s}
         is_over = self.state in (State.JOINING, State.SYNCING) and now_s >= self._round_ends_s
-        absent = [each for each in self.members.values() if each.id not in self._waiting]
+        absent = [member for member in self.members.values() if member.id not in self._waiting]
         gone = [
             each.id
             for each in absent
@@ -223,6 +259,7 @@ class Group:
         was_joining = self.state is State.JOINING
         if gone:
             self._remove(gone, now_s)
+        # Only static members are still missing. The round ends without them.
         if is_over and was_joining and self.state is State.JOINING and self._waiting:
             self._end_joining(now_s)
 
@@ -234,7 +271,9 @@ class Group:
     def _static(self, instance: str | None) -> Member | None:
         if instance is None:
             return None
-        return next((each for each in self.members.values() if each.instance == instance), None)
+        return next(
+            (member for member in self.members.values() if member.instance == instance), None
+        )
 
     def _member(self, who: Identity) -> Member:
         member = self.members.get(who.id)
@@ -245,6 +284,8 @@ class Group:
         raise unknown_member()
 
     def _current(self, who: Identity, generation: int, now_s: float) -> Member:
+        """Return the sender of a request, and renew its session. Raises Refusal unless it is a
+        member of the present generation."""
         member = self._member(who)
         if generation != self.generation:
             raise Refusal(
@@ -254,6 +295,8 @@ class Group:
         return member
 
     def _predecessor(self, member: Member) -> Member | None:
+        """Return the entry that a joining member replaces: its own, or its former self if it is
+        static and has restarted. None: it is new."""
         if not member.id:
             return self._static(member.instance)
         if member.id in self._invited and member.instance is None:
@@ -277,6 +320,7 @@ class Group:
             )
 
     def _keeps_generation(self, known: Member, member: Member) -> bool:
+        """Whether ``member`` can replace ``known`` without a rebalance."""
         if known.id != member.id:
             # The rest of a subscription differs after a restart, for example by its partitions.
             is_same = list(known.protocols) == list(member.protocols)
@@ -307,19 +351,22 @@ class Group:
             self._rebalance(now_s)
             self._end_joining_if_complete(now_s)
         else:
-            self.state, self.protocol, self.leader = State.EMPTY, "", ""
+            self.state = State.EMPTY
+            self.protocol = ""
+            self.leader = ""
             self.generation += 1
             self.version += 1
 
     # -- rounds --------------------------------------------------------------------------------
 
     def _wait(self, id: str, reply: Reply) -> None:
+        """Keep a reply until the round ends. An earlier request of the same member is refused."""
         if (earlier := self._waiting.get(id)) is not None:
             earlier(_rebalancing())
         self._waiting[id] = reply
 
     def _begin_round(self, state: State, now_s: float) -> None:
-        longest_ms = max(each.rebalance_ms for each in self.members.values())
+        longest_ms = max(member.rebalance_ms for member in self.members.values())
         self.state = state
         self._round_ends_s = now_s + min(longest_ms, limits.MAX_REBALANCE_MS) / 1000
 
@@ -339,16 +386,19 @@ class Group:
             self._end_joining(now_s)
 
     def _end_joining(self, now_s: float) -> None:
+        """End the first round: choose the protocol and the leader, and begin the
+        next generation."""
         common = _common_protocols(list(self.members.values()))
+        # Each member votes for the first of its protocols that all members have.
         votes = Counter(
-            next(name for name in each.protocols if name in common)
-            for each in self.members.values()
+            next(name for name in member.protocols if name in common)
+            for member in self.members.values()
         )
         self.protocol = votes.most_common(1)[0][0]
         if self.leader not in self._waiting:
             self.leader = next(iter(self._waiting))
-        for each in self.members.values():
-            each.assignment = b""
+        for member in self.members.values():
+            member.assignment = b""
         self.generation += 1
         self.version += 1
         self._begin_round(State.SYNCING, now_s)
@@ -400,7 +450,7 @@ def _check_size(what: str, size_bytes: int) -> None:
 
 
 def _common_protocols(members: list[Member]) -> set[str]:
-    return set(members[0].protocols).intersection(*(each.protocols for each in members))
+    return set(members[0].protocols).intersection(*(member.protocols for member in members))
 
 
 def _rebalancing() -> Refusal:

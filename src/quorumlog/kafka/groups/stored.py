@@ -1,7 +1,17 @@
-"""The members of a group as keys of its table (:mod:`quorumlog.protocol.group_keys`).
+"""The members of a consumer group of Kafka's clients, as keys of the group's table.
 
 All keys about members end with one lease, which the coordinator renews. So a group becomes empty
 also if it has lost its coordinator and no member asks the next one.
+
+The coordinator appends :func:`writes` after each change, and the next coordinator continues with
+:func:`load`, so that a failover needs no rebalance. The keys are
+(:mod:`quorumlog.protocol.group_keys`):
+
+- ``KAFKA_GENERATION`` and ``KAFKA_TYPE``: the number of the last rebalance, and the type of the
+  members, such as "consumer". These two stay when the group is empty.
+- ``KAFKA_MEMBERS``: all members with their subscriptions and assignments, as JSON.
+- ``KAFKA_MEMBER`` and an id: one member, in the form of the *native* members of quorumlog's client,
+  so that the same tools show both kinds.
 """
 
 import json
@@ -19,11 +29,11 @@ from quorumlog.protocol.table_limits import MAX_VALUE_BYTES
 from quorumlog.tables.state import TableState
 
 _MAX_SHOWN_BYTES: Final = MAX_VALUE_BYTES
-"""Of the topics in the keys of all members, so that one batch has room for all keys."""
+"""The limit for the topics in the keys of all members, so that one batch has room for all keys."""
 
 
 class Write(NamedTuple):
-    """None as ``value`` deletes the key."""
+    """One change of a key. None as ``value`` deletes the key."""
 
     key: str
     value: bytes | None
@@ -31,6 +41,7 @@ class Write(NamedTuple):
 
 
 def native_members(state: TableState) -> list[keys.Member]:
+    """Return the members that use quorumlog's client. Those from before a restore do not count."""
     rows = rows_of(state, keys.MEMBER)
     return _natives((key, row.value) for key, row in rows if row.lease > state.skipped.stop)
 
@@ -53,7 +64,8 @@ def _protocol_type(value: bytes) -> str:
 
 
 def lease_of(state: TableState) -> int:
-    """0: the group has no members of Kafka's protocol. Those from before a restore do not count."""
+    """Return the lease of the members, or 0 if the group has no members of Kafka's protocol. Those
+    from before a restore do not count."""
     row = state.rows.get(keys.KAFKA_MEMBERS.encode())
     return row.lease if row is not None and row.lease > state.skipped.stop else 0
 
@@ -86,19 +98,26 @@ async def fetch(table: AsyncTable[bytes]) -> tuple[Group, list[keys.Member]]:
     if keys.KAFKA_MEMBERS in found and found[keys.KAFKA_MEMBERS].lease:
         _resume(group, found[keys.KAFKA_MEMBERS].value, now_s=0.0)
     entries = await table.list(keys.MEMBER)
-    return group, _natives((each.key, each.value) for each in entries if each.lease)
+    return group, _natives((entry.key, entry.value) for entry in entries if entry.lease)
 
 
 def _resume(group: Group, value: bytes, now_s: float) -> None:
+    """Give ``group`` the members in the JSON ``value``. Clients can write to the table too, so a
+    value that makes no sense is ignored."""
     try:
         tree = json.loads(value)
         members = [_member(each) for each in tree["members"]]
-        protocol, leader, is_stable = str(tree["protocol"]), str(tree["leader"]), tree["stable"]
+        protocol = str(tree["protocol"])
+        leader = str(tree["leader"])
+        is_stable = tree["stable"]
     except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
         return
-    is_stable = is_stable is True and all(protocol in each.protocols for each in members)
-    if members and set(members[0].protocols).intersection(*(each.protocols for each in members)):
-        group.protocol, group.leader = protocol, leader
+    is_stable = is_stable is True and all(protocol in member.protocols for member in members)
+    if members and set(members[0].protocols).intersection(
+        *(member.protocols for member in members)
+    ):
+        group.protocol = protocol
+        group.leader = leader
         group.resume(members, is_stable, now_s)
 
 
@@ -116,7 +135,7 @@ def _member(tree: Any) -> Member:
 
 
 def writes(group: Group, state: TableState, lease: int) -> list[Write]:
-    """What makes ``state`` show ``group``."""
+    """Return the changes after which the table's ``state`` shows ``group``."""
     wanted = [
         Write(keys.KAFKA_GENERATION, b"%d" % group.generation),
         Write(keys.KAFKA_TYPE, group.protocol_type.encode()),
@@ -126,7 +145,11 @@ def writes(group: Group, state: TableState, lease: int) -> list[Write]:
     kept = {each.key for each in wanted}
     gone = [Write(key, None) for key, _ in rows_of(state, keys.KAFKA_MEMBER) if key not in kept]
     # A reset of the positions compares the revision of GENERATION.
-    return [Write(keys.GENERATION, b""), *gone, *(it for it in wanted if _changes(state, it))]
+    return [
+        Write(keys.GENERATION, b""),
+        *gone,
+        *(write for write in wanted if _changes(state, write)),
+    ]
 
 
 def _changes(state: TableState, write: Write) -> bool:
@@ -143,16 +166,18 @@ def _encode(group: Group) -> bytes:
         "stable": group.state is State.STABLE,
         "members": [
             {
-                "id": each.id,
-                "instance": each.instance,
-                "client_id": each.client_id,
-                "host": each.host,
-                "session_ms": each.session_ms,
-                "rebalance_ms": each.rebalance_ms,
-                "protocols": {name: b64encode(it).decode() for name, it in each.protocols.items()},
-                "assignment": b64encode(each.assignment).decode(),
+                "id": member.id,
+                "instance": member.instance,
+                "client_id": member.client_id,
+                "host": member.host,
+                "session_ms": member.session_ms,
+                "rebalance_ms": member.rebalance_ms,
+                "protocols": {
+                    name: b64encode(data).decode() for name, data in member.protocols.items()
+                },
+                "assignment": b64encode(member.assignment).decode(),
             }
-            for each in group.members.values()
+            for member in group.members.values()
         ],
     }
     value = json.dumps(tree, separators=(",", ":")).encode()
@@ -165,6 +190,7 @@ def _shown(group: Group) -> Iterator[tuple[str, bytes]]:
     room_bytes = _MAX_SHOWN_BYTES
     for member in group.members.values():
         topics = list(group.topics_of(member))
+        # In JSON, a topic also takes two quotes and a comma.
         room_bytes -= sum(len(topic) + 3 for topic in topics)
         seat = "" if member.instance is None else f"@{member.instance}"
         client = f"{member.host}:{member.client_id}"

@@ -1,4 +1,12 @@
-"""Reads the topics from the subscription of a consumer. No assignment depends on them."""
+"""Reads the topics from the subscription of a consumer. No assignment depends on them.
+
+A member of a Kafka group sends its *subscription* as bytes that are meant for the group's leader.
+The node reads the topics to show them, to protect their positions from OffsetDelete, and to see
+whether a restarted member still wants the same. Every version begins like this, with sizes in
+bytes::
+
+    version 2 | number of topics 4 | for each topic: length 2, name
+"""
 
 from contextlib import suppress
 from typing import Final
@@ -10,19 +18,25 @@ CONSUMER: Final = "consumer"
 """The protocol type of consumers and of Kafka Streams."""
 
 _MAX_TOPICS: Final = 10_000
+_COUNT_AT: Final = 2
+_TOPICS_AT: Final = 6
+_LENGTH_BYTES: Final = 2
 
 
 def topics_in(protocol_type: str, subscription: bytes) -> tuple[str, ...]:
-    """Every version begins with its number and the topics. Other bytes give no topics."""
-    count, at, topics = int.from_bytes(subscription[2:6]), 6, set()
+    """Return the valid names of topics in ``subscription``, or none if it has another format."""
+    count = int.from_bytes(subscription[_COUNT_AT:_TOPICS_AT])
     if protocol_type != CONSUMER or count > _MAX_TOPICS:
         return ()
+    topics = set()
+    at = _TOPICS_AT
     for _ in range(count):
-        start = at + 2
+        start = at + _LENGTH_BYTES
         at = start + int.from_bytes(subscription[at:start])
         if at > len(subscription):
             return ()
+        name = subscription[start:at].decode("latin-1")
         with suppress(InvalidArgument):
-            check_topic_name(name := subscription[start:at].decode("latin-1"))
+            check_topic_name(name)
             topics.add(name)
     return tuple(sorted(topics))

@@ -29,7 +29,7 @@ async def _handle(call: Call, request: AlterConfigsRequest) -> AlterConfigsRespo
             call,
             resource.resource_type,
             resource.resource_name,
-            (Edit(each.name, each.value) for each in resource.configs),
+            (Edit(config.name, config.value) for config in resource.configs),
             validate_only=request.validate_only,
             resets_others=True,
         ),

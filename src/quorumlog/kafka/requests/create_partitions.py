@@ -50,7 +50,8 @@ async def _handle(call: Call, request: CreatePartitionsRequest) -> CreatePartiti
 
 
 async def _grow(call: Call, wanted: CreatePartitionsTopic, validate_only: bool) -> None:
-    topic, count = await managed_topic(call, wanted.name), wanted.count
+    topic = await managed_topic(call, wanted.name)
+    count = wanted.count
     check_partitions(count, wanted.assignments)
     if count <= len(topic.partitions):
         raise Refusal(

@@ -70,7 +70,9 @@ async def _create(call: Call, topic: CreatableTopic, validate_only: bool) -> Cre
 
     The checks come before the native call, because Kafka has an error code for each of them.
     """
-    node, name, metadata = call.node, topic.name, call.node.broker.metadata
+    node = call.node
+    name = topic.name
+    metadata = call.node.broker.metadata
     check_name(name)
     call.check(*_RULE.needs(pb.CreateTopicRequest(name=name)))
     # Programs create their topics at every start, and expect this error whatever they ask for.
@@ -83,7 +85,7 @@ async def _create(call: Call, topic: CreatableTopic, validate_only: bool) -> Cre
     wanted = _wanted_replicas(call, topic.replication_factor)
     # This only builds the command of the creation, to learn how many replicas the topic gets.
     replicas = creation(node.broker, name, partitions, wanted, {}).create_topic.replicas
-    edits = (settings.Edit(each.name, each.value) for each in topic.configs)
+    edits = (settings.Edit(config.name, config.value) for config in topic.configs)
     changes: dict[str, Any] = settings.changes(node, TopicConfig(), replicas, edits)
     result = CreatableTopicResult(name=name, error_message=None)
     if not validate_only:
@@ -94,7 +96,8 @@ async def _create(call: Call, topic: CreatableTopic, validate_only: bool) -> Cre
         await until_shown(call, name, lambda now: now is not None)
         if metadata.has_topic(name):
             result.topic_id = topic_uuid(metadata.topic_id(name))
-    result.num_partitions, result.replication_factor = partitions, replicas
+    result.num_partitions = partitions
+    result.replication_factor = replicas
     if call.checked.allows((DESCRIBE, STORED, name)):
         result.configs = [
             CreatableTopicConfigs(

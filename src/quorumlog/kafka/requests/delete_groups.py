@@ -43,7 +43,8 @@ async def _delete(call: Call, name: str) -> None:
 
 
 def _refuse(request: DeleteGroupsRequest, error: QuorumlogError) -> DeleteGroupsResponse:
-    code, names = group_code(error), dict.fromkeys(request.groups_names)
+    code = group_code(error)
+    names = dict.fromkeys(request.groups_names)
     return DeleteGroupsResponse(
         results=[DeletableGroupResult(group_id=name, error_code=code) for name in names]
     )

@@ -33,7 +33,9 @@ async def _handle(call: Call, request: DeleteRecordsRequest) -> DeleteRecordsRes
         topics=[
             DeleteRecordsTopicResult(
                 name=topic.name,
-                partitions=[await _result(call, topic.name, each) for each in topic.partitions],
+                partitions=[
+                    await _result(call, topic.name, partition) for partition in topic.partitions
+                ],
             )
             for topic in request.topics
         ]
@@ -45,9 +47,11 @@ async def _result(
 ) -> DeleteRecordsPartitionResult:
     await call.node.slices.pause_if_due()
     try:
-        start, code = await _delete(call, name, asked.partition_index, asked.offset), Code.NONE
+        start = await _delete(call, name, asked.partition_index, asked.offset)
+        code = Code.NONE
     except QuorumlogError as error:
-        start, code = -1, call.failed(error)
+        start = -1
+        code = call.failed(error)
     return DeleteRecordsPartitionResult(
         partition_index=asked.partition_index, low_watermark=start, error_code=code
     )
@@ -55,7 +59,8 @@ async def _result(
 
 async def _delete(call: Call, name: str, partition: int, offset: int) -> int:
     """Delete the records before ``offset``, and return the new first offset of the partition."""
-    broker, topic = call.node.broker, call.topic(MANAGE, name)
+    broker = call.node.broker
+    topic = call.topic(MANAGE, name)
     topic_id = broker.metadata.topic_id(name)
     call.check_leader(name, partition, leader_epoch=-1)
     if DELETE not in policy_of(topic.config):

@@ -48,8 +48,10 @@ async def _describe(call: Call) -> DescribeClusterResponse:
         cluster_id=cluster.id,
         controller_id=broker_id(call.node.broker.node_id),
         brokers=[
-            DescribeClusterBroker(broker_id=each.id, host=each.host, port=each.port, rack=each.rack)
-            for each in view.brokers.values()
+            DescribeClusterBroker(
+                broker_id=broker.id, host=broker.host, port=broker.port, rack=broker.rack
+            )
+            for broker in view.brokers.values()
         ],
     )
 

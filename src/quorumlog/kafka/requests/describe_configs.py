@@ -50,7 +50,9 @@ def _merged(resources: list[DescribeConfigsResource]) -> list[DescribeConfigsRes
 
 
 def _result(call: Call, asked: DescribeConfigsResource, synonyms: bool) -> DescribeConfigsResult:
-    kind, name, keys = asked.resource_type, asked.resource_name, set(asked.configuration_keys or ())
+    kind = asked.resource_type
+    name = asked.resource_name
+    keys = set(asked.configuration_keys or ())
     result = DescribeConfigsResult(resource_type=kind, resource_name=name, error_message=None)
     try:
         result.configs = [

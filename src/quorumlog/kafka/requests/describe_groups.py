@@ -48,7 +48,8 @@ async def _handle(call: Call, request: DescribeGroupsRequest) -> DescribeGroupsR
 
 
 async def _describe(call: Call, name: str) -> DescribedGroup:
-    table, groups = calls.checked_table(call, READ, name), call.node.groups
+    table = calls.checked_table(call, READ, name)
+    groups = call.node.groups
     try:
         led = await groups.find(table)
     except NotLeader:
@@ -69,10 +70,10 @@ def _described(name: str, group: Group, natives: list[keys.Member]) -> Described
             protocol_type=CONSUMER,
             members=[
                 DescribedGroupMember(
-                    member_id=each.seat[:_MAX_SHOWN_CHARACTERS],
-                    client_id=each.client[:_MAX_SHOWN_CHARACTERS],
+                    member_id=native.seat[:_MAX_SHOWN_CHARACTERS],
+                    client_id=native.client[:_MAX_SHOWN_CHARACTERS],
                 )
-                for each in natives
+                for native in natives
             ],
         )
     return DescribedGroup(
@@ -89,14 +90,14 @@ def _members(group: Group) -> list[DescribedGroupMember]:
     is_stable = group.state is State.STABLE
     return [
         DescribedGroupMember(
-            member_id=each.id,
-            group_instance_id=each.instance,
-            client_id=each.client_id,
-            client_host=f"/{each.host}",
-            member_metadata=each.protocols[group.protocol] if is_stable else b"",
-            member_assignment=each.assignment if is_stable else b"",
+            member_id=member.id,
+            group_instance_id=member.instance,
+            client_id=member.client_id,
+            client_host=f"/{member.host}",
+            member_metadata=member.protocols[group.protocol] if is_stable else b"",
+            member_assignment=member.assignment if is_stable else b"",
         )
-        for each in group.members.values()
+        for member in group.members.values()
     ]
 
 

@@ -101,7 +101,8 @@ async def _handle(call: Call, request: FetchRequest) -> FetchResponse:
 def _plan(request: FetchRequest) -> tuple[list[_Read], FetchResponse]:
     """Return a read for each partition, and the response, into which the reads write
     their results."""
-    reads, response = [], FetchResponse()
+    reads = []
+    response = FetchResponse()
     for topic in request.topics:
         of_topic = FetchableTopicResponse(topic=topic.topic)
         response.responses.append(of_topic)
@@ -142,7 +143,8 @@ class _Passes:
         self._downloads: set[asyncio.Task[Fetch]] = set()
 
     async def run(self) -> None:
-        node, loop = self._call.node, asyncio.get_running_loop()
+        node = self._call.node
+        loop = asyncio.get_running_loop()
         began_s = loop.time()
         while self._reads:
             for read in self._reads:
@@ -161,7 +163,8 @@ class _Passes:
 
     def _longest_wait_s(self) -> float:
         """How long the request may take, with what it has so far."""
-        request, reads = self._request, self._reads
+        request = self._request
+        reads = self._reads
         if self._size_bytes >= max(request.min_bytes, 1):
             return 0
         if any(read.result.error_code or read.has_more for read in reads):
@@ -220,7 +223,9 @@ class _Passes:
 
     async def _hide_last_hole(self, read: _Read) -> None:
         """Report the end of the records as the high watermark, if only a hole follows them."""
-        topic, partition, end = read.topic, read.partition, read.result.high_watermark
+        topic = read.topic
+        partition = read.partition
+        end = read.result.high_watermark
         if read.offset == end:
             end = read.position
         elif read.chunks and read.position >= self._broker.local_start(topic, partition):
@@ -232,7 +237,8 @@ class _Passes:
 
     async def _fetch(self, read: _Read, max_bytes: int) -> Fetch | None:
         """The stored batches at the offset of ``read``. None: they would have to be waited for."""
-        topic, partition = read.topic, read.partition
+        topic = read.topic
+        partition = read.partition
         # The permission may have been withdrawn during a wait.
         self._call.topic(READ, topic)
         self._call.check_leader(topic, partition, read.leader_epoch)

@@ -39,7 +39,8 @@ async def _handle(call: Call, request: FindCoordinatorRequest) -> FindCoordinato
     if request.key_type != _GROUP:
         raise Refusal(Code.INVALID_REQUEST, f"quorumlog has no keys of type {request.key_type}")
     await call.node.cluster.until_started()
-    table, broker = checked_table(call, DESCRIBE, request.key), call.node.broker
+    table = checked_table(call, DESCRIBE, request.key)
+    broker = call.node.broker
     has_table = broker.metadata.has_topic(table)
     view = await call.node.cluster.view([broker.metadata.partition(table, 0)] if has_table else [])
     # Any node can answer for a group without a table. Its first join or commit creates that.

@@ -29,7 +29,10 @@ async def _handle(
             call,
             resource.resource_type,
             resource.resource_name,
-            (Edit(each.name, each.value, each.config_operation) for each in resource.configs),
+            (
+                Edit(config.name, config.value, config.config_operation)
+                for config in resource.configs
+            ),
             validate_only=request.validate_only,
         ),
     )

@@ -37,8 +37,10 @@ _SKIPS_ASSIGNMENT_FROM: Final = 9
 
 
 async def _handle(call: Call, request: JoinGroupRequest) -> JoinGroupResponse:
-    table, groups = calls.checked_table(call, WRITE, request.group_id), call.node.groups
-    session_ms, rebalance_ms = request.session_timeout_ms, request.rebalance_timeout_ms
+    table = calls.checked_table(call, WRITE, request.group_id)
+    groups = call.node.groups
+    session_ms = request.session_timeout_ms
+    rebalance_ms = request.rebalance_timeout_ms
     member = Member(
         id=request.member_id,
         instance=request.group_instance_id or None,
@@ -46,7 +48,7 @@ async def _handle(call: Call, request: JoinGroupRequest) -> JoinGroupResponse:
         host=call.peer.credentials.origin,
         session_ms=session_ms,
         rebalance_ms=rebalance_ms if rebalance_ms > 0 else session_ms,
-        protocols={each.name: bytes(each.metadata) for each in request.protocols},
+        protocols={protocol.name: bytes(protocol.metadata) for protocol in request.protocols},
     )
     check_member(member, request.protocol_type)
     led = await groups.find(table)
@@ -92,7 +94,8 @@ def _response(joined: Joined, version: int) -> JoinGroupResponse:
         response.skip_assignment = True
     else:
         # As in Kafka, it is told that it follows, because its assignment would be ignored.
-        response.leader, response.members = joined.replaced_leader, []
+        response.leader = joined.replaced_leader
+        response.members = []
     return response
 
 

@@ -30,23 +30,23 @@ async def _handle(call: Call, request: LeaveGroupRequest) -> LeaveGroupResponse:
     check_count(len(request.members), MAX_MEMBERS, "members")
     led = await call.node.groups.find(checked_table(call, WRITE, request.group_id))
     results = [
-        MemberResponse(member_id=each.member_id, group_instance_id=each.group_instance_id)
-        for each in request.members
+        MemberResponse(member_id=member.member_id, group_instance_id=member.group_instance_id)
+        for member in request.members
     ]
     if led is None:
         if call.version < _LISTS_MEMBERS_FROM:
             raise unknown_member()
-        for each in results:
-            each.error_code = failed(call, unknown_member())
+        for result in results:
+            result.error_code = failed(call, unknown_member())
         return LeaveGroupResponse(members=results)
     with led.changing() as (group, now_s):
         if call.version < _LISTS_MEMBERS_FROM:
             group.leave(Identity(request.member_id), now_s)
-        for each in results:
+        for result in results:
             try:
-                group.leave(Identity(each.member_id, each.group_instance_id or None), now_s)
+                group.leave(Identity(result.member_id, result.group_instance_id or None), now_s)
             except Refusal as refusal:
-                each.error_code = failed(call, refusal)
+                result.error_code = failed(call, refusal)
     await led.replica.committed()
     return LeaveGroupResponse(members=results)
 

@@ -23,7 +23,8 @@ from quorumlog.protocol.topic_id import ANY_TOPIC
 
 
 async def _handle(call: Call, request: ListGroupsRequest) -> ListGroupsResponse:
-    wanted, listed = {state.strip().lower() for state in request.states_filter}, []
+    wanted = {state.strip().lower() for state in request.states_filter}
+    listed = []
     for topic in call.node.broker.metadata.topics():
         await call.node.slices.pause_if_due()
         name = topic.name.removeprefix(GROUP_TABLE)

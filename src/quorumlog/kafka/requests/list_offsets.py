@@ -70,7 +70,9 @@ class _Listing:
         self, topic: str, asked: ListOffsetsPartition, result: ListOffsetsPartitionResponse
     ) -> None:
         """Write the offset of one partition, or its error code, into ``result``."""
-        call, partition, time_ms = self._call, asked.partition_index, asked.timestamp
+        call = self._call
+        partition = asked.partition_index
+        time_ms = asked.timestamp
         try:
             await call.node.slices.pause_if_due()
             call.topic(DESCRIBE, topic)
@@ -84,7 +86,8 @@ class _Listing:
             elif time_ms >= 0:
                 record = await self._search(topic, partition, offsets, time_ms)
                 if record is not None:
-                    result.offset, result.timestamp = record.offset, record.event_time_ms
+                    result.offset = record.offset
+                    result.timestamp = record.event_time_ms
             else:
                 message = f"the special time {time_ms} is not supported"
                 raise Refusal(Code.UNSUPPORTED_VERSION, message)
@@ -102,7 +105,8 @@ class _Listing:
         self, topic: str, partition: int, offsets: range, time_ms: int
     ) -> Record | None:
         """The first record whose event time is not before ``time_ms``."""
-        offset, wanted = offsets.start, ReadFilter(since_ms=time_ms)
+        offset = offsets.start
+        wanted = ReadFilter(since_ms=time_ms)
         async with self._searches:
             while offset < offsets.stop:
                 await self._call.node.slices.pause_if_due()

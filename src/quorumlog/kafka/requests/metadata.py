@@ -71,7 +71,8 @@ async def _handle(call: Call, request: MetadataRequest) -> MetadataResponse:
         needs_all_topics=asks_for_all or bool(refused),
     )
     # The leaders come as one list, in the order of the topics and their partitions.
-    remaining_leaders, described = iter(view.leaders), []
+    remaining_leaders = iter(view.leaders)
+    described = []
     for topic in topics:
         await call.node.slices.pause_if_due()
         leaders = list(islice(remaining_leaders, len(topic.partitions)))
@@ -80,8 +81,10 @@ async def _handle(call: Call, request: MetadataRequest) -> MetadataResponse:
             described[-1].topic_authorized_operations = authorized.on_topic(call, topic.name)
     response = MetadataResponse(
         brokers=[
-            MetadataResponseBroker(node_id=each.id, host=each.host, port=each.port, rack=each.rack)
-            for each in view.brokers.values()
+            MetadataResponseBroker(
+                node_id=broker.id, host=broker.host, port=broker.port, rack=broker.rack
+            )
+            for broker in view.brokers.values()
         ],
         cluster_id=cluster.id,
         # Every node takes administrative requests.
@@ -105,7 +108,8 @@ async def _named(
     call: Call, request: MetadataRequest
 ) -> tuple[list[Topic], list[MetadataResponseTopic]]:
     """Return the topics that the request names, and an entry with an error for each other one."""
-    topics, refused = [], []
+    topics = []
+    refused = []
     by_uuid: dict[bytes, Topic] | None = None
     # Once each, so that a small request cannot ask for a huge response.
     distinct = {asked.name or asked.topic_id: asked for asked in request.topics or ()}

@@ -45,7 +45,8 @@ async def _handle(call: Call, request: OffsetCommitRequest) -> OffsetCommitRespo
     table = calls.checked_table(call, WRITE, request.group_id)
     count = sum(len(topic.partitions) for topic in request.topics)
     calls.check_count(count, MAX_PARTITIONS, "partitions")
-    response, commits = _response(request, Code.NONE), dict[Source, Commit]()
+    response = _response(request, Code.NONE)
+    commits = dict[Source, Commit]()
     for topic, results in zip(request.topics, response.topics, strict=True):
         for asked, result in zip(topic.partitions, results.partitions, strict=True):
             await call.node.slices.pause_if_due()
@@ -150,9 +151,9 @@ def _response(request: OffsetCommitRequest, code: Code) -> OffsetCommitResponse:
                 name=topic.name,
                 partitions=[
                     OffsetCommitResponsePartition(
-                        partition_index=each.partition_index, error_code=code
+                        partition_index=partition.partition_index, error_code=code
                     )
-                    for each in topic.partitions
+                    for partition in topic.partitions
                 ],
             )
             for topic in request.topics

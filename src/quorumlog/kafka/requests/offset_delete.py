@@ -27,23 +27,25 @@ from quorumlog.protocol.group_keys import Source
 
 
 async def _handle(call: Call, request: OffsetDeleteRequest) -> OffsetDeleteResponse:
-    table, metadata = calls.checked_table(call, WRITE, request.group_id), call.node.broker.metadata
+    table = calls.checked_table(call, WRITE, request.group_id)
+    metadata = call.node.broker.metadata
     count = sum(len(topic.partitions) for topic in request.topics)
     calls.check_count(count, MAX_PARTITIONS, "partitions")
     if not metadata.has_topic(table):
         await call.node.groups.confirm_missing(table)
         raise Refusal(Code.GROUP_ID_NOT_FOUND, f"group {request.group_id!r} does not exist")
-    topic_id, response = metadata.topic_id(table), OffsetDeleteResponse()
+    topic_id = metadata.topic_id(table)
+    response = OffsetDeleteResponse()
     wanted: list[tuple[Source, OffsetDeleteResponsePartition]] = []
     for topic in request.topics:
         results = OffsetDeleteResponseTopic(name=topic.name)
         response.topics.append(results)
-        for each in topic.partitions:
+        for partition in topic.partitions:
             await call.node.slices.pause_if_due()
-            result = OffsetDeleteResponsePartition(partition_index=each.partition_index)
+            result = OffsetDeleteResponsePartition(partition_index=partition.partition_index)
             results.partitions.append(result)
             try:
-                source = calls.source_of(call, READ, topic.name, each.partition_index)
+                source = calls.source_of(call, READ, topic.name, partition.partition_index)
                 wanted.append((source, result))
             except QuorumlogError as error:
                 result.error_code = call.failed(error)

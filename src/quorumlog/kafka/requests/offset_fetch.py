@@ -41,7 +41,8 @@ async def _handle(call: Call, request: OffsetFetchRequest) -> OffsetFetchRespons
         return _response(await _all(call, positions))
     count = sum(len(topic.partition_indexes) for topic in request.topics)
     calls.check_count(count, MAX_PARTITIONS, "partitions")
-    results, sources = _without_commits(request, Code.NONE), []
+    results = _without_commits(request, Code.NONE)
+    sources = []
     missing: set[tuple[str, int]] = set()
     for topic, partitions in results.items():
         for partition, result in partitions.items():

@@ -16,12 +16,14 @@ OAUTHBEARER: Final = "OAUTHBEARER"
 
 
 async def _handle(call: Call, request: SaslHandshakeRequest) -> SaslHandshakeResponse:
-    peer, code = call.peer, Code.NONE
+    peer = call.peer
+    code = Code.NONE
     if request.mechanism not in (PLAIN, OAUTHBEARER):
         code = Code.UNSUPPORTED_SASL_MECHANISM
     elif peer.mechanism or peer.client is not None:
         code = Code.ILLEGAL_SASL_STATE  # a connection keeps its caller
-    peer.mechanism, peer.is_refused = request.mechanism, code != Code.NONE
+    peer.mechanism = request.mechanism
+    peer.is_refused = code != Code.NONE
     peer.sends_bare_token = call.version == 0
     return SaslHandshakeResponse(error_code=code, mechanisms=[PLAIN, OAUTHBEARER])
 

@@ -20,7 +20,9 @@ async def _handle(call: Call, request: SyncGroupRequest) -> SyncGroupResponse:
     led = await group_of_member(call, checked_table(call, WRITE, request.group_id))
     who = Identity(request.member_id, request.group_instance_id or None)
     protocol = request.protocol_type, request.protocol_name
-    assignments = {each.member_id: bytes(each.assignment) for each in request.assignments}
+    assignments = {
+        assignment.member_id: bytes(assignment.assignment) for assignment in request.assignments
+    }
     call.node.groups.check_room(sum(map(len, assignments.values())))
 
     def sync(group: Group, reply: Reply, now_s: float) -> None:

@@ -1,10 +1,14 @@
-"""Kafka's error codes."""
+"""Kafka's error codes.
+
+A response has one as a signed number of 16 bits, for the request or for each of its parts.
+``kafka/errors.py`` chooses the code for each of our errors.
+"""
 
 from enum import IntEnum
 
 
 class Code(IntEnum):
-    """The names are those of ``org.apache.kafka.common.protocol.Errors``."""
+    """An error code. The names are those of ``org.apache.kafka.common.protocol.Errors``."""
 
     UNKNOWN_SERVER_ERROR = -1
     NONE = 0

@@ -1,4 +1,11 @@
-"""The headers of Kafka's requests and responses."""
+"""The headers of Kafka's requests and responses. The numbers are sizes in bytes::
+
+    request    size 4 | key 2 | version 2 | correlation id 4 | client id | tags | body
+    response   size 4 | correlation id 4 | tags | body
+
+The *key* says which request it is. The client chooses the *correlation id*, and finds it again in
+the response. *Tags* are optional fields, which only the newer, *flexible* versions have.
+"""
 
 from struct import Struct
 from typing import Final, NamedTuple, TypeVar

@@ -2,6 +2,14 @@
 
 A *flexible* version of a message has lengths as variable-length integers, and tagged fields at the
 end of each structure. The other versions have lengths of a fixed size.
+
+The generated classes in ``messages/`` read requests with a :class:`Reader`, and write responses
+with a :class:`Writer`. Numbers are big-endian. The string "ab" and null are::
+
+    flexible       03 61 62       00       (the length plus 1)
+    not flexible   00 02 61 62    ff ff    (the length, or -1)
+
+Bytes (a *blob*) and arrays are alike, but their fixed length has four bytes.
 """
 
 from collections.abc import Sequence
@@ -21,7 +29,8 @@ _VARINT_SHIFTS: Final = (0, 7, 14, 21, 28)
 
 
 class Reader:
-    """Reads one request. Every method raises ProtocolError if the input is malformed.
+    """A cursor in the bytes of one request. Every method raises ProtocolError if they are
+    malformed.
 
     Args:
         max_elements: limits the elements of all arrays and the tagged fields together. An element
@@ -113,6 +122,8 @@ class Reader:
         return list(unpack_from(f">{count}i", self._data, self._advance(4 * count)))
 
     def skip_tags(self) -> None:
+        """Pass over the tagged fields of a structure: their count, then the tag, size and bytes of
+        each."""
         if count := self.varint():
             for _ in self._elements(count):
                 self.varint()
@@ -132,6 +143,8 @@ class Reader:
         return found
 
     def _elements(self, count: int) -> range:
+        """Check the count of an array against the bytes and the limit, before anything is
+        allocated."""
         # Every element has at least one byte.
         if not 0 <= count <= len(self._data) - self.position:
             raise self._malformed(f"a count of {count} with {self.remaining} bytes left")
