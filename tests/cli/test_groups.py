@@ -267,7 +267,7 @@ def test_dead_letters_are_listed_safely_and_redriven(cli: Cli, client: Client) -
         letter = json.loads(cli("dead-letters list dying --topic d --count 1 --json").out)
         assert (letter["value_base64"], letter["reason"]) == ("G1sySv8K", "first")
         shown = cli("queue describe dying").out
-        assert shown.startswith("queue dying: 1 worker, lag 1\n")
+        assert shown.startswith("queue dying: 1 consumer, lag 1\n")
         assert "topic d: 2 dead letters\n" in shown
         redriven = cli("dead-letters redrive dying --topic d --count 1")
         assert redriven.out == "redrove 1 dead letter\n"

@@ -2,6 +2,9 @@
 
 Click finds the parameter at the cursor. The scripts are not those of click, which let bash split
 ``HOST:PORT`` into three words, and so would ask another server than the command does.
+
+The command prints a script for a shell. At each Tab, that script runs ``quorumlog`` with
+``COMPLETE_VARIABLE`` set, and ``main`` then calls :func:`complete` instead of a command.
 """
 
 import os
@@ -99,6 +102,7 @@ def complete(root: click.Command, shell: str) -> NoReturn:
 
 
 def _response(root: click.Command, shell: str, line: str) -> list[str]:
+    """Return the lines for the script, for a command ``line`` that ends at the cursor."""
     # With the added character, the last word is the one at the cursor, even if that is empty.
     typed = split_arg_string(line.replace("\\\n", "") + "_")
     _, *words, last = dropwhile(lambda word: "=" in word, typed)  # as in `A=1 quorumlog`
@@ -134,6 +138,9 @@ def _add_completions(command: click.Command, path: str) -> None:
 
 
 class _Name(click.types.StringParamType):
+    """The type of a parameter that completes to the names that ``find`` returns, such as
+    of topics."""
+
     def __init__(self, find: Callable[[CliContext], Iterable[str]]) -> None:
         self._find = find
 

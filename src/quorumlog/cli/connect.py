@@ -1,4 +1,13 @@
-"""The common options of all commands that connect to a cluster, their client and event loop."""
+"""The common options of all commands that connect to a cluster, their client and event loop.
+
+The options store their values in a :class:`CliContext`, so a command has no arguments for them. It
+passes that object to :func:`with_client`. The cluster is the first of these that is set:
+
+1. ``--context``, which names stored servers and credentials, or ``--server``.
+2. ``QUORUMLOG_SERVER``.
+3. ``QUORUMLOG_CONTEXT``, or else the current context.
+4. ``DEFAULT_SERVER``.
+"""
 
 import asyncio
 import math
@@ -219,11 +228,13 @@ def destination(context: CliContext) -> "tuple[list[str] | Connector, Tls | None
     try:
         address = one_address(*access.servers) if access.servers else one_address(None)
         must_exist = not context.creates_directory
+        # "rwc" would create the directory, and a mistyped path would look like an empty cluster.
         if must_exist and isinstance(address, DirectoryAddress) and address.mode == "rwc":
             address = address._replace(mode="rw")
         place = place_at(address)
     except InvalidArgument as error:
-        hint = f"context {name}" if name else "--server" if access.servers else SERVER_VARIABLE
+        source = "--server" if access.servers else SERVER_VARIABLE
+        hint = f"context {name}" if name else source
         raise click.BadParameter(str(error), param_hint=hint) from error
     if access.token_file is None:
         # With None, the client would send the token of the environment.
@@ -247,13 +258,14 @@ def chosen_access(context: CliContext) -> tuple[str | None, Access]:
         contexts = load_contexts()
         if name := variable(CONTEXT_VARIABLE) or contexts.current:
             given = [f"--{flag.replace('_', '-')}" for flag, path in flags.items() if path]
-            if given := given + credential_variables():
+            given += credential_variables()
+            if given:
                 raise click.UsageError(
                     f"{given[0]} may belong to context {name} or to {DEFAULT_SERVER}, so the "
                     f"command must name its cluster with --context {name} or with --server"
                 )
             return name, contexts.get(name)
-    tls = {f"tls_{it}": os.environ.get(f"QUORUMLOG_TLS_{it.upper()}") for it in TLS_OPTIONS}
+    tls = {f"tls_{file}": os.environ.get(f"QUORUMLOG_TLS_{file.upper()}") for file in TLS_OPTIONS}
     return None, Access(context.servers, **(tls | flags))
 
 
@@ -275,7 +287,8 @@ def tls_in(access: Access) -> "Tls | None":
 
 
 def token_in(path: str, hint: str) -> str:
-    """``hint`` says in an error where the path comes from."""
+    """Return the token in the file at ``path``. ``hint`` says in an error where the path comes
+    from."""
     try:
         with open(path, encoding="ascii", errors="replace") as file:
             token = file.read(_MAX_TOKEN_FILE_CHARACTERS).strip()

@@ -1,4 +1,9 @@
-"""``quorumlog context``: stores the servers and credentials of clusters under names."""
+"""``quorumlog context``: stores the servers and credentials of clusters under names.
+
+Such a named entry is a *context*, as in kubectl. One can be *current*, and then commands that name
+no server use it. ``context_file.py`` stores them. The argument ``context`` of the functions here is
+something else: the common options of the running command.
+"""
 
 import os
 from dataclasses import asdict
@@ -80,7 +85,8 @@ def _addresses(servers: tuple[str, ...]) -> list[str]:
 
 
 def _check_files(access: Access) -> None:
-    """Also keeps a secret out of the contexts that was passed instead of its path."""
+    """Check the files now, which also keeps a secret that was passed instead of its path out of the
+    contexts."""
     tls_in(access)
     if access.token_file is not None:
         token_in(access.token_file, "--token-file")
@@ -95,15 +101,24 @@ def _check_files(access: Access) -> None:
 def list_contexts(context: CliContext) -> None:
     """List the contexts, and mark the current one."""
     contexts = load_contexts()
-    named, current = sorted(contexts.by_name.items()), contexts.current
+    named = sorted(contexts.by_name.items())
+    current = contexts.current
     if context.json:
-        print_json([{"name": name, "current": name == current} | asdict(it) for name, it in named])
+        print_json(
+            [{"name": name, "current": name == current} | asdict(access) for name, access in named]
+        )
         return
     print_table(
         ["CONTEXT", "CURRENT", "SERVERS", "TLS CA", "TOKEN FILE"],
         [
-            [name, "*" * (name == current), ",".join(it.servers), it.tls_ca, it.token_file]
-            for name, it in named
+            [
+                name,
+                "*" * (name == current),
+                ",".join(access.servers),
+                access.tls_ca,
+                access.token_file,
+            ]
+            for name, access in named
         ],
     )
     if current is not None:
@@ -121,9 +136,10 @@ def use(context: CliContext, name: str | None, none: bool) -> None:
         raise click.UsageError("give either a CONTEXT or --none")
     with changing_contexts() as contexts:
         if name is not None:
-            contexts.get(name)
+            contexts.get(name)  # raises if there is no such context
         contexts.current = name
-    _report(context, {"current": name}, f"{f'context {name}' if name else 'no context'} is current")
+    chosen = f"context {name}" if name else "no context"
+    _report(context, {"current": name}, f"{chosen} is current")
     if name is not None:
         _note_environment(context, name)
 
@@ -137,9 +153,10 @@ def remove(context: CliContext, name: str) -> None:
     with changing_contexts() as contexts:
         contexts.get(name)
         del contexts.by_name[name]
-        if was_current := contexts.current == name:
+        text = f"context {name} is removed"
+        if contexts.current == name:
             contexts.current = None
-    text = f"context {name} is removed" + ", and no context is current" * was_current
+            text += ", and no context is current"
     _report(context, {"removed": name}, text)
 
 
@@ -151,6 +168,8 @@ def _report(context: CliContext, document: object, text: str) -> None:
 
 
 def _note_environment(context: CliContext, current: str) -> None:
+    """Tell the user if a variable of the environment keeps commands from using the
+    current context."""
     stronger = [name for name in (SERVER_VARIABLE, CONTEXT_VARIABLE) if variable(name)]
     if names := stronger + credential_variables():
         message = f"{names[0]} is set, so commands use {current} only with --context {current}"

@@ -3,6 +3,9 @@
 It has the paths of tokens and keys, not their contents::
 
     {"version": 1, "current": "prod", "contexts": {"prod": {"servers": ["a:7400"], ...}}}
+
+A *context* is a name for a cluster and its credentials. ``quorumlog context`` changes the file, and
+a command reads it unless its flags or the environment name a server.
 """
 
 import json
@@ -39,6 +42,8 @@ class Access:
 
 @dataclass(slots=True)
 class Contexts:
+    """The contents of the file. ``current`` names the context of commands that name no server."""
+
     current: str | None = None
     by_name: dict[str, Access] = field(default_factory=dict)
 
@@ -120,13 +125,15 @@ def _save(path: Path, contexts: Contexts) -> None:
 
 
 def _decoded(document: Any) -> Contexts:
-    """Raises ValueError and InvalidArgument."""
+    """Check the JSON of the file, and convert it. Raises ValueError and InvalidArgument."""
     if not isinstance(document, dict) or not isinstance(document.get("contexts"), dict):
         raise ValueError('it must be an object with the object "contexts"')
-    if (version := document.get("version")) != _VERSION:
+    version = document.get("version")
+    if version != _VERSION:
         raise ValueError(f"its version is {version!r}, and this release reads version {_VERSION}")
     by_name = {name: _access(name, each) for name, each in document["contexts"].items()}
-    if (current := document.get("current")) not in (None, *by_name):
+    current = document.get("current")
+    if current not in (None, *by_name):
         raise ValueError(f"the current context {current!r} does not exist")
     return Contexts(current, by_name)
 

@@ -1,4 +1,8 @@
-"""``quorumlog group``, ``queue`` and ``dead-letters``: show and change groups and queues."""
+"""``quorumlog group``, ``queue`` and ``dead-letters``: show and change consumer groups and queues.
+
+A queue is a kind of group, so ``quorumlog group`` works on both. A *dead letter* is a record that a
+queue has given up after its last attempt. To *redrive* one is to deliver it again.
+"""
 
 import sys
 from contextlib import aclosing
@@ -64,22 +68,30 @@ def _print_group(context: CliContext, info: "GroupInfo") -> None:
         print_json(group_document(info))
         return
     is_queue = info.kind == "queue"
-    kind, member = ("queue", "worker") if is_queue else ("consumer group", "member")
+    kind, member = ("queue", "consumer") if is_queue else ("consumer group", "member")
     print(f"{kind} {info.name}: {plural(len(info.members), member)}, lag {info.lag:,}")
     own = ["DELIVERED", "WAITING"] if is_queue else ["MEMBER"]
     print_table(
         ["TOPIC", "PARTITION", "POSITION", "END", "LAG", "LAG SECONDS", *own],
         [
-            [each.topic, each.partition, each.position, each.end, each.lag, f"{each.lag_s:.1f}"]
-            + ([each.delivered, each.waiting] if is_queue else [each.member])
-            for each in info.partitions
+            [
+                partition.topic,
+                partition.partition,
+                partition.position,
+                partition.end,
+                partition.lag,
+                f"{partition.lag_s:.1f}",
+            ]
+            + ([partition.delivered, partition.waiting] if is_queue else [partition.member])
+            for partition in info.partitions
         ],
     )
-    for each in info.partitions:
-        if each.is_blocked:
+    for partition in info.partitions:
+        if partition.is_blocked:
             print(
-                f"{escaped(each.topic)}/{each.partition} is blocked: the queue is at a limit of "
-                f"unfinished records, so the records from offset {each.position} on have to wait"
+                f"{escaped(partition.topic)}/{partition.partition} is blocked: the queue is at a "
+                "limit of unfinished records, so the records from offset "
+                f"{partition.position} on have to wait"
             )
     for topic, count in info.dead_letters.items():
         print(f"topic {escaped(topic)}: {plural(count, 'dead letter')}")
@@ -192,9 +204,9 @@ def queue() -> None:
 @client_options
 @pass_context
 def describe_queue(context: CliContext, name: str) -> None:
-    """Show the workers, the lag and the number of dead letters of the queue GROUP.
+    """Show the consumers, the lag and the number of dead letters of the queue GROUP.
 
-    LAG is the number of records that are not finished. Of these, workers have the DELIVERED ones.
+    LAG is the number of records that are not finished. Its consumers have the DELIVERED ones.
     The WAITING ones wait for a time, for an earlier record of their key, or for another attempt.
     A line below the table names each partition that is blocked by a limit of such records.
     """

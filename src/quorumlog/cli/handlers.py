@@ -1,4 +1,10 @@
-"""Imports the handlers, codecs and Django settings that commands name."""
+"""Imports the handlers, codecs and Django settings that commands name.
+
+``quorumlog work`` and ``quorumlog outbox`` run code of the user, which they get as ``MODULE:NAME``,
+such as ``shop.tasks:send``. The current directory is searched too. Every failure becomes a
+ConfigError of one line that says where the user's code has failed, instead of a traceback through
+this package.
+"""
 
 import importlib
 import inspect
@@ -78,6 +84,7 @@ def import_event_types(name: str) -> object:
 
 
 def _imported(what: str, name: str) -> Any:
+    """Return the object ``module:name``. ``what`` says in an error what it was meant to be."""
     module, _, path = name.partition(":")
     parts = [*module.split("."), *path.split(".")]
     if module.endswith(".py") or not all(part.isidentifier() for part in parts):
@@ -105,6 +112,8 @@ def _imported(what: str, name: str) -> Any:
 
 
 def _why(module: str, error: BaseException) -> str:
+    """Describe why ``module`` could not be imported: it is missing itself, or its code
+    has raised."""
     if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
         return f"there is no module {error.name!r} in the current directory or on Python's path"
     text = f"{type(error).__name__}: {error}"

@@ -155,7 +155,8 @@ def _misplaced_option(error: click.UsageError) -> str | None:
     """Return the message for an option before the command that it belongs to, otherwise None."""
     if not isinstance(error, click.NoSuchOption) or error.ctx is None:
         return None
-    group, option = error.ctx.command, error.option_name
+    group = error.ctx.command
+    option = error.option_name
     if not isinstance(group, click.Group) or not _has_option(group, option):
         return None
     return (

@@ -1,4 +1,9 @@
-"""``quorumlog outbox``: runs the relay of a transactional outbox."""
+"""``quorumlog outbox``: runs the relay of a transactional outbox.
+
+An *outbox* is an SQL table into which a program writes records, in the same transaction as its
+other changes. The *relay* appends these rows to their topics. ``quorumlog.outbox`` does that. This
+module connects to the database, by a URL or by the settings of Django, and stops at a signal.
+"""
 
 import asyncio
 import logging
@@ -123,6 +128,7 @@ def relay(
 
 
 def _chosen_engine(url: str | None, settings: str | None, alias: str | None) -> "Engine":
+    """Return the engine for ``--database`` or for ``--django``."""
     if settings is None:
         if alias is not None:
             raise click.UsageError("--django-database needs --django")
@@ -130,6 +136,7 @@ def _chosen_engine(url: str | None, settings: str | None, alias: str | None) -> 
             raise click.UsageError("the database is missing: give --database or --django")
         return _engine_of(url)
     source = click.get_current_context().get_parameter_source("database")
+    # A URL that is only in the environment gives way to --django.
     if source is click.core.ParameterSource.COMMANDLINE:
         raise click.UsageError("--database and --django exclude each other")
     handlers.set_up_django(settings)
@@ -167,6 +174,7 @@ def _engine_of(url: str) -> "Engine":
 
 
 async def _until_terminated(relay: "AsyncRelay") -> int:
+    """Run the relay until SIGTERM, and return the exit code. Its own error is raised."""
     running = asyncio.create_task(relay.run())
     loop = asyncio.get_running_loop()
     with suppress(NotImplementedError):  # Windows

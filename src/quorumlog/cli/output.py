@@ -18,7 +18,8 @@ def take_any_text() -> None:
 
 def print_bytes(data: bytes) -> None:
     """Write all of ``data`` to stdout, and flush it."""
-    out, rest = sys.stdout.buffer, memoryview(data)
+    out = sys.stdout.buffer
+    rest = memoryview(data)
     while rest:
         # With PYTHONUNBUFFERED, a signal ends a write early.
         rest = rest[out.write(rest) :]
@@ -93,7 +94,8 @@ def plural(count: int, noun: str) -> str:
 
 def byte_size(count: int) -> str:
     """Format ``count`` bytes with a unit, in powers of 1024."""
-    size, unit = float(count), "B"
+    size = float(count)
+    unit = "B"
     for larger in ("KiB", "MiB", "GiB", "TiB"):
         if size < 1024:
             break

@@ -1,4 +1,12 @@
-"""Positions and times as users type them: ``--from``, ``--until``, ``--since`` and ``--before``."""
+"""Positions and times as users type them: ``--from``, ``--until``, ``--since`` and ``--before``.
+
+A position is ``earliest``, ``latest``, an offset, a time, a count such as ``-10``, or an age such
+as ``-1h30m``. The ``parse_`` functions are callbacks of click's options. A count needs the ends of
+the partitions, so :func:`resolve` converts it later, with a client.
+
+A record has two times. Positions go by the time of its *append*, and ``--since`` and ``--before``
+by its *event time*, which its producer gives it.
+"""
 
 import re
 from collections.abc import Sequence
@@ -74,6 +82,7 @@ def _age(text: str) -> timedelta:
 
 
 def absolute(position: Position) -> Start:
+    """Turn an age into a time. Other positions stay as they are."""
     return datetime.now(UTC) - position if isinstance(position, timedelta) else position
 
 
@@ -84,8 +93,8 @@ async def resolve(
     if not isinstance(position, int) or position >= 0:
         return absolute(position)
     return {
-        partition: each.end + position if each.end + position > each.start else "earliest"
-        for partition, each in (await client.offsets(topic)).items()
+        partition: offsets.end + position if offsets.end + position > offsets.start else "earliest"
+        for partition, offsets in (await client.offsets(topic)).items()
         if partition in partitions or not partitions
     }
 

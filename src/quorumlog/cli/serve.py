@@ -1,4 +1,9 @@
-"""``quorumlog serve``: runs a node."""
+"""``quorumlog serve``: runs a node.
+
+The options are settings of the node, and ``node/config.py`` merges them with the environment and
+the file. So none has a default here: an option that is not given must not hide those sources. A
+node with several workers gets a supervisor that starts their processes.
+"""
 
 import os
 

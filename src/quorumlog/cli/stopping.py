@@ -1,4 +1,9 @@
-"""Ends a process that runs the code of users, even if that code hangs."""
+"""Ends a process that runs the code of users, even if that code hangs.
+
+``quorumlog work`` and ``consume --group`` must leave their group at a signal, and must end soon in
+any case. The main thread may be blocked, by a handler or by a full pipe. So a thread of its own
+receives the signals, and a timer ends the process.
+"""
 
 import asyncio
 import os
@@ -50,9 +55,12 @@ def stopped_by_signals(
     before = {number: signal.signal(number, on_signal) for number in signals}
 
     def watch() -> None:
+        # A signal usually arrives twice: through the wakeup descriptor, and from `on_signal`. So
+        # each source has its own count, and a second signal is one that a source reports twice.
         counts = [0, 0]
         while data := reader.recv(1):
             source, number = divmod(data[0], _BY_HANDLER)
+            # Other signals belong to the event loop, whose descriptor this one has replaced.
             if number not in signals:
                 with suppress(OSError):
                     os.write(of_loop, data)
@@ -103,6 +111,9 @@ def exit_within(timeout_s: float, code: int) -> None:
 
 
 def _exit(code: int, report: Callable[[], object] = lambda: None) -> None:
+    """End the process without waiting for its threads, after a short attempt to flush
+    its output."""
+
     def flush() -> None:
         with suppress(OSError, ValueError):
             report()

@@ -1,4 +1,9 @@
-"""``quorumlog topic``: creates, shows, changes and deletes topics."""
+"""``quorumlog topic``: creates, shows, changes and deletes topics.
+
+Each command makes a call of the client, and prints its result as text or as JSON. ``create`` and
+``alter`` share an option for each setting of topics, named like its field of ``TopicConfig``. An
+option that is not given is not sent, so the setting keeps its default or its present value.
+"""
 
 import asyncio
 import dataclasses
@@ -297,9 +302,9 @@ _LAGGING: Final = ("behind", "silent", "closed")
 def _in_sync(partition: "PartitionInfo", names: dict[str, str]) -> str | None:
     """Return the names of the nodes with replicas in sync, or ``?`` if no leader reports them."""
     states = partition.replica_states
-    if not states or all(each.state == "unknown" for each in states):
+    if not states or all(state.state == "unknown" for state in states):
         return "?"
-    found = [names.get(each.node, each.node) for each in states if each.state == "in_sync"]
+    found = [names.get(state.node, state.node) for state in states if state.state == "in_sync"]
     return ",".join(found) or None
 
 
@@ -381,9 +386,9 @@ def alter(
     if all(value is None for value in (partitions, replicas, fsync, *settings.values())):
         # Those that do not change the topic, such as --server, are not exposed.
         options = [
-            each.opts[0]
-            for each in alter.params
-            if isinstance(each, click.Option) and each.expose_value and each.name != "force"
+            param.opts[0]
+            for param in alter.params
+            if isinstance(param, click.Option) and param.expose_value and param.name != "force"
         ]
         raise click.UsageError(f"nothing to change: give at least one of {', '.join(options)}")
     altered = with_client(

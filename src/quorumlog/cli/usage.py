@@ -1,4 +1,9 @@
-"""Rates and consumers in ``cluster status``, ``topic list`` and ``topic describe``."""
+"""Prints sizes, rates and consumers for ``cluster status``, ``topic list`` and ``topic describe``.
+
+A node reports a rate as a series: one value for each of the last intervals, the newest last. A
+table shows the newest value in a *cell*. ``topic describe`` also draws the whole series as a
+*sparkline*, a row of characters whose heights are the values.
+"""
 
 import math
 import sys
@@ -29,6 +34,7 @@ def rate_cells(rates: "RatesInfo | None") -> tuple[str | None, str | None]:
 
 
 def size_cell(size_bytes: int, object_bytes: int | None) -> str:
+    """Return the size of a topic on disk, and in the bucket if it has records there."""
     in_bucket = f" + {byte_size(object_bytes)} in bucket" if object_bytes else ""
     return byte_size(size_bytes) + in_bucket
 
@@ -42,6 +48,7 @@ def _count(records: float) -> str:
 
 
 def print_usage(topic: "TopicInfo") -> None:
+    """Print the size of a topic, and the table of its rates."""
     if topic.size_bytes is not None:
         print(f"\none replica of all partitions takes {byte_size(topic.size_bytes)}")
     if topic.object_bytes:
@@ -67,21 +74,31 @@ def _size(size_bytes: float) -> str:
 
 
 def _sparkline(series: Sequence[float]) -> str:
-    """One character for two intervals, to fit into 80 columns. The lowest is only for 0."""
+    """Draw ``series`` with one character for two intervals, to fit into 80 columns."""
     is_unicode = (sys.stdout.encoding or "").lower().startswith("utf")
-    blocks, peak = _BLOCKS if is_unicode else _ASCII_BLOCKS, max(series) or 1
+    blocks = _BLOCKS if is_unicode else _ASCII_BLOCKS
+    peak = max(series) or 1
+    # Paired from the end, so that it is the oldest interval that may be alone.
     pairs = [max(series[max(end - 2, 0) : end]) for end in range(len(series), 0, -2)]
-    return "".join(blocks[math.ceil(each / peak * (len(blocks) - 1))] for each in reversed(pairs))
+    # Rounded up, so that the lowest character means exactly 0.
+    heights = [math.ceil(rate / peak * (len(blocks) - 1)) for rate in reversed(pairs)]
+    return "".join(blocks[height] for height in heights)
 
 
 def print_consumers(found: "TopicConsumers") -> None:
+    """Print the consumer groups, queues and checkpoints that read a topic, with their lag."""
     if found.consumers:
         print()
         print_table(
             ["CONSUMER", "KIND", "MEMBERS", "LAG"],
             [
-                [each.name, _KINDS[each.kind], each.members, "?" if each.lag is None else each.lag]
-                for each in found.consumers
+                [
+                    consumer.name,
+                    _KINDS[consumer.kind],
+                    consumer.members,
+                    "?" if consumer.lag is None else consumer.lag,
+                ]
+                for consumer in found.consumers
             ],
         )
     if not found.has_all_consumers:

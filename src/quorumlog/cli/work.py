@@ -1,4 +1,13 @@
-"""``quorumlog work``: runs a function for each record of a queue."""
+"""``quorumlog work``: a queue consumer that calls a function of the user for each record.
+
+The client does the work with the queue. This module imports the function (the *handler*), and runs
+it in tasks if it is ``async def``, and otherwise in threads. The process has to stop even if a
+handler hangs:
+
+1. At the first signal, it takes no further jobs, and waits ``--grace`` for the running ones.
+2. It gives the unfinished jobs back, and leaves the queue.
+3. If that takes more than ``LEAVE_S``, or at a second signal, it exits at once.
+"""
 
 import asyncio
 import io
@@ -33,7 +42,9 @@ if TYPE_CHECKING:
     from quorumlog.client.groups.job_runner import WorkOptions
 
 _EXIT_S: Final = 2.0
+"""After the command, the process waits this long for threads that the user's code has left."""
 _SWITCH_S: Final = 0.001
+"""Python's interval for switching between threads while the process stops."""
 _CLEAN_UP_S: Final = 2.0
 """The part of ``LEAVE_S`` that a cancelled handler gets. Its job is then given back anyway."""
 
@@ -42,7 +53,10 @@ _CLEAN_UP_S: Final = 2.0
 @click.argument("name", metavar="MODULE:HANDLER")
 @click.option("--topic", required=True, metavar="TOPIC", help="Get the records of this topic.")
 @click.option(
-    "--group", required=True, metavar="GROUP", help="Share them with the workers of this queue."
+    "--group",
+    required=True,
+    metavar="GROUP",
+    help="Share them with the other consumers of this queue.",
 )
 @click.option(
     "--concurrency",
@@ -97,7 +111,8 @@ _CLEAN_UP_S: Final = 2.0
     type=Seconds(0.2),
     default=10.0,
     show_default=True,
-    help="Let other workers have the jobs this long after this process has died or is cut off.",
+    help="Let other queue consumers have the jobs this long after this process has died or is cut "
+    "off.",
 )
 @click.option(
     "--log-messages",
@@ -155,13 +170,9 @@ def work(
     """
     from quorumlog.client.groups.job_runner import WorkOptions
 
-    events, subject_keys = options.pop("events"), options.pop("subject_keys")
-    if json_values and codec is not None:
-        raise click.UsageError("--json-values and --codec exclude each other")
-    if events is not None and (json_values or codec is not None):
-        raise click.UsageError("--events decodes the values: leave out --json-values and --codec")
-    if events is None and subject_keys is not None:
-        raise click.UsageError("--subject-keys needs --events")
+    events = options.pop("events")
+    subject_keys = options.pop("subject_keys")
+    _check_decoding(json_values, codec, events, subject_keys)
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
     context.creates_directory = True
@@ -175,14 +186,17 @@ def work(
         raise click.UsageError(
             "--timeout needs an `async def` handler, because a thread cannot be cancelled"
         )
-    options["codec"] = handlers.import_codec(codec) if codec else JSON if json_values else None
+    if codec:
+        options["codec"] = handlers.import_codec(codec)
+    else:
+        options["codec"] = JSON if json_values else None
     names = "concurrency", "retry_delay_s", "max_retry_delay_s", "timeout_s", "grace_s"
     of_work = {each: options.pop(each) for each in (*names, "log_messages")}
     of_store = None
     if events is not None:
         of_store = {"types": handlers.import_event_types(events), "subject_keys": subject_keys}
-    # One record must not end all workers.
-    worker = _Worker(context, WorkOptions(**of_work, survives=True), options, of_store)
+    # One record must not end all consumers of the queue.
+    consumer = _QueueConsumer(context, WorkOptions(**of_work, survives=True), options, of_store)
     if not logging.getLogger().handlers:  # otherwise the handler's module has set up its own
         from quorumlog.node.main import configure_logging
 
@@ -192,14 +206,32 @@ def work(
 
         handler = click.get_current_context().with_resource(as_requests(handler))
     if is_async:
-        worker.run_tasks(handler)
+        consumer.run_tasks(handler)
     else:
-        worker.run_threads(handler)
+        consumer.run_threads(handler)
+
+
+def _check_decoding(
+    json_values: bool, codec: str | None, events: str | None, subject_keys: str | None
+) -> None:
+    """Raise UsageError if the options that decode the values contradict each other."""
+    if json_values and codec is not None:
+        raise click.UsageError("--json-values and --codec exclude each other")
+    if events is not None and (json_values or codec is not None):
+        raise click.UsageError("--events decodes the values: leave out --json-values and --codec")
+    if events is None and subject_keys is not None:
+        raise click.UsageError("--subject-keys needs --events")
 
 
 @dataclass(frozen=True, slots=True)
-class _Worker:
-    """Has the arguments of ``Queue.work``, ``client.queue`` and ``client.event_store``."""
+class _QueueConsumer:
+    """The consumer that the command runs, with its options sorted by the call that takes them.
+
+    Attributes:
+        of_work: for ``Queue.work``.
+        of_queue: for ``client.queue``.
+        of_store: for ``client.event_store``. None without ``--events``.
+    """
 
     context: CliContext
     of_work: "WorkOptions"
@@ -214,7 +246,9 @@ class _Worker:
 
         async def main() -> None:
             nonlocal is_working
-            loop, stop, limit = asyncio.get_running_loop(), asyncio.Event(), asyncio.timeout(None)
+            loop = asyncio.get_running_loop()
+            stop = asyncio.Event()
+            limit = asyncio.timeout(None)
 
             def begin_to_stop() -> None:
                 stop.set()
@@ -274,8 +308,8 @@ class _Worker:
 
         def on_overdue() -> None:
             message = (
-                f"the worker has not stopped within {limit_s:g} s, because a handler cannot be "
-                "cancelled or the cluster does not answer: its jobs are delivered again"
+                f"the queue consumer has not stopped within {limit_s:g} s, because a handler "
+                "cannot be cancelled or the cluster does not answer: its jobs are delivered again"
             )
             print_error(message, "FAILED", {}, self.context.json)
 

@@ -1,4 +1,11 @@
-"""Finds the records in the body of a request."""
+"""Finds the records in the body of a request.
+
+The routes that append call it. A body has either one value in each line, or whole records in JSON::
+
+    {"key": "a", "value_base64": "AAE=", "headers": {"h": "x"}, "event_time_ms": 1767225600000}
+
+A key, a value or a header is text under its name, or any bytes under its name with ``_base64``.
+"""
 
 import base64
 import codecs
@@ -15,7 +22,8 @@ _MAX_VALUES: Final = 1000
 """Of a record in JSON. That limits its headers."""
 
 _BASE64: Final = "_base64"
-_MEMBERS: Final = ("key", "key_base64", "value", "value_base64", "headers", "event_time_ms")
+_KEY_AND_VALUE: Final = ("key", "key_base64", "value", "value_base64")
+_MEMBERS: Final = (*_KEY_AND_VALUE, "headers", "event_time_ms")
 _IGNORED: Final = ("topic", "partition", "offset", "timestamp_ms", "version")
 """So that records that were read can be appended as they are."""
 
@@ -57,7 +65,7 @@ def _record(document: object) -> RecordData:
                 f"{name[:80]!r} is not one of {', '.join(_MEMBERS)}: to append the JSON itself, "
                 "post it to /records"
             )
-    found = _decoded({name: document[name] for name in _MEMBERS[:4] if name in document})
+    found = _decoded({name: document[name] for name in _KEY_AND_VALUE if name in document})
     if "value" not in found:
         raise InvalidArgument("value is missing: a tombstone has the value null")
     headers = document.get("headers")
@@ -74,7 +82,7 @@ def _record(document: object) -> RecordData:
 
 
 def _decoded(members: Mapping[str, object]) -> dict[str, bytes | None]:
-    """The reverse of ``text_or_base64``."""
+    """Return the bytes of each member, by its name without ``_base64``. Raises InvalidArgument."""
     found: dict[str, bytes | None] = {}
     for given, value in members.items():
         name = given.removesuffix(_BASE64)
@@ -83,6 +91,7 @@ def _decoded(members: Mapping[str, object]) -> dict[str, bytes | None]:
         if not isinstance(value, str | None):
             raise InvalidArgument(f"{given:.80} must be a string, not {type(value).__name__}")
         try:
+            # JSON can have half of a surrogate pair, for which this raises.
             name.encode()
             data = None if value is None else value.encode()
             found[name] = base64.b64decode(data, validate=True) if data and name != given else data

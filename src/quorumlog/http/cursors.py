@@ -1,6 +1,13 @@
 """The texts with which callers continue to read. They have only characters that a URL can have.
 
 Each begins with the id of its topic, because its place means nothing in a later one of that name.
+
+The node keeps nothing between two requests. So a response has a *cursor*, which the caller sends
+with its next request. With ID for the id of the topic::
+
+    records   ID_0.17_1.5_all   offset 17 of partition 0, offset 5 of partition 1, new partitions
+    keys      ID_2.6162         partition 2, after the key "ab" in hexadecimal
+    watch     ID_41.3           revision 41, after three of its changes
 """
 
 from typing import Final, NamedTuple
@@ -15,7 +22,8 @@ _NUMBER: Final = integer(0)
 
 
 class ReadCursor(NamedTuple):
-    """
+    """The place at which a read of records continues.
+
     Attributes:
         positions: the next offset of each partition, in the order of their turns.
         has_all: partitions that are added later are read too.
@@ -42,7 +50,8 @@ def _read_cursor(text: bytes) -> ReadCursor:
 
 
 class KeyCursor(NamedTuple):
-    """``after`` is None at the beginning of the partition."""
+    """The place at which a list of keys continues. ``after`` is None at the start of
+    the partition."""
 
     topic_id: TopicId
     partition: int
@@ -61,7 +70,8 @@ def _key_cursor(text: bytes) -> KeyCursor:
 
 
 class WatchCursor(NamedTuple):
-    """A watch continues at ``revision``, after the changes of it that were ``sent``."""
+    """The place at which a watch continues: at ``revision``, after the changes of it that were
+    ``sent``. A transaction gives several changes one revision."""
 
     topic_id: TopicId
     revision: int

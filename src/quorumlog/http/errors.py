@@ -1,4 +1,8 @@
-"""The responses for errors."""
+"""The responses for errors.
+
+The gateway turns each error into a status and a JSON body, with the reason, the message, the
+details, and whether the request can be repeated.
+"""
 
 import json
 from collections.abc import Mapping
@@ -46,14 +50,17 @@ _REFUSED_AS: Final[Mapping[HTTPStatus, type[errors.QuorumlogError]]] = {
     HTTPStatus.FORBIDDEN: errors.PermissionDenied,
     HTTPStatus.SERVICE_UNAVAILABLE: errors.Overloaded,
 }
+"""The error whose reason a refusal of the HTTP server gets. All others are InvalidArgument."""
 
 
 def error_response(failure: errors.QuorumlogError | Refusal) -> Response:
     if isinstance(failure, Refusal):
-        status, headers = failure.status, failure.headers
+        status = failure.status
+        headers = failure.headers
         error = _REFUSED_AS.get(status, errors.InvalidArgument)(str(failure))
     else:
-        error, headers = on_wire(failure), ()
+        error = on_wire(failure)
+        headers = ()
         status = next(STATUSES[kind] for kind in type(error).__mro__ if kind in STATUSES)
     if error.retryable:
         headers += (("Retry-After", "1"),)

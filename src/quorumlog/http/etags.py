@@ -2,6 +2,9 @@
 
 A tag has the id of the table and the revision of the key: ``"5f3a9c1e-12-7"``. A table that is
 created again repeats revisions, but not its id.
+
+The routes that put and delete a key call :func:`commit_if` if the request has ``If-Match`` or
+``If-None-Match``. In this module, revision 0 means that the key does not exist.
 """
 
 import re
@@ -52,14 +55,16 @@ async def commit_if(
         except ComparisonFailed as error:
             actual = error.failed[0].actual
             preconditions.check(etag_of(table, actual) if actual else None)
+            # The guess was right, so another comparison has failed.
             if (actual or 0) == expected or (actual and expected is None):
                 raise  # a comparison of the caller's own
             expected = actual or 0
 
 
 def _guess(preconditions: Preconditions, table: TopicId) -> int | None:
-    """Return a revision that fulfils them, or else 0. None: each one does."""
-    if preconditions == ((ANY,), ()):
+    """Return a revision that fulfils the preconditions, or else 0. None: any revision does, as long
+    as the key exists."""
+    if preconditions == Preconditions(match=(ANY,), none_match=()):
         return None
     for tag in preconditions.match:
         found = _REVISION.fullmatch(tag)

@@ -1,4 +1,12 @@
-"""Sends server-sent events."""
+"""Sends server-sent events: a response without an end, for following a topic or watching a table.
+
+Each event is a few lines and an empty one. A line that begins with a colon is a comment::
+
+    id: CURSOR
+    data: {"offset": 7, ...}
+
+A browser that reconnects sends the last id in the header ``Last-Event-ID``, and continues there.
+"""
 
 from contextlib import ExitStack
 from http import HTTPStatus
@@ -51,6 +59,8 @@ class Events:
         await self._exchange.send(f": alive\nid: {id}\n\n".encode())
 
     def ending_with(self, error: Response) -> Response:
+        """Return ``error`` as the last event, after those that are pending. The status is already
+        sent."""
         return error._replace(body=b"%sevent: error\ndata: %s\n" % (self._take(), error.body))
 
     def _take(self) -> bytes:

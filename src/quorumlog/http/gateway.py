@@ -1,4 +1,14 @@
-"""Serves a request: finds its route, parses it, and calls the handler with the caller's client."""
+"""Serves a request: finds its route, parses it, and calls the handler with the caller's client.
+
+The HTTP server calls :meth:`Gateway.respond` for each request of the JSON API:
+
+1. Find the route by method and path.
+2. Authenticate the caller, and count its connection for the quotas.
+3. Parse the path, the query and the headers, and read the body.
+4. Run the handler with a time limit. It calls the cluster as a client with the caller's
+   credentials, so the other nodes check the permissions as they do for gRPC.
+5. Encode the result, or the error.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -30,6 +40,8 @@ from quorumlog.runtime.time_slices import SharedTimeSlices
 
 
 class Gateway:
+    """The JSON API of one node, with the clients of its recent callers."""
+
     def __init__(
         self,
         admit: Callable[[Request, str, bool], Credentials],
@@ -60,7 +72,8 @@ class Gateway:
     async def close(self) -> None:
         """Call this when no request is in progress."""
         while self._sessions.items:
-            await self._sessions.items.popitem()[1].close()
+            _, session = self._sessions.items.popitem()
+            await session.close()
         await self._closing.clean_up()
         await self._closing.close()
 
@@ -74,6 +87,7 @@ class Gateway:
             try:
                 return await self._serve(request, events, rate, stack)
             except (QuorumlogError, Refusal) as error:
+                # A read changes nothing, so its outcome is never in doubt, and it can be repeated.
                 is_read = isinstance(error, OutcomeUnknown) and request.method in ("GET", "HEAD")
                 response = error_response(Unavailable(str(error)) if is_read else error)
                 return events.ending_with(response) if events.is_open else response
@@ -82,7 +96,8 @@ class Gateway:
         self, request: Request, events: Events, rate: ReadRate, stack: ExitStack
     ) -> Response:
         route, in_path = _find(request)
-        name, tenants = f"{route.method} {route.path}", self._tenants
+        name = f"{route.method} {route.path}"
+        tenants = self._tenants
         caller = self._admit(request, name, route.is_for_anyone)
         principal = tenants.gate.principal_of(Caller(caller))
         peer = peer_at("http", request.remote_host, request.remote_port, principal)
@@ -99,9 +114,19 @@ class Gateway:
         session = stack.enter_context(self._sessions.use(caller))
         try:
             async with asyncio.timeout(limits.REQUEST_TIMEOUT_S) as deadline:
-                shared = self.quotas, self._slices, self._max_record_bytes
-                given = request, arguments, preconditions, body
-                call = Call(*given, session, events, stack, deadline, *shared)
+                call = Call(
+                    request=request,
+                    arguments=arguments,
+                    preconditions=preconditions,
+                    body=body,
+                    session=session,
+                    events=events,
+                    stack=stack,
+                    deadline=deadline,
+                    quotas=self.quotas,
+                    slices=self._slices,
+                    max_record_bytes=self._max_record_bytes,
+                )
                 if route.reads is not None:
                     read = route.reads(call)
                     permission = permission_of(READ, route.read_kind, read)
@@ -121,6 +146,7 @@ class Gateway:
 
 
 def _find(request: Request) -> tuple[Route, Given]:
+    """Return the route of a request, and the values in its path. Raises NotFound and Refusal."""
     allowed = []
     for route in ROUTES:
         if (given := route.match(request.path)) is not None:
@@ -143,15 +169,16 @@ def _parse_head(route: Route, request: Request, in_path: Given) -> dict[Paramete
     for name, values in in_path.items():
         given.setdefault(name, []).extend(values)
     headers = {
-        each.name: [value.encode("latin-1")]
-        for each in route.headers
-        if (value := request.headers.get(each.name.lower()))
+        header.name: [value.encode("latin-1")]
+        for header in route.headers
+        if (value := request.headers.get(header.name.lower()))
     }
     return parse_all(route.parameters, given) | parse_all(route.headers, headers)
 
 
 def _preconditions(route: Route, request: Request) -> Preconditions:
-    """Refuse those that the route cannot check, so that no caller relies on one."""
+    """Return ``If-Match`` and ``If-None-Match``. Those that the route cannot check are refused, so
+    that no caller relies on one."""
     refused = [IF_MATCH] if route.streams else []
     if route.method != "GET" and not route.has_etag:
         refused = [IF_MATCH, IF_NONE_MATCH]

@@ -46,6 +46,8 @@ def documents(body: bytes, max_values: int) -> Iterator[object]:
 
 
 class _Reader:
+    """A cursor in a JSON text, which parses arrays and objects itself and counts their values."""
+
     def __init__(self, text: str, max_values: int) -> None:
         self._text = text
         self._max_values = max_values
@@ -59,6 +61,7 @@ class _Reader:
         return self._text[self._at : self._at + 1]
 
     def take(self, character: str) -> bool:
+        """Pass over ``character`` if it comes next, and return whether it does."""
         is_next = self.peek() == character
         self._at += is_next
         return is_next
@@ -89,7 +92,8 @@ class _Reader:
         for _ in self.elements("}"):
             if self.peek() != '"':
                 self.fail("a name in double quotes")
-            if (name := self._scalar()) in members:
+            name = self._scalar()
+            if name in members:
                 self.fail("each name only once")
             if not self.take(":"):
                 self.fail("a colon")

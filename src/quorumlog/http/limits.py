@@ -22,7 +22,7 @@ MAX_WAITING_PARTITIONS: Final = 2048
 
 
 class Quota:
-    """Refuses what exceeds its limit, instead of queueing it."""
+    """A counter of things in use, which refuses what exceeds its limit instead of queueing it."""
 
     def __init__(self, limit: int, what: str) -> None:
         self.used = 0
@@ -43,6 +43,8 @@ class Quota:
 
 
 class Quotas:
+    """The counters that all callers of one node share. They are not the quotas of principals."""
+
     def __init__(self, connections: int) -> None:
         """Streams leave room for other requests, and those for probes and scrapes."""
         self.requests = Quota(connections * 3 // 4, "HTTP requests at a time")

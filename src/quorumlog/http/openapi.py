@@ -1,4 +1,9 @@
-"""Describes a table of routes in OpenAPI 3.1."""
+"""Describes a table of routes in OpenAPI 3.1.
+
+``GET /v1/openapi.json`` and the reference page of the manual come from :func:`describe`. Nothing is
+written twice: a route declares its parameters and the schema of its response, and the name and the
+docstring of its handler become the id and the description of the operation.
+"""
 
 import inspect
 from collections.abc import Sequence
@@ -29,6 +34,7 @@ _ETAG: Final = {
 
 
 def describe(routes: Sequence[Route]) -> Document:
+    """Return the whole OpenAPI document."""
     paths: dict[str, Document] = {}
     for route in routes:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route)
@@ -54,10 +60,11 @@ def describe(routes: Sequence[Route]) -> Document:
 
 
 def _operation(route: Route) -> Document:
+    """Return the description of one route, which OpenAPI calls an operation."""
     summary, _, details = inspect.cleandoc(route.handler.__doc__ or "").partition("\n\n")
     parameters = [
-        _parameter(each, "path" if f"{{{each.name}}}" in route.path else "query")
-        for each in route.parameters
+        _parameter(parameter, "path" if f"{{{parameter.name}}}" in route.path else "query")
+        for parameter in route.parameters
     ]
     if route.path.endswith(KEY):
         key = {"name": "key", "in": "query", "description": _KEY_IN_QUERY, "schema": schemas.STRING}
@@ -81,12 +88,13 @@ def _operation(route: Route) -> Document:
         "tags": [route.handler.__module__.rpartition(".")[2]],
         "summary": summary,
         **({"description": details} if details else {}),
-        "parameters": parameters + [_parameter(each, "header") for each in route.headers],
+        "parameters": parameters + [_parameter(header, "header") for header in route.headers],
         "responses": responses | {"default": {"$ref": "#/components/responses/Error"}},
     }
-    if body := {JSON: body_schema(route.members)} if route.members else route.body:
+    body = {JSON: body_schema(route.members)} if route.members else route.body
+    if body:
         operation["requestBody"] = {
-            "required": not route.members or any(each.is_required for each in route.members),
+            "required": not route.members or any(member.is_required for member in route.members),
             "content": {kind: {"schema": schema} for kind, schema in body.items()},
         }
     return operation
@@ -103,12 +111,14 @@ def _parameter(parameter: Parameter[Any], place: str) -> Document:
 
 
 def body_schema(members: Sequence[Parameter[Any]]) -> Schema:
+    """Return the schema of a JSON body. A member such as ``config.fsync`` goes into an inner
+    object."""
     schema = schemas.object_of()
-    for each in members:
-        outer, _, name = each.name.rpartition(".")
+    for member in members:
+        outer, _, name = member.name.rpartition(".")
         owner = schema["properties"].setdefault(outer, schemas.object_of()) if outer else schema
-        owner["properties"][name] = each.schema | {"description": each.description}
-        if each.is_required:
+        owner["properties"][name] = member.schema | {"description": member.description}
+        if member.is_required:
             owner["required"].append(name)
     return schema
 
@@ -129,13 +139,15 @@ def _success(route: Route) -> Document:
 
 
 def _with_references(value: Any, components: dict[str, Schema]) -> Any:
-    """Move the schemas that have a title to ``components``."""
+    """Return ``value`` with a reference in place of each schema that has a title, and add those
+    schemas to ``components``. Generators of clients then make one named type of each."""
     if isinstance(value, list):
         return [_with_references(each, components) for each in value]
     if not isinstance(value, dict):
         return value
     converted = {name: _with_references(each, components) for name, each in value.items()}
-    if not isinstance(title := value.get("title"), str):
+    title = value.get("title")
+    if not isinstance(title, str):
         return converted
     components[title] = converted
     return {"$ref": f"#/components/schemas/{title}"}

@@ -1,9 +1,18 @@
-"""The parameters of routes: how they are parsed, and how OpenAPI describes them."""
+"""The parameters of routes: how they are parsed, and how OpenAPI describes them.
+
+A route declares each :class:`Parameter` once, with a :class:`Kind` of value. The gateway collects
+the values of a request as bytes, wherever they come from, and parses them. So a number in a JSON
+body is checked by the same code as one in a query. A handler reads the result::
+
+    LIMIT = with_default("limit", integer(1, 10_000), 100, "Return at most this number.")
+    call[LIMIT]  # an int
+"""
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 from urllib.parse import unquote_to_bytes
 
@@ -30,7 +39,13 @@ _MAX_BODY_VALUES: Final = 12_000
 
 @dataclass(frozen=True, slots=True)
 class Kind(Generic[T]):
-    """``parse`` raises ValueError unless it gets what ``wanted`` describes."""
+    """A type of value, such as an integer in a range.
+
+    Attributes:
+        wanted: describes the valid values, for the message of an error.
+        schema: describes them for OpenAPI.
+        parse: converts a valid value, and raises ValueError for any other.
+    """
 
     wanted: str
     schema: Schema
@@ -95,12 +110,12 @@ def flag(name: str, description: str) -> Parameter[bool]:
 
 def parse_all(parameters: Sequence[Parameter[Any]], given: Given) -> dict[Parameter[Any], Any]:
     """Raises InvalidArgument, also for unknown names: a mistyped condition must not be ignored."""
-    names = [each.name for each in parameters]
+    names = [parameter.name for parameter in parameters]
     for name in given:
         if name not in names:
             known = f"the parameters are {', '.join(names)}" if names else "there are none"
             raise InvalidArgument(f"{name[:80]!r} is not a parameter here: {known}")
-    return {each: each.parse(given.get(each.name, ())) for each in parameters}
+    return {parameter: parameter.parse(given.get(parameter.name, ())) for parameter in parameters}
 
 
 # -- where values come from --------------------------------------------------------------------
@@ -119,11 +134,10 @@ def given_in_query(query: str) -> Given:
 
 def parse_body(parameters: Sequence[Parameter[Any]], body: bytes) -> dict[Parameter[Any], Any]:
     """As :func:`parse_object`. An empty body is an object without members."""
-    found = documents(body, _MAX_BODY_VALUES)
-    first = next(found, {})
-    if next(found, found) is not found:
+    first_two = list(islice(documents(body, _MAX_BODY_VALUES), 2))
+    if len(first_two) > 1:
         raise InvalidArgument("the body must have only one JSON object")
-    return parse_object(parameters, first)
+    return parse_object(parameters, first_two[0] if first_two else {})
 
 
 def parse_object(
@@ -133,7 +147,9 @@ def parse_object(
     the same as missing."""
     if not isinstance(document, dict):
         raise InvalidArgument('the body must be a JSON object, like {"name": "value"}')
-    objects = {each.name.partition(".")[0] for each in parameters if "." in each.name}
+    objects = {
+        parameter.name.partition(".")[0] for parameter in parameters if "." in parameter.name
+    }
     given: Given = {}
     for name, value in _members(document, objects):
         if value == []:
@@ -156,9 +172,8 @@ def _members(document: Mapping[str, object], objects: Set[str]) -> Iterator[tupl
 def _as_in_query(name: str, value: object) -> bytes:
     if not isinstance(value, str | int | float):
         raise InvalidArgument(f"{name:.80} must be a string or a number")
-    return (str(value).lower() if isinstance(value, bool) else str(value)).encode(
-        errors="surrogatepass"
-    )
+    text = str(value).lower() if isinstance(value, bool) else str(value)
+    return text.encode(errors="surrogatepass")
 
 
 # -- kinds -------------------------------------------------------------------------------------
@@ -195,11 +210,17 @@ def choice(*words: str) -> Kind[str]:
 
 
 def _flag(value: bytes) -> bool:
-    return (b"false", b"0", b"true", b"1", b"").index(value) >= 2
+    """A flag without a value, as in ``?raw``, is true."""
+    if value in (b"true", b"1", b""):
+        return True
+    if value in (b"false", b"0"):
+        return False
+    raise ValueError
 
 
 def _name(value: bytes) -> str:
-    check_name("", name := value.decode(), MAX_NAME_CHARACTERS)
+    name = value.decode()
+    check_name("", name, MAX_NAME_CHARACTERS)
     return name
 
 
@@ -220,6 +241,8 @@ def _time(value: bytes) -> datetime | int:
 
 
 class BeforeEnd(NamedTuple):
+    """A place in a partition that is written as ``-N``: this number of offsets before its end."""
+
     offsets: int
 
 
@@ -266,3 +289,4 @@ MAX_VALUE_BYTES: Final = optional(
     "max_value_bytes", integer(0), "Cut longer values, and add their size as `value_bytes`."
 )
 FORM: Final = ENCODING, MAX_VALUE_BYTES
+"""The parameters of every route that returns values: how their bytes are shown."""

@@ -26,7 +26,8 @@ class ReadRate:
             PermissionDenied: from ``check_may_read``. A caller without the permission neither waits
                 nor learns of the quota.
         """
-        self._principal, self._name = principal, name
+        self._principal = principal
+        self._name = name
         turn = self._rates.next_read(principal, name)
         if turn.wait_s:
             check_may_read()

@@ -2,6 +2,10 @@
 
 It is not a ``Consumer``, which prefetches for each partition. This holds the records of one fetch,
 so a slow caller costs the same with any number of partitions.
+
+The routes that read, search and follow use it. Each partition has a *position*, the next offset to
+read, and a *stop*, at first its end when the request began. :meth:`Reading.records` goes from the
+positions to the stops, and :meth:`Reading.wait` moves the stops when new records arrive.
 """
 
 import asyncio
@@ -26,7 +30,9 @@ Place = Start | BeforeEnd
 
 _FETCH_BYTES: Final = 256 * 1024
 SCAN_S: Final = 1.0
+"""A read with a filter ends after this time, even if no record has matched."""
 _HOLD_S: Final = 10.0
+"""The time for which a leader holds one call that waits for records."""
 _PARALLEL: Final = 32
 
 
@@ -39,7 +45,8 @@ class Found(NamedTuple):
 
 
 class Reading:
-    """
+    """The positions of one request in the partitions of a topic.
+
     Attributes:
         cursor: is after the last record that :meth:`records` has returned.
         found: where each partition began, and its offsets as last seen.
@@ -53,6 +60,8 @@ class Reading:
         self._stops: dict[int, int] = {}
         self._waiters: dict[int, asyncio.Task[int]] = {}
         self._counted = 0
+        """The number of partitions that this request has taken of the node's limit for waiting
+        ones."""
         call.stack.callback(self._end_waiters)
 
     @classmethod
@@ -96,7 +105,8 @@ class Reading:
             self._stops = {at: min(stop, found[at].offset) for at, stop in self._stops.items()}
 
     async def _find_all(self, places: dict[int, Place]) -> dict[int, Found]:
-        items, found = list(places.items()), list[Found]()
+        items = list(places.items())
+        found = list[Found]()
         for first in range(0, len(items), _PARALLEL):
             some = (self._find(*each) for each in items[first : first + _PARALLEL])
             found += await asyncio.gather(*some)
@@ -131,11 +141,14 @@ class Reading:
             kept_bytes: the memory that the caller needs for them.
             wanted: return only the records that match, and stop after ``SCAN_S``.
         """
-        call, positions = self._call, self.cursor.positions
+        call = self._call
+        positions = self.cursor.positions
         now_s = asyncio.get_running_loop().time
         end_s = now_s() + SCAN_S
         while behind := self._behind():
             for partition in behind:
+                # This moves the partition to the end of the cursor, so that the others come first
+                # if the page ends here.
                 offset = positions[partition] = positions.pop(partition)
                 await call.reserve(kept_bytes + MAX_BATCH_BYTES)
                 page = await call.pages.batches(
@@ -144,7 +157,7 @@ class Reading:
                 await call.reserve(kept_bytes + _memory_of(page))
                 stop = self._stops[partition]
                 # Earlier records are skipped here, because the decoder cannot pause.
-                batches = (each.batch for each in page.batches)
+                batches = (batch.batch for batch in page.batches)
                 for record in chain.from_iterable(
                     decode_records(b.header, b.body) for b in batches
                 ):
@@ -189,6 +202,7 @@ class Reading:
                 waiter.exception()  # or asyncio would log it
 
     async def _next_end(self, partition: int) -> int:
+        """Wait until a partition has records after its position, and return its new end."""
         offset = self.cursor.positions[partition]
         while (end := await self._end_after(partition, offset, _HOLD_S)) <= offset:
             pass
@@ -200,7 +214,9 @@ class Reading:
 
 
 def _memory_of(page: Page) -> int:
-    if any(each.batch.header.codec != CODEC_NONE for each in page.batches):
+    """Estimate the memory for decoding a page. The plain size of a compressed batch is
+    not known."""
+    if any(batch.batch.header.codec != CODEC_NONE for batch in page.batches):
         return MAX_BATCH_BYTES
     # Decoding copies a batch.
-    return min(2 * sum(each.batch.size_bytes for each in page.batches), MAX_BATCH_BYTES)
+    return min(2 * sum(batch.batch.size_bytes for batch in page.batches), MAX_BATCH_BYTES)

@@ -1,4 +1,8 @@
-"""Encodes documents and pages."""
+"""Encodes the results of handlers as JSON.
+
+A *document* is made of dicts, lists, dataclasses and scalars. Integers that JavaScript would round
+become strings. A *page* is one part of a long list, with a limit on its items and its bytes.
+"""
 
 import json
 from dataclasses import fields, is_dataclass
@@ -69,5 +73,7 @@ class Page:
 
     def encode_in(self, name: str, others: dict[str, object]) -> bytes:
         """Return an object with this list, and with at least one other member."""
-        items, rest = b", ".join(self._items), encode(others)[1:]
+        # The list takes the place of the opening brace of the other members.
+        items = b", ".join(self._items)
+        rest = encode(others)[1:]
         return b'{"%s": [%s], %s' % (name.encode(), items, rest)

@@ -1,4 +1,12 @@
-"""What a route is, and what its handler gets."""
+"""What a route of the JSON API is, and what its handler gets.
+
+A handler in ``routes/`` is declared with :func:`route`. The gateway matches requests against the
+resulting :class:`Route`, and ``openapi.py`` describes it::
+
+    @route("DELETE", "/v1/groups/{group}", GROUP, needs=[...], returns=DELETED)
+    async def delete_group(call: Call) -> object:
+        await call.client.group(call[GROUP]).delete()
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -34,7 +42,10 @@ class Call:
     """One request. ``call[PARAMETER]`` is the value of a parameter of its route.
 
     Attributes:
+        session: the client that acts for the caller.
+        events: the stream of server-sent events, for a route that opens it.
         stack: is closed when the request ends.
+        deadline: the time limit of the handler, which moves it if the caller asks to wait.
         slices: a handler pauses with it in each loop over items.
     """
 
@@ -70,6 +81,7 @@ class Call:
         return await self.pages.identify(topic, topic_id)
 
     async def open_events(self, id: str) -> None:
+        """Begin a stream of events, which has no time limit."""
         self.deadline.reschedule(None)
         await self.events.open(id)
 
@@ -79,12 +91,14 @@ class Call:
         return as_base64 if self[ENCODING] == "base64" else text_or_base64
 
     def value_member(self, name: str, data: bytes | None) -> Document:
+        """Encode a value as the caller has asked. One that is cut also gets its whole size."""
         limit_bytes = self[MAX_VALUE_BYTES]
         if data is None or limit_bytes is None or len(data) <= limit_bytes:
             return self.member(name, data)
         end = limit_bytes
         if self.member is text_or_base64:
-            # Not inside a character, or the text would become base64.
+            # Do not cut inside a character, or the text would become base64. In UTF-8, up to three
+            # bytes of the form 10xxxxxx continue a character.
             while end > max(limit_bytes - 3, 0) and data[end] & 0xC0 == 0x80:
                 end -= 1
         return self.member(name, data[:end]) | {f"{name}_bytes": len(data)}
@@ -96,7 +110,8 @@ Handler = Callable[[Call], Awaitable[object]]
 
 @dataclass(frozen=True)
 class Route:
-    """
+    """A method and a path, with their handler and all that a request may have.
+
     Attributes:
         parameters: those of the path and of the query.
         needs: the gRPC methods whose rules decide whether a caller may use the route.
@@ -130,7 +145,7 @@ class Route:
     @property
     def is_for_anyone(self) -> bool:
         """Whether it needs no permission."""
-        return all(each.startswith("Permissions/") for each in self.needs)
+        return all(need.startswith("Permissions/") for need in self.needs)
 
     @cached_property
     def _segments(self) -> list[str]:
@@ -165,18 +180,19 @@ def route(
     has_etag: bool = False,
     reads: Callable[[Call], str] | None = None,
 ) -> Callable[[Handler], Route]:
-    """Decorate a handler."""
-    content = members, body or {}, MAX_MEMBERS_BYTES if members else body_bytes
+    """Return a decorator that makes a :class:`Route` of a handler."""
     return lambda handler: Route(
-        method,
-        path,
-        handler,
-        parameters,
-        needs,
-        returns,
-        streams,
-        headers,
-        *content,
-        has_etag,
-        reads,
+        method=method,
+        path=path,
+        handler=handler,
+        parameters=parameters,
+        needs=needs,
+        returns=returns,
+        streams=streams,
+        headers=headers,
+        members=members,
+        body=body or {},
+        body_bytes=MAX_MEMBERS_BYTES if members else body_bytes,
+        has_etag=has_etag,
+        reads=reads,
     )

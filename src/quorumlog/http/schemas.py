@@ -1,4 +1,8 @@
-"""JSON Schemas of the responses. Those of the client's dataclasses follow from their fields."""
+"""JSON Schemas of the responses. Those of the client's dataclasses follow from their fields.
+
+Routes declare with them what they return, and ``openapi.py`` publishes that. Nothing is validated
+with them when a node runs.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, is_dataclass
@@ -34,6 +38,7 @@ def object_of(title: str = "", /, **members: Schema | Optional) -> Schema:
 
 
 def extended(base: Schema, title: str, /, **members: Schema | Optional) -> Schema:
+    """Return the schema of an object with the members of ``base``, and further ones."""
     schemas = {
         name: each.schema if isinstance(each, Optional) else each for name, each in members.items()
     }
@@ -67,9 +72,10 @@ def schema_of(kind: Any, outer: Any = None) -> Schema:
     ``outer`` is the class that has a field of this type, and may contain itself."""
     if outer is not None and kind is outer:
         return {"$ref": f"#/components/schemas/{kind.__name__}"}
-    origin, arguments = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    arguments = get_args(kind)
     if origin is UnionType:
-        (inner,) = (each for each in arguments if each is not NoneType)
+        (inner,) = (argument for argument in arguments if argument is not NoneType)
         return nullable(schema_of(inner))
     if origin is Literal:
         return enum(*arguments)
@@ -90,7 +96,7 @@ def schema_of(kind: Any, outer: Any = None) -> Schema:
 
 
 def bytes_member(name: str) -> dict[str, Optional]:
-    """A document has one of the two."""
+    """Return the members for bytes: as text, and as base64. A document has one of the two."""
     return {name: Optional(nullable(STRING)), f"{name}_base64": Optional(_BASE64)}
 
 

@@ -33,6 +33,7 @@ class Pool(Generic[K, T]):
 
     @contextmanager
     def use(self, key: K) -> Iterator[T]:
+        # Inserting it again keeps the items in the order of their last use.
         item = self.items.pop(key) if key in self.items else self._create(key)
         self.items[key] = item
         self._users[key] += 1
@@ -58,7 +59,8 @@ class Session:
         )
 
     def _new_producer(self, topic: tuple[str, TopicId]) -> Producer[bytes | None]:
-        """Without the id, it would use the partitions of a deleted topic for keys."""
+        """Return a producer for a topic's name and id. Without the id, it would use the partitions
+        of a deleted topic for keys."""
         name, id = topic
         return self.client.producer(name, delivery_timeout_s=CALL_TIMEOUT_S, topic_id=text_of(id))
 

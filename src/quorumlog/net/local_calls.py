@@ -20,6 +20,10 @@ With these, a node hands its directory over (decision 0043). Release 0.3 ignores
     TERMS      node     ``Terms``, in one write with the HELLO
     PREFER     client   none: this client would rather be served by a node that it starts itself
     HAND_OVER  client   none: a successor is waiting, so the node is to end
+
+Clients of a ``file:`` address and the node of that directory use this on a Unix socket. Each side
+of a stream may send ``WINDOW_BYTES`` that the other has not read. That is its *credit*, which the
+reader gives back as it reads.
 """
 
 import asyncio
@@ -49,6 +53,7 @@ _MESSAGE_COST: Final = 64
 """Counts in the window for each message, so that empty ones are limited too."""
 
 Frame = tuple[int, int, bytes]
+"""The kind, the number of the call, and the payload."""
 
 
 def frame(kind: int, call: int = 0, payload: bytes = b"") -> bytes:
@@ -60,6 +65,8 @@ def frame(kind: int, call: int = 0, payload: bytes = b"") -> bytes:
 
 
 class FrameDecoder:
+    """A parser that cuts the bytes of a connection into frames."""
+
     def __init__(self) -> None:
         self._messages = MessageDecoder(_HEAD.size + MAX_MESSAGE_BYTES)
 
@@ -121,6 +128,7 @@ class Messages:
             await self._readable.wait()
         message = self._received.popleft()
         self._read_bytes += len(message) + _MESSAGE_COST
+        # In large steps, because a frame of credit for each message would double the frames.
         if self._read_bytes >= WINDOW_BYTES // 4:
             self._link.send(CREDIT, self._call, self._read_bytes.to_bytes(4, "little"))
             self._peer_credit += self._read_bytes
@@ -128,7 +136,7 @@ class Messages:
         return message
 
     def arrived(self, kind: int, payload: bytes) -> None:
-        """Raises ProtocolError."""
+        """Take a frame of this stream. Raises ProtocolError, also for a message without credit."""
         if kind == MESSAGE and self._peer_credit > 0:
             self._peer_credit -= len(payload) + _MESSAGE_COST
             self._received.append(payload)

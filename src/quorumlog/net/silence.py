@@ -1,4 +1,8 @@
-"""Ends TCP connections whose other side has become silent."""
+"""Ends TCP connections whose other side has become silent.
+
+A machine that loses its power or its network closes no connection. Without this, the other side
+would keep the connection for many minutes.
+"""
 
 import asyncio
 import socket
@@ -14,6 +18,7 @@ _KEEPALIVE: Final = (
     ("TCP_KEEPINTVL", 2),
     ("TCP_KEEPCNT", 3),
 )
+"""The kernel probes a connection after 5 idle seconds, and ends it after 3 probes, 2 s apart."""
 
 _SILENT_MS: Final = 11_000
 _INTERVAL_S: Final = 2.0

@@ -52,7 +52,8 @@ def certs(
     from quorumlog.net.tls.authority import Authority, check_request
 
     if not nodes and not clients:
-        nodes, clients = ("node",), ("client",)
+        nodes = ("node",)
+        clients = ("client",)
     requests = [*map(_node_request, nodes), *((name, ()) for name in clients)]
     for name, hosts in requests:
         check_request(name, hosts)

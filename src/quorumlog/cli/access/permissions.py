@@ -1,4 +1,9 @@
-"""``quorumlog permissions`` and ``quorumlog can-i``."""
+"""``quorumlog permissions`` and ``quorumlog can-i``.
+
+A *rule* allows or denies one operation on one resource to a principal. ``allow``, ``deny`` and
+``remove`` take the same arguments: operations and resources, or a role such as ``--producer``,
+which stands for the rules that such a program needs.
+"""
 
 from collections.abc import Callable
 from dataclasses import asdict, replace
@@ -28,7 +33,7 @@ _RULE_PARAMETERS: tuple[Callable[[Any], Any], ...] = (
     click.option(
         "--worker",
         metavar="TOPIC",
-        help="Mean the rules for working on TOPIC in the queue of --group.",
+        help="Mean the rules for a queue consumer of TOPIC in the queue of --group.",
     ),
     click.option("--group", metavar="GROUP", help="Name the group of --consumer or --worker."),
     click.option("--operator", is_flag=True, help="Mean the rule for everything."),
@@ -43,9 +48,12 @@ def _rule_parameters(command: Command) -> Command:
 
 
 def _rules_of(effect: str, principal: str, **given: Any) -> "list[Rule]":
+    """Return the rules that the arguments of a command name, each once. Raises UsageError."""
     from quorumlog.permissions.rules import Rule
 
-    operations, resources, group = given["operations"], given["resources"], given["group"]
+    operations = given["operations"]
+    resources = given["resources"]
+    group = given["group"]
     if operations is not None and not resources:
         raise click.UsageError("name a resource after the operations, such as topic:orders")
     if group is not None and given["consumer"] is None and given["worker"] is None:

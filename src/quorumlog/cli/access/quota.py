@@ -1,4 +1,8 @@
-"""``quorumlog quota``: set, list and delete."""
+"""``quorumlog quota``: set, list and delete.
+
+A quota has limits for one *subject*: a principal, or the topics whose names have a prefix. ``set``
+has an option for each limit in ``_HELP``. The nodes enforce them.
+"""
 
 import dataclasses
 import re
@@ -36,6 +40,9 @@ _HELP: Final = {
 
 # ParamType is generic only in newer releases of click.
 class _Limit(click.ParamType):  # type: ignore[type-arg,unused-ignore]
+    """The type of an option with a limit: a number, ``none``, or with ``is_size`` also such as
+    20MB."""
+
     def __init__(self, *, is_size: bool) -> None:
         self.name = "size" if is_size else "number"
         self._units = _UNITS if is_size else {"": 1}
@@ -43,11 +50,14 @@ class _Limit(click.ParamType):  # type: ignore[type-arg,unused-ignore]
     def convert(self, value: Any, param: Any, ctx: Any) -> int:
         if value in ("none", str(NO_LIMIT)):
             return NO_LIMIT
-        found = re.fullmatch(r"([0-9]{1,20}(?:\.[0-9]{1,9})?) ?([a-z]*)", str(value).lower())
-        if not found or found[2] not in self._units or ("." in found[1] and not found[2]):
-            wanted = "a size such as 500000, 20MB or 1.5GiB" if self.name == "size" else "a number"
-            self.fail(f"it must be {wanted}, or none for no limit, not {value!r}", param, ctx)
-        return int(Decimal(found[1]) * self._units[found[2]])
+        parts = re.fullmatch(r"([0-9]{1,20}(?:\.[0-9]{1,9})?) ?([a-z]*)", str(value).lower())
+        if parts:
+            number, unit = parts.groups()
+            # A fraction needs a unit: there is no half of a byte.
+            if unit in self._units and (unit or "." not in number):
+                return int(Decimal(number) * self._units[unit])
+        wanted = "a size such as 500000, 20MB or 1.5GiB" if self.name == "size" else "a number"
+        self.fail(f"it must be {wanted}, or none for no limit, not {value!r}", param, ctx)
 
 
 def _limit_options(command: Callable[..., None]) -> Callable[..., None]:
@@ -127,6 +137,8 @@ def delete_quota(context: CliContext, subject: str) -> None:
 
 
 def _shown(name: str, value: int | None) -> str | None:
-    if value is None or value == NO_LIMIT:
-        return None if value is None else "none"
+    if value is None:
+        return None
+    if value == NO_LIMIT:
+        return "none"
     return byte_size(value) if "bytes" in name else f"{value:,}"

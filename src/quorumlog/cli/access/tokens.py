@@ -44,7 +44,8 @@ def change(
 def _lifetime_s(context: click.Context, parameter: click.Parameter, text: str) -> int | None:
     if text == "never":
         return None
-    number, unit = text[:-1], text[-1:]
+    number = text[:-1]
+    unit = text[-1:]
     if unit not in _UNITS_S or not (number.isdecimal() and len(number) < 12 and int(number)):
         raise click.BadParameter(f"it must be a number with s, m, h or d, or never, not {text!r}")
     return int(number) * _UNITS_S[unit]

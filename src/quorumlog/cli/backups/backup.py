@@ -1,4 +1,10 @@
-"""``quorumlog backup`` and ``quorumlog restore``."""
+"""``quorumlog backup`` and ``quorumlog restore``: copy a log or a node between directories.
+
+They work on the files of one machine, and need no cluster. The work is done in
+``quorumlog.backups`` for nodes, and in ``quorumlog.embedded`` for logs. This module chooses between
+them by what the directory has, and prints the result. The other commands of this folder use its
+functions that print.
+"""
 
 from collections.abc import Sequence
 from dataclasses import asdict
@@ -77,8 +83,8 @@ def _back_up_node(context: CliContext, source: str, target: str, keys: str | Non
         return is_complete
     what = f"the metadata and {plural(copied.partitions, 'partition')}"
     if copied.skipped:
-        groups = ", ".join(map(str, copied.skipped))
-        what += f" (without groups {groups}, which this node is recovering)"
+        raft_groups = ", ".join(map(str, copied.skipped))
+        what += f" (without Raft groups {raft_groups}, which this node is recovering)"
     print(f"backed up {what} to {target}: {_sizes_of(copied)}")
     print_left_out(copied.left_out)
     return is_complete
@@ -199,6 +205,7 @@ def restore(
 
 
 def has_everything(restored: "RestoredNode") -> bool:
+    """Whether a restore is consistent, and lacks neither partitions nor records."""
     return restored.is_consistent and not restored.missing and not restored.left_out
 
 
@@ -252,7 +259,8 @@ def print_warnings() -> None:
 
     from quorumlog.runtime.logger import ROOT
 
-    logger, handler = logging.getLogger(ROOT), logging.StreamHandler()
+    logger = logging.getLogger(ROOT)
+    handler = logging.StreamHandler()
     handler.setLevel(logging.WARNING)
     handler.setFormatter(logging.Formatter("warning: %(message)s"))
     logger.addHandler(handler)

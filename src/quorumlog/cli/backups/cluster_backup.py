@@ -1,4 +1,15 @@
-"""``quorumlog cluster backup``, ``backups`` and ``restore``, and ``quorumlog topic restore``."""
+"""``quorumlog cluster backup``, ``backups`` and ``restore``, and ``quorumlog topic restore``.
+
+``quorumlog.backups.cluster`` does the work. This module opens the places, prints the results, and
+chooses the exit codes. There are two places, and each can be a folder or a cloud store:
+
+- The *archive* at LOCATION has the backups, each with a *manifest* that lists its parts.
+- The *bucket* of ``--object-storage`` is where nodes keep their old records.
+
+A restore first finds a *point*: the backups that have the state of the wanted time. To restore onto
+several nodes, the first command prints a *plan* for each of the others. That is a short text with
+which they restore the same point, as nodes of the same new cluster.
+"""
 
 import asyncio
 import os
@@ -63,14 +74,16 @@ _THREADS: Final = 4
 
 
 def _duration(context: click.Context, parameter: click.Parameter, value: str | None) -> int | None:
+    """Convert an option such as ``15m`` into seconds. ``--max-age off`` is 0."""
     if value is None:
         return None
     if value == "off" and parameter.name == "max_age_s":
         return 0
-    found = re.fullmatch(r"(\d{1,9})([smhd])", value, re.ASCII)
-    if found is None or not 0 < (seconds := int(found[1]) * _UNITS_S[found[2]]) <= _MAX_DURATION_S:
+    parts = re.fullmatch(r"(?P<count>\d{1,9})(?P<unit>[smhd])", value, re.ASCII)
+    duration_s = int(parts["count"]) * _UNITS_S[parts["unit"]] if parts else 0
+    if not 0 < duration_s <= _MAX_DURATION_S:
         raise click.BadParameter(f"{value!r} is not a duration of 1s to 3650d, such as 15m or 12h")
-    return seconds
+    return duration_s
 
 
 def _time_ms(context: click.Context, parameter: click.Parameter, value: str | None) -> int | None:
@@ -120,7 +133,9 @@ def _buckets() -> "Iterator[Callable[[str], Bucket]]":
     from quorumlog.runtime.system import SystemDisk, ThreadExecutor
 
     with closing(ThreadExecutor(_THREADS)) as executor:
-        yield cache(lambda it: open_bucket("--object-storage", it, SystemDisk(), executor))
+        yield cache(
+            lambda location: open_bucket("--object-storage", location, SystemDisk(), executor)
+        )
 
 
 @contextmanager
@@ -132,7 +147,7 @@ def _given_bucket(location: str | None, timeout_s: float) -> "Iterator[Bucket | 
 
 
 def _resolved_bucket(location: str | None) -> str | None:
-    """As the nodes need it, whatever their working directory is."""
+    """Return the location of a bucket as the nodes need it, whatever their working directory is."""
     from quorumlog.net.buckets.locations import is_cloud, resolved_location
 
     if not location:
@@ -145,6 +160,7 @@ def _resolved_bucket(location: str | None) -> str | None:
 
 @contextmanager
 def _opened(location: str, timeout_s: float, *, creates: bool = False) -> "Iterator[Archive]":
+    """Open the archive at ``location``. With ``creates``, a missing folder is made."""
     from quorumlog.backups.cluster.stored.archive import Archive
     from quorumlog.net.buckets.locations import is_cloud, open_bucket, resolved_location
     from quorumlog.runtime.system import SystemDisk, ThreadExecutor
@@ -160,6 +176,7 @@ def _opened(location: str, timeout_s: float, *, creates: bool = False) -> "Itera
 
 
 def _document(manifest: "Manifest") -> dict[str, Any]:
+    """Return what ``--json`` says about one backup."""
     from quorumlog.backups.cluster.stored.objects import key_of
 
     return {
@@ -258,7 +275,8 @@ def _active_keys(path: str | None) -> "KeyRing | None":
 async def _back_up_every(
     every_s: int, context: CliContext, archive: "Archive", options: "Options"
 ) -> NoReturn:
-    """An error that needs another command line ends it. After others, it tries again."""
+    """Take a backup at each interval. Only an error that needs another command line ends this.
+    After other errors, it tries again soon."""
     loop = asyncio.get_running_loop()
     while True:
         next_s = loop.time() + every_s
@@ -274,7 +292,7 @@ async def _back_up_every(
 
 
 async def _back_up(context: CliContext, archive: "Archive", options: "Options") -> bool:
-    """Return whether the backup counts as a success."""
+    """Take one backup and print it. Returns whether it counts as a success."""
     from quorumlog.backups.cluster.calls import ClusterCalls
     from quorumlog.backups.cluster.taking.backup import back_up_cluster
 
@@ -341,22 +359,31 @@ def cluster_backups(context: CliContext, location: str, verify: bool, keys: tupl
         headers = ["BACKUP", "TIME", "TOPICS", "SIZE", "COPIED", "KEY", "STATE"]
         print_table(headers, [_row(each, verify) for each in backups])
         lines = (
-            line for it in backups for line in (*it["damage"], *it["lacking"], it["unchecked"])
+            line
+            for backup in backups
+            for line in (*backup["damage"], *backup["lacking"], backup["unchecked"])
         )
         for line in filter(None, dict.fromkeys(lines)):
             print(line)
-    return int(any(it["damage"] or it["lacking"] or (verify and it["unchecked"]) for it in backups))
+    has_flaws = any(backup["damage"] or backup["lacking"] for backup in backups)
+    is_unverified = verify and any(backup["unchecked"] for backup in backups)
+    return 1 if has_flaws or is_unverified else 0
 
 
 async def _examine(
     context: CliContext, archive: "Archive", keys: "KeyRing | None", verify: bool
 ) -> list[dict[str, Any]]:
-    """A document for each backup, the oldest first."""
+    """Return a document for each backup, the oldest first.
+
+    Its ``damage`` names the objects that are damaged, ``lacking`` the records that it does not
+    have, and ``unchecked`` why that could not be found out.
+    """
     from quorumlog.backups.cluster.restoring.lacking import LackingSearch
     from quorumlog.backups.cluster.stored.damage import DamageSearch
 
-    found: list[dict[str, Any]] = []
-    damage_search, lacking_search = await DamageSearch.begin(archive), LackingSearch(archive, keys)
+    documents: list[dict[str, Any]] = []
+    damage_search = await DamageSearch.begin(archive)
+    lacking_search = LackingSearch(archive, keys)
     manifest = None
     for backup in reversed(await archive.ids()):
         document: dict[str, Any] = {
@@ -379,11 +406,11 @@ async def _examine(
             continue  # it has just been dropped
         except Corrupt as error:
             document["damage"] = document["damage"] or [error.damage]
-        found.append(document)
+        documents.append(document)
     if damage_search.unmarked:
         advice = "If the newest backup is damaged, take one with --full"
         print_note(f"the result was not stored: {damage_search.unmarked}. {advice}", context.json)
-    return found[::-1]
+    return documents[::-1]
 
 
 def _row(backup: dict[str, Any], is_verified: bool) -> list[object]:
@@ -394,6 +421,7 @@ def _row(backup: dict[str, Any], is_verified: bool) -> list[object]:
         state = "lacks records"
     elif backup["unchecked"]:
         state = "unchecked"
+    # Its manifest could not be read.
     if "time_ms" not in backup:
         return [backup["backup"], *[None] * 5, state]
     sizes = byte_size(backup["size_bytes"]), byte_size(backup["copied_bytes"])
@@ -449,13 +477,13 @@ def cluster_restore(
         raise click.UsageError("--plan excludes --nodes, --at and --backup, because it has them")
     given = None if planned is None else Plan.parse(planned)
     if given is not None:
-        backup_id, time_ms = given.backup, given.time_ms or None
-    disk, path, ring = SystemDisk(), real_path("DIR", target), key_files(keys)
+        backup_id = given.backup
+        time_ms = given.time_ms or None
+    disk = SystemDisk()
+    path = real_path("DIR", target)
+    ring = key_files(keys)
     object_storage = _resolved_bucket(object_storage)
-    bucket_flags = ["--object-storage", object_storage] if object_storage else []
-    command = ["quorumlog", "cluster", "restore", location, target, *bucket_flags]
-    command += (word for each in keys for word in ("--keys", each))
-    command += ["--allow-missing"] if allow_missing else []
+    command = _restore_command(location, target, object_storage, keys, allow_missing)
     shortfalls = _Shortfalls(context, allow_missing)
     print_warnings()
 
@@ -467,7 +495,8 @@ def cluster_restore(
             point = await Point.find(
                 archive, ring, backup_id, time_ms, bucket=bucket, allow_missing=allow_missing
             )
-            now_ms, rng = SystemClock().wall_ms(), random.SystemRandom()
+            now_ms = SystemClock().wall_ms()
+            rng = random.SystemRandom()
             plan = given or Plan.new(point.last.id, time_ms or 0, now_ms, int(nodes or 1), rng)
             others = [] if given else plan.of_all_nodes[1:]
 
@@ -486,9 +515,7 @@ def cluster_restore(
             f"{target}, node {plan.number} of {plan.nodes} of the new cluster {restored.cluster_id}"
         )
         print_findings(restored)
-        flags = ["--data-dir", target, *(["--keys", keys[-1]] if keys else []), *bucket_flags]
-        join = " and the other nodes in `--join`" if plan.nodes > 1 else ""
-        print(f"start the node with `quorumlog serve {shlex.join(flags)}`{join}")
+        _print_how_to_serve(target, object_storage, keys, plan)
         return restored.is_consistent
 
     with typed_errors(path), Destination(disk, path, replaces=False) as destination:
@@ -496,8 +523,38 @@ def cluster_restore(
     return shortfalls.exit_code() if is_consistent or allow_missing else INCOMPLETE
 
 
+def _restore_command(
+    location: str, target: str, object_storage: str | None, keys: Sequence[str], allow_missing: bool
+) -> list[str]:
+    """Return the running command without its point in time, to which a ``--plan`` can be added."""
+    command = ["quorumlog", "cluster", "restore", location, target]
+    if object_storage:
+        command += ["--object-storage", object_storage]
+    for key_file in keys:
+        command += ["--keys", key_file]
+    if allow_missing:
+        command.append("--allow-missing")
+    return command
+
+
+def _print_how_to_serve(
+    target: str, object_storage: str | None, keys: Sequence[str], plan: "Plan"
+) -> None:
+    flags = ["--data-dir", target]
+    if keys:
+        flags += ["--keys", keys[-1]]
+    if object_storage:
+        flags += ["--object-storage", object_storage]
+    join = " and the other nodes in `--join`" if plan.nodes > 1 else ""
+    print(f"start the node with `quorumlog serve {shlex.join(flags)}`{join}")
+
+
 class _Shortfalls:
-    """What a restore leaves out. It goes on, because its result is the best that there is."""
+    """The records that a restore leaves out, as lines for the user.
+
+    The restore goes on without them, because its result is the best that there is. Its exit code
+    then says so, unless the user has passed ``--allow-missing``.
+    """
 
     def __init__(self, context: CliContext, allow_missing: bool) -> None:
         self.lines: Sequence[str] = ()
@@ -523,8 +580,11 @@ def _print_start(
     others: "list[Plan]",
     has_objects: bool,
 ) -> None:
-    """Before the download, so that all nodes can restore at the same time."""
-    lines = [f"run on node {it.number}: {shlex.join(command)} --plan {it}" for it in others]
+    """Print the commands for the other nodes. This comes before the download, so that all nodes can
+    restore at the same time."""
+    lines = [
+        f"run on node {other.number}: {shlex.join(command)} --plan {other}" for other in others
+    ]
     if has_objects:
         lines.append(
             "copying records to object storage. If that is interrupted, continue with "
@@ -582,7 +642,8 @@ def topic_restore(
     from quorumlog.embedded.options import key_files
 
     context.creates_directory = True
-    ring, topic = key_files(keys), new_name or name
+    ring = key_files(keys)
+    topic = new_name or name
     shortfalls = _Shortfalls(context, allow_missing)
 
     async def main() -> None:

@@ -1,4 +1,9 @@
-"""``quorumlog import``."""
+"""``quorumlog import``: makes the first node of a new cluster from embedded logs and tables.
+
+It is for a program that began with an embedded log, and now needs a cluster.
+``quorumlog.backups.log_import`` does the work. To import the rows of a file into a topic, there is
+``quorumlog produce``.
+"""
 
 from dataclasses import asdict
 
@@ -55,7 +60,7 @@ def import_(
 
     The records keep their offsets, versions and ids. DIR is not changed, and must not be open. NEW
     becomes the data directory of the first node of the cluster. Start it with `quorumlog serve
-    --data-dir NEW`, or use it without a server at the address `file:NEW`.
+    --data-dir NEW`, or connect to it at the address `file:NEW`.
     """
     from quorumlog.backups.log_import import import_logs
 
@@ -82,4 +87,4 @@ def import_(
         print(f"imported table {name}")
     print_next_steps(data_dir, keys)
     if not keys:
-        print(f'or use it without a server: quorumlog.connect("file:{data_dir}")')
+        print(f'or use it without `quorumlog serve`: quorumlog.connect("file:{data_dir}")')

@@ -1,4 +1,9 @@
-"""``quorumlog cluster recover``: makes a new cluster of a node that has lost its majority."""
+"""``quorumlog cluster recover``: makes a new cluster of a node that has lost its majority.
+
+``quorumlog.backups.recovery`` does the work, in the data directory of the stopped node. It first
+makes a *plan* of what is kept and what is lost. This module prints the plan, asks the user, and
+prints the outcome.
+"""
 
 import os
 import sys
@@ -79,10 +84,11 @@ def recover(
 
 
 def _lines(plan: "Plan") -> Iterator[str]:
+    """Return the lines that tell the user what a recovery keeps and gives up."""
     from quorumlog.backups.uploads import ONLY_UPLOADED
 
     result = plan.result
-    nodes = ", ".join(f"{each.name} ({each.address})" for each in plan.lost_nodes)
+    nodes = ", ".join(f"{lost_node.name} ({lost_node.address})" for lost_node in plan.lost_nodes)
     yield f"these nodes do not respond, and can never return after a recovery: {nodes}"
     yield (
         f"kept: all that this node has of {plural(len(plan.end_offsets), 'partition')}, "
@@ -106,6 +112,8 @@ def _lines(plan: "Plan") -> Iterator[str]:
 def _print_outcome(
     context: CliContext, directory: str, outcome: "Outcome", unused: str | None
 ) -> None:
+    """Print the result. ``unused`` is the folder with the replicas that the new node does
+    not use."""
     identity, plan, is_done = outcome
     if context.json:
         details = {} if plan is None else asdict(plan) | {"complete": has_everything(plan.result)}

@@ -1,4 +1,8 @@
-"""``quorumlog cluster balance``."""
+"""``quorumlog cluster balance``: shows the moves of replicas that the cluster plans.
+
+The cluster computes the plan, and this module prints it with the names of the nodes. A partition
+that an operator has placed is *pinned*, and no plan moves it.
+"""
 
 import dataclasses
 from collections.abc import Iterable

@@ -1,5 +1,12 @@
 """``quorumlog cluster add|remove|drain|move|cancel-moves|raise-level``: changes the nodes of the
-cluster, moves replicas, and raises the feature level."""
+cluster, moves replicas, and raises the feature level.
+
+Most of these commands only record a wish in the metadata, and the cluster carries it out in the
+background. With ``--wait``, a command polls until that is done. The end of the wait does not cancel
+the change.
+
+A node with several workers has an id for each of them, and replicas belong to these ids.
+"""
 
 import asyncio
 import sys
@@ -122,13 +129,14 @@ def remove(
 
     async def work(client: "AsyncClient") -> int:
         before = await client.cluster_status()
-        found = _ids_of(before, node)
+        leaving = _ids_of(before, node)
         moving = await client.remove_node(node, replacement)
-        await _wait(
-            client,
-            wait_s,
-            lambda info: not found & {n.id for n in workers_of(info) if n.standing != "removed"},
-        )
+
+        def is_removed(info: "ClusterInfo") -> bool:
+            members = {worker.id for worker in workers_of(info) if worker.standing != "removed"}
+            return leaving.isdisjoint(members)
+
+        await _wait(client, wait_s, is_removed)
         return moving
 
     moving = with_client(context, work)
@@ -154,10 +162,19 @@ async def _lost_without(client: "AsyncClient", node: str) -> list[str]:
     leaving = _ids_of(info, node)
 
     def survives(topic: "TopicInfo", left: set[str]) -> bool:
-        sets = (it for each in topic.partitions for it in (each.replicas, each.wanted) if it)
-        return all(2 * len(left.intersection(voters)) > len(voters) for voters in sets)
+        """Whether ``left`` has a majority of each partition, also of the nodes that it moves to."""
+        return all(
+            2 * len(left.intersection(voters)) > len(voters)
+            for partition in topic.partitions
+            for voters in (partition.replicas, partition.wanted)
+            if voters
+        )
 
-    return [it.name for it in deleted if survives(it, staying) > survives(it, staying - leaving)]
+    return [
+        topic.name
+        for topic in deleted
+        if survives(topic, staying) and not survives(topic, staying - leaving)
+    ]
 
 
 @click.command()
@@ -177,6 +194,7 @@ def drain(context: CliContext, node: str, replicas: bool, undo: bool, wait_s: fl
         alone = [] if undo or replicas else await _only_on(client, node)
 
         def is_done(info: "ClusterInfo") -> bool:
+            # The node keeps leading the partitions of which it has the only replica.
             drained = [each for each in info.nodes if node in (each.id, each.name)]
             return undo or all(
                 each.leads <= len(alone) and not (replicas and each.replicas) for each in drained
@@ -312,17 +330,18 @@ async def _only_on(client: "AsyncClient", node: str) -> list[str]:
     """Return the partitions whose only replica is on ``node``, which no other node can lead."""
     drained = _ids_of(await client.cluster_status(), node)
     return [
-        f"{topic.name}/{each.partition}"
+        f"{topic.name}/{partition.partition}"
         for topic in await client.list_topics()
-        for each in topic.partitions
-        if set(each.replicas) <= drained
+        for partition in topic.partitions
+        if set(partition.replicas) <= drained
     ]
 
 
 def _ids_of(info: "ClusterInfo", node: str) -> set[str]:
     """Return the ids of all workers of ``node``, which may also be one worker."""
-    named = (it for it in (*info.nodes, *workers_of(info)) if node in (it.id, it.name))
-    return {each.id for it in named for each in it.workers or (it,)}
+    candidates = (*info.nodes, *workers_of(info))
+    named = (candidate for candidate in candidates if node in (candidate.id, candidate.name))
+    return {worker.id for match in named for worker in match.workers or (match,)}
 
 
 def _votes(info: "ClusterInfo", node: str) -> bool:

@@ -1,4 +1,9 @@
-"""``quorumlog cluster check-objects``."""
+"""``quorumlog cluster check-objects``: finds out whether the bucket still has the old records.
+
+The nodes do the check, and this module prints their report. An object is *lost* if it is missing or
+differs from what the node has uploaded. It is *archived* if the provider has moved it to a class of
+storage that cannot be read at once.
+"""
 
 import dataclasses
 from collections.abc import Mapping, Sequence
@@ -89,6 +94,7 @@ def _print_objects(objects: Sequence["LostObject"]) -> None:
 
 
 def _print_last_resort(partition: "PartitionReport") -> None:
+    """Print how to give up the lost records, so that readers no longer fail at them."""
     end = max(each.next_offset for each in partition.lost)
     if partition.is_deleted:
         print(f"  Put them back, or give up the topic: `quorumlog topic purge {partition.topic}`")

@@ -30,7 +30,9 @@ def clients(context: CliContext, principal: str | None, limit: int) -> None:
 
     A connection of gRPC or HTTP is listed until 10 s after its last request or stream.
     """
-    info = with_client(context, lambda it: it.list_clients(principal=principal, limit=limit))
+    info = with_client(
+        context, lambda client: client.list_clients(principal=principal, limit=limit)
+    )
     if context.json:
         print_json(dataclasses.asdict(info))
         return
@@ -42,14 +44,15 @@ def clients(context: CliContext, principal: str | None, limit: int) -> None:
                 for each in info.clients
             ],
         )
-    shown = f", of which {len(info.clients):,} shown" * (len(info.clients) < info.total)
+    shown = f", of which {len(info.clients):,} shown" if len(info.clients) < info.total else ""
     print(plural(info.total, "connection") + shown)
     if info.silent_nodes:
         print(f"no response from {', '.join(info.silent_nodes)}")
 
 
 async def count_clients(client: "AsyncClient") -> int | None:
-    """None: the node cannot tell, for example because it runs an earlier release."""
+    """Return the number of connections, or None if the node cannot tell, for example because it
+    runs an earlier release."""
     try:
         return (await client.list_clients(limit=0)).total
     except QuorumlogError:

@@ -1,5 +1,11 @@
-"""``quorumlog cluster``: status, can-stop, settings, members and transfer. ``cluster_changes`` and
-``recover`` have the other commands."""
+"""``quorumlog cluster``: status, can-stop, settings, members and transfer.
+
+The other files of this folder have the remaining commands, and ``cli/backups`` those for backups.
+
+A node is described from three sides. Its *state* is what gossip says, such as alive or failed. Its
+*standing* is what the metadata says, such as leaving or removed. Its *role* is whether it votes on
+the metadata.
+"""
 
 import asyncio
 import dataclasses
@@ -44,8 +50,8 @@ def cluster() -> None:
     """Show the cluster, and manage its nodes, leaderships and replicas."""
 
 
-for each in (add, remove, drain, move, cancel_moves, balance, raise_level, recover, clients):
-    cluster.add_command(each)
+for command in (add, remove, drain, move, cancel_moves, balance, raise_level, recover, clients):
+    cluster.add_command(command)
 cluster.add_command(check_objects)
 
 
@@ -63,7 +69,9 @@ def status(context: CliContext, workers: bool) -> None:
 
     async def work(client: "AsyncClient") -> "tuple[ClusterInfo, int | None]":
         info = await client.cluster_status()
-        return info, await count_clients(client) if info.has_majority and not context.json else None
+        if context.json or not info.has_majority:
+            return info, None
+        return info, await count_clients(client)
 
     info, connections = with_client(context, work)
     if context.json:
@@ -126,6 +134,7 @@ def _print_status(info: "ClusterInfo", connections: int | None, by_worker: bool)
 
 
 def _exposure(node: "NodeInfo") -> str:
+    """Say how other machines can reach a node unprotected, and what to do about it."""
     if not node.exposed:
         return "serves other machines without authentication: turn permissions on"
     risk = "without authentication" if node.unauthenticated else "with tokens in it"
@@ -138,8 +147,8 @@ def _print_problems(info: "ClusterInfo") -> None:
         print(f"\n{plural(len(info.problems), 'problem')}:")
     elif not any(node.unreachable or node.exposed or node.unauthenticated for node in info.nodes):
         print("no problems")
-    for each in info.problems:
-        print(f"{each.severity:<8}  {each.message}\n{'':<8}  {each.action}")
+    for problem in info.problems:
+        print(f"{problem.severity:<8}  {problem.message}\n{'':<8}  {problem.action}")
 
 
 def _no_majority(info: "ClusterInfo") -> Exception:
@@ -204,8 +213,8 @@ def _print_stop(node: str, found: "StopInfo") -> None:
     if found.can_stop:
         print(f"{node} can be stopped")
     else:
-        groups = plural(found.obstacle_count, "partition")
-        print(f"{node} cannot be stopped now, because of {groups}:")
+        partitions = plural(found.obstacle_count, "partition")
+        print(f"{node} cannot be stopped now, because of {partitions}:")
         for name, reason in list(found.obstacles.items())[:MAX_NAMED]:
             print(f"  {name}: {reason}")
         if found.obstacle_count > MAX_NAMED:
@@ -367,6 +376,7 @@ async def _is_preferred(client: "AsyncClient", topic: str, partition: int, leade
     may apply the change later than the one that made it."""
     for _ in range(_TRANSFER_POLLS):
         found = (await client.describe_topic(topic)).partitions[partition]
+        # The first replica is the preferred leader.
         if (found.wanted or found.replicas)[0] == leader:
             return True
         await asyncio.sleep(_TRANSFER_POLL_S)
@@ -398,10 +408,12 @@ def _replacement(name: str, found: "ReplacementInfo") -> str:
 
 def _workers_alive(node: "NodeInfo") -> str:
     workers = node.workers or (node,)
-    return f"{sum(each.state == 'alive' for each in workers)}/{len(workers)}"
+    return f"{sum(worker.state == 'alive' for worker in workers)}/{len(workers)}"
 
 
 def _print_nodes(nodes: "Sequence[NodeInfo]") -> None:
+    """Print the table of nodes. It has the columns for workers, racks and TLS only if a node has
+    them: each of these lists has one header or none, and gives a row as many cells."""
     workers = ["WORKERS"] if any(node.workers for node in nodes) else []
     racks = ["RACK"] if any(node.rack for node in nodes) else []
     tls = ["TLS"] if any(node.tls_mode for node in nodes) else []

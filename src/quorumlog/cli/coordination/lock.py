@@ -126,7 +126,8 @@ def lock(
     supervisor = Supervisor(context, command)
 
     async def work(client: "AsyncClient") -> int:
-        locks, shown = client.table(table), _or_default(value)
+        locks = client.table(table)
+        shown = _or_default(value)
         if permits is None:
             wanted = locks.lock(name, ttl_s=ttl_s, shared=shared, value=shown)
         else:
@@ -233,9 +234,11 @@ async def _campaign(
 def _show_holders(context: CliContext, table: str, name: str) -> int:
     holders = with_client(context, lambda client: client.table(table).lock(name).holders())
     if context.json:
-        print_json([each._asdict() for each in holders])
+        print_json([holder._asdict() for holder in holders])
     else:
-        print_table(["TOKEN", "VALUE"], [[each.token, escaped(each.value)] for each in holders])
+        print_table(
+            ["TOKEN", "VALUE"], [[holder.token, escaped(holder.value)] for holder in holders]
+        )
     return 0
 
 

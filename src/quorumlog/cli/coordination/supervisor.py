@@ -44,7 +44,8 @@ class Supervisor:
     async def supervise(self, work: Callable[[], Awaitable[int]]) -> int:
         """Return the exit code that ``work`` returns. A signal N that arrives while no command runs
         cancels ``work``, and gives 128 + N."""
-        loop, task = asyncio.get_running_loop(), asyncio.ensure_future(work())
+        loop = asyncio.get_running_loop()
+        task = asyncio.ensure_future(work())
         numbers = [
             number
             for number in (*_ENDING_SIGNALS, *_OTHER_SIGNALS, signal.SIGWINCH)

@@ -1,4 +1,10 @@
-"""The parts of a debug bundle (decision 0053). A part that fails is listed, and stops no other."""
+"""Collects the parts of a debug bundle, the ZIP file that ``quorumlog debug bundle`` writes.
+
+Each part becomes one file. There are three sources: the versions of this program, the cluster
+(status, topics, consumer groups, metrics), and the machine of a node (settings, names of files, log
+output). A bundle is needed when something is broken. So a part that fails is listed as missing, and
+stops no other. Secrets are removed when the file is written (decision 0053).
+"""
 
 import asyncio
 import json
@@ -46,7 +52,10 @@ _KEY_FILES: Final = ("gossip_keys", "keys", "tls_key")
 
 
 class Bundle:
-    """Holds the parts until all secrets are known. Only :meth:`write` lets them out."""
+    """The parts that were collected so far, and the reasons for the missing ones.
+
+    It holds them until all secrets are known. Only :meth:`write` lets them out.
+    """
 
     def __init__(self) -> None:
         self.parts: dict[str, Any] = {}
@@ -77,8 +86,10 @@ class Bundle:
             for name, part in {"manifest.json": manifest, **self.parts}.items():
                 if not isinstance(part, str):
                     text = json.dumps(redaction.of_document(part), indent=2) + "\n"
+                elif name.endswith(".log"):
+                    text = redaction.of_log(part)
                 else:
-                    text = (redaction.of_log if name.endswith(".log") else redaction.of_text)(part)
+                    text = redaction.of_text(part)
                 archive.writestr(redaction.of_text(name), text.encode(errors="backslashreplace"))
         return dict(redaction.of_document(manifest))
 
@@ -105,12 +116,13 @@ def add_versions(bundle: Bundle) -> None:
 
 
 async def add_cluster(bundle: Bundle, context: CliContext, http: Sequence[str]) -> None:
-    """Takes at most about twice the time limit of ``context``."""
+    """Add what the cluster tells. This takes at most about twice the time limit of ``context``."""
     with bundle.attempt("cluster"):
         name, access = chosen_access(context)
         bundle.redaction.add_key_file(access.tls_key or "")
         _, tls, token = destination(context)
-        bundle.redaction.add_secret(token := chosen_token(token))
+        token = chosen_token(token)
+        bundle.redaction.add_secret(token)
         tls_context = Certificates(tls).current().client_context if tls else None
         async with new_client(context) as client:
             bundle.parts["connection.json"] = {
@@ -123,6 +135,12 @@ async def add_cluster(bundle: Bundle, context: CliContext, http: Sequence[str]) 
 
 
 class _Survey:
+    """The questions to the cluster, in two rounds whose parts run concurrently.
+
+    The first round learns the nodes and the consumer groups, and the second asks about each of
+    them.
+    """
+
     def __init__(
         self, bundle: Bundle, client: AsyncClient, timeout_s: float, tls: ssl.SSLContext | None
     ) -> None:
@@ -174,8 +192,8 @@ class _Survey:
 
     async def _topics(self) -> Any:
         topics = await self._client.list_topics()
-        self._groups = list(groups_among([each.name for each in topics if each.config.table]))
-        return [asdict(each) for each in topics]
+        self._groups = list(groups_among([topic.name for topic in topics if topic.config.table]))
+        return [asdict(topic) for topic in topics]
 
     async def _whoami(self) -> Any:
         return asdict(await self._client.whoami())
@@ -185,14 +203,18 @@ class _Survey:
             return group_document(await self._client.group(name).describe())
 
     async def _status_of(self, node: NodeInfo) -> Any:
-        """Nodes that cannot reach each other have different views."""
+        """Return the status as one node sees it. Nodes that cannot reach each other have different
+        views."""
         if (status := await self._client._status_of(node.address)) is None:
             raise Unavailable(f"the node does not respond at {node.address}")
         return asdict(status)
 
     async def _metrics_of(self, node: NodeInfo, token: str) -> str:
-        """The token goes only to a running node, and to the host that its gRPC calls go to. At the
-        loopback address of another machine, any program of this one may listen."""
+        """Return the metrics of a node, from the HTTP address that it announces.
+
+        The token goes only to a running node, and to the host that its gRPC calls go to. At the
+        loopback address of another machine, any program of this one may listen.
+        """
         advice = "name the HTTP port of the node with --http"
         if not (address := node.http_address):
             raise Unavailable(f"the node has no HTTP port, or runs a release before 0.3: {advice}")
@@ -212,10 +234,13 @@ class _Survey:
 
 
 async def _get_metrics(address: str, tls: ssl.SSLContext | None, token: str) -> str:
-    """Unlike urllib, this can be cancelled, and takes the token to no proxy or redirection."""
+    """Get ``/metrics``. Unlike urllib, this can be cancelled, and takes the token to no proxy or
+    redirection."""
     reader, writer = await asyncio.open_connection(*parse_address("--http", address), ssl=tls)
     try:
-        connection, status, body = h11.Connection(h11.CLIENT), 0, bytearray()
+        connection = h11.Connection(h11.CLIENT)
+        status = 0
+        body = bytearray()
         headers = [("Host", address), *bearer(token)]
         writer.write(connection.send(h11.Request(method="GET", target="/metrics", headers=headers)))
         while not isinstance(event := connection.next_event(), h11.EndOfMessage):
@@ -258,7 +283,8 @@ def add_node(
             )
     for number, path in enumerate(logs, 1):
         stem = "stdin" if path == "-" else _file_name(Path(path).stem)
-        with bundle.attempt(name := f"logs/{number}-{stem}.log"):
+        name = f"logs/{number}-{stem}.log"
+        with bundle.attempt(name):
             bundle.parts[name] = _last_lines(path, log_lines)
 
 
@@ -269,7 +295,8 @@ def _settings(bundle: Bundle, config: str | None, data_dir: str | None) -> dict[
         # The invalid value may be a secret in the wrong place.
         raise ConfigError(str(error).partition(", not ")[0]) from None
     for name in _KEY_FILES:
-        bundle.redaction.add_key_file(path := settings[name])
+        path = settings[name]
+        bundle.redaction.add_key_file(path)
         if path and not os.path.exists(path):  # it may be the key itself
             bundle.redaction.add_secret(path.removeprefix(os.getcwd()).lstrip("/"))
             settings[name] = f"{REDACTED}: no such file"
@@ -301,6 +328,8 @@ def _listing(bundle: Bundle, top: str) -> str:
 
 
 def _last_lines(path: str, count: int) -> str:
+    """Return the last ``count`` lines of a file, or of stdin for ``-``,
+    within ``MAX_TEXT_BYTES``."""
     with nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb") as file:
         if file.seekable():
             file.seek(max(file.seek(0, os.SEEK_END) - MAX_TEXT_BYTES - 1, 0))
@@ -311,6 +340,7 @@ def _last_lines(path: str, count: int) -> str:
     # The segments of a node are called logs too. A crash can leave zeros in a text file.
     if re.search(rb"[\x01-\x06]", data):
         raise ConfigError(f"{path} is not text, and may have records: pass the output of the node")
-    # A line that was cut may begin with the rest of a secret.
-    lines = data.splitlines(keepends=True)[len(data) > MAX_TEXT_BYTES :]
+    lines = data.splitlines(keepends=True)
+    if len(data) > MAX_TEXT_BYTES:
+        del lines[0]  # a line that was cut may begin with the rest of a secret
     return b"".join(lines[-count:]).decode(errors="backslashreplace")

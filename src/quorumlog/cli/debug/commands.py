@@ -53,7 +53,7 @@ def debug() -> None:
     default=10.0,
     show_default=True,
     metavar="SECONDS",
-    help="Wait this long for the cluster, and this long again for its nodes and groups.",
+    help="Wait this long for the cluster, and this long again for its nodes and consumer groups.",
 )
 @server_options
 @pass_context
@@ -80,6 +80,7 @@ def bundle(
     context.timeout_s = timeout_s
     path = file or f"quorumlog-debug-{datetime.now(UTC):%Y%m%dT%H%M%SZ}.zip"
     try:
+        # First, so that a wrong path fails before the wait. Only this user can read the file.
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except OSError as error:
         raise ConfigError(

@@ -24,12 +24,12 @@ _VALUE: Final = r"""(?:"(?:[^"\\\n]|\\.)*"|'[^'\n]*'|\\"[^"\n]*"|[^\s,;&]+)"""
 _FORMS: Final = [
     re.compile(pattern, re.MULTILINE)
     for pattern in (
-        r"()ql[tn]_[\w-]{20,}",
+        r"()ql[tn]_[\w-]{20,}",  # a token of quorumlog
         r"()-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----(?s:.{0,16384}?-----END [A-Z ]{1,40}-----)?",
         r"()^[A-Za-z0-9+/]{64}\r?$",  # a line of a PEM block that was cut
         r"()(?:[A-Za-z0-9+/]{43}=|[A-Za-z0-9+/]{22}==)",  # keys of 32 and 16 bytes
         r"(?i)(\bBearer |authorization\W{1,6}Basic )[\w.~+/=-]{8,}",
-        r"(://[^\s:/@]{0,256}:)[^\s]{1,256}(?=@)",
+        r"(://[^\s:/@]{0,256}:)[^\s]{1,256}(?=@)",  # the password in a URL
         rf"""(?i)((?:{_SECRET_NAMES})\\?["']? ?[=:] ?){_VALUE}""",
     )
 ]
@@ -43,7 +43,8 @@ class Redaction:
         self._secrets: set[str] = set()
 
     def add_secret(self, secret: str) -> None:
-        if len(secret := secret.strip()) >= _MIN_SECRET_CHARACTERS:
+        secret = secret.strip()
+        if len(secret) >= _MIN_SECRET_CHARACTERS:
             self._secrets.add(secret)
 
     def add_key_file(self, path: str) -> None:
@@ -53,6 +54,8 @@ class Redaction:
                 self._secrets.update(_KEY.findall(file.read(_MAX_KEY_FILE_BYTES)))
 
     def of_text(self, text: str) -> str:
+        # The longest first: removing a secret that is part of another would leave the rest of that
+        # one.
         for secret in sorted(self._secrets, key=len, reverse=True):
             text = text.replace(secret, REDACTED)
         for form in _FORMS:

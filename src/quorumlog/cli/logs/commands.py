@@ -1,4 +1,9 @@
-"""``quorumlog log``: inspects and repairs logs on disk, and creates keys. It needs no server."""
+"""``quorumlog log``: inspects and repairs logs on disk, and creates keys. It needs no server.
+
+``quorumlog.log.inspection`` reads the files, and this module prints what it reports. A *finding* is
+one flaw in one file. The commands exit with ``DAMAGED`` if damage is found, or is left after a
+repair.
+"""
 
 import sys
 import time
@@ -153,7 +158,9 @@ def repair(context: CliContext, directory: str, yes: bool, keys: str | None) -> 
     from quorumlog.log.inspection.repair import repair as repair_log
     from quorumlog.runtime.system import SystemClock, SystemDisk
 
-    disk, clock, ring = SystemDisk(), SystemClock(), ring_of(keys)
+    disk = SystemDisk()
+    clock = SystemClock()
+    ring = ring_of(keys)
     reports = []
     paths = find_logs(disk, directory)
     unlisted: list[LeftOut] = []
@@ -249,7 +256,7 @@ def finding_document(finding: "Finding") -> dict[str, Any]:
         "severity": finding.severity,
         "flaw": finding.flaw,
         "file": finding.file,
-        "position": finding.position,
+        "position": finding.position,  # a byte position
         "expected": finding.expected,
         "found": finding.found,
         "indexes": _span(finding.indexes),
@@ -264,23 +271,23 @@ def _span(span: "Span | None") -> list[int | None] | None:
 def _documents(reports: "list[LogReport]") -> list[dict[str, Any]]:
     return [
         {
-            "directory": each.directory,
-            "clean": each.is_clean,
-            "open": each.is_open,
-            "replica": each.is_replica,
-            "closed_cleanly": each.was_closed,
-            "segments": each.segments,
-            "size_bytes": each.size_bytes,
-            "batches": each.counts.batches,
-            "batches_not_decoded": each.counts.unchecked,
-            "start_offset": each.start_offset,
-            "end_offset": each.end_offset,
-            "start_index": each.start_index,
-            "next_index": each.next_index,
-            "findings": [finding_document(finding) for finding in each.findings],
-            "findings_dropped": each.dropped,
+            "directory": report.directory,
+            "clean": report.is_clean,
+            "open": report.is_open,
+            "replica": report.is_replica,
+            "closed_cleanly": report.was_closed,
+            "segments": report.segments,
+            "size_bytes": report.size_bytes,
+            "batches": report.counts.batches,
+            "batches_not_decoded": report.counts.unchecked,
+            "start_offset": report.start_offset,
+            "end_offset": report.end_offset,
+            "start_index": report.start_index,
+            "next_index": report.next_index,
+            "findings": [finding_document(finding) for finding in report.findings],
+            "findings_dropped": report.dropped,
         }
-        for each in reports
+        for report in reports
     ]
 
 
@@ -312,5 +319,5 @@ def _print_reports(reports: "list[LogReport]") -> None:
 
 
 def _worst(report: "LogReport") -> str:
-    severities = {each.severity for each in report.findings}
+    severities = {finding.severity for finding in report.findings}
     return "damaged" if "damage" in severities else "repairable"

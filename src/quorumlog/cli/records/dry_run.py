@@ -1,4 +1,9 @@
-"""``--dry-run``: shows what an import has found in its files, and what it would append."""
+"""``--dry-run``: shows what an import has found in its files, and what it would append.
+
+``quorumlog produce`` has checked each file by then, and has made a ``Step`` of it: the file, and
+how many of its records an earlier import has appended. This prints the bad rows, the columns with
+their types, the first new records, and the totals. Nothing is written.
+"""
 
 import json
 from collections import Counter
@@ -30,6 +35,7 @@ _TYPE_NAMES: Final = {
 
 def print_dry_run(request: Request, format: str, steps: Sequence[Step]) -> None:
     as_json = request.context.json
+    # All bad rows, also those that an earlier import has already set aside.
     for row in new_bad_rows([step._replace(old_bad_rows=0) for step in steps]):
         print_note(f"bad row: {row.reason}", as_json)
     columns = _columns(steps) if format in ("csv", "jsonl", "parquet") else []

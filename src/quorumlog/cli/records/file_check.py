@@ -178,21 +178,21 @@ class Check:
         encoded = Encoded([], [], [], [])
         accepted: list[RecordData] = []
         bad_rows = list(block.bad_rows)
-        for position, record in enumerate(records):
+        for index, record in enumerate(records):
             try:
                 data = self._encode(record)
             except InvalidArgument:
                 try:
-                    data = await self._encode_at_highest_limit(record, block.place(position))
+                    data = await self._encode_at_highest_limit(record, block.place(index))
                 except InvalidArgument as error:
                     if not self._keeps_bad_rows:
                         raise refusal(error) from None
-                    text = _text_of(block, position, record)
-                    bad_rows.append(BadRow(block.numbers[position], str(error), text))
+                    text = _text_of(block, index, record)
+                    bad_rows.append(BadRow(block.numbers[index], str(error), text))
                     continue
             accepted.append(record)
-            encoded.numbers.append(block.numbers[position])
-            encoded.partitions.append(partitions[position])
+            encoded.numbers.append(block.numbers[index])
+            encoded.partitions.append(partitions[index])
             encoded.keys.append(record.key)
             encoded.records.append(data)
         if bad_rows and not self._keeps_bad_rows:
@@ -241,7 +241,7 @@ def refusal(error: InvalidArgument) -> InvalidArgument:
     return error
 
 
-def _text_of(block: Block, position: int, record: RecordData) -> str:
+def _text_of(block: Block, index: int, record: RecordData) -> str:
     if block.text_of is not None:
-        return block.text_of(position)
+        return block.text_of(index)
     return (record.value or b"").decode(errors="surrogateescape")

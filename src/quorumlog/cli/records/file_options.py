@@ -1,4 +1,9 @@
-"""The options of ``quorumlog produce`` that say how to read a file."""
+"""The options of ``quorumlog produce`` that say how to read a file.
+
+:func:`file_options` adds them to the command, and their callbacks check each value. Most options
+apply only to some formats. The format may be known only when the file is open, so
+:func:`check_options_apply` comes later, and refuses an option that would be ignored.
+"""
 
 import re
 from collections.abc import Callable

@@ -42,11 +42,11 @@ class Tally:
         self._block_lines = count
         self._block_queued = []
 
-    def queued(self, positions: Sequence[int], future: "asyncio.Future[RunMetadata]") -> None:
-        """Count a queued chunk; ``positions`` are those of its lines since the last ``begin``."""
-        self._block_queued.append(positions)
-        self._lines_queued += len(positions)
-        self._waiting[future] = self._block_at + positions[0]
+    def queued(self, indexes: Sequence[int], future: "asyncio.Future[RunMetadata]") -> None:
+        """Count a queued chunk; ``indexes`` are those of its lines since the last ``begin``."""
+        self._block_queued.append(indexes)
+        self._lines_queued += len(indexes)
+        self._waiting[future] = self._block_at + indexes[0]
         future.add_done_callback(self._settled)
 
     async def settle(self) -> None:
@@ -59,7 +59,7 @@ class Tally:
     @property
     def first_unacknowledged(self) -> int:
         """The number of lines before the first one that is not acknowledged."""
-        queued = {position for positions in self._block_queued for position in positions}
+        queued = {index for indexes in self._block_queued for index in indexes}
         unqueued = (number for number in range(self._block_lines) if number not in queued)
         first_unqueued = self._block_at + next(unqueued, self._block_lines)
         return min([first_unqueued, *self._waiting.values(), *self._failed])

@@ -95,9 +95,9 @@ async def _submit(producer: "Producer", block: Block, partition: int | None, tal
 
 def _with_line(error: RecordTooLarge, block: Block) -> RecordTooLarge:
     """Return ``error`` with the number of the line in ``block`` that caused it."""
-    for position, record in enumerate(block.records):
+    for index, record in enumerate(block.records):
         try:
             encode_record(record_data(record), error.limit_bytes)
         except RecordTooLarge as own:
-            return too_large(block.place(position), own.size_bytes, own.limit_bytes)
+            return too_large(block.place(index), own.size_bytes, own.limit_bytes)
     return error

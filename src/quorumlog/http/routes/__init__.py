@@ -1,4 +1,8 @@
-"""The table of all routes."""
+"""The table of all routes.
+
+Each module declares its routes with ``@route``, and ``ROUTES`` collects them in the order of their
+definition. The docstring of a handler is published as the description of its route.
+"""
 
 from functools import cache
 from typing import Final

@@ -1,4 +1,11 @@
-"""Appends records."""
+"""The routes that append records to a topic.
+
+A request is checked as a whole before its first record is appended. It then goes one of two ways:
+
+- Through the caller's producer. A failure can leave some of the records appended.
+- With an ``Idempotency-Key``, through ``append_once`` in one transaction. The ids of the records
+  come from a hash of the request, so a repeated request appends nothing.
+"""
 
 import asyncio
 import hashlib
@@ -105,10 +112,13 @@ async def append(call: Call) -> object:
     """
     values: Iterable[bytes] = [call.body]
     content_type = call.request.headers.get("content-type", "").partition(";")[0].strip().lower()
-    if (is_ndjson := content_type in _LINE_TYPES) or call[_LINES]:
+    is_ndjson = content_type in _LINE_TYPES
+    if is_ndjson or call[_LINES]:
         await _reserve(call, call.body.count(b"\n"))
         values = lines_of(call.body, keeps_blank=not is_ndjson)
-    key, headers, time_ms = call[_KEY], headers_of(call) or None, call[EVENT_TIME]
+    key = call[_KEY]
+    headers = headers_of(call) or None
+    time_ms = call[EVENT_TIME]
     return await _append(
         call, (RecordData(value, key, headers, timestamp=time_ms) for value in values)
     )
@@ -139,12 +149,14 @@ def headers_of(call: Call) -> dict[str, bytes]:
 
 
 async def _reserve(call: Call, count: int) -> None:
+    """Wait for the memory of the body, and of the about ``count`` records that are made of it."""
     await call.reserve(2 * len(call.body) + min(count, MAX_RECORDS) * _OBJECT_BYTES)
 
 
 async def _append(call: Call, found: Iterable[RecordData]) -> Document:
     """Checks all records before it appends the first."""
-    records, total_bytes = list[RecordData](), 0
+    records = list[RecordData]()
+    total_bytes = 0
     for record in found:
         await call.slices.pause_if_due()
         size_bytes = content_size(record.key, record.value, record.headers or {})
@@ -156,7 +168,8 @@ async def _append(call: Call, found: Iterable[RecordData]) -> Document:
             raise error
         records.append(record)
         # The key and the headers of the query are repeated in each record.
-        if (total_bytes := total_bytes + size_bytes) > len(call.body) + _MAX_REPEATED_BYTES:
+        total_bytes += size_bytes
+        if total_bytes > len(call.body) + _MAX_REPEATED_BYTES:
             raise InvalidArgument(
                 f"the key and the headers must have at most {_MAX_REPEATED_BYTES} bytes in all "
                 "records together: send fewer lines"
@@ -171,8 +184,8 @@ async def _append(call: Call, found: Iterable[RecordData]) -> Document:
             f"{_MAX_RECORDS_ONCE} records with {_MAX_HEADERS_ONCE} headers and {_MAX_BYTES_ONCE} "
             "bytes together"
         )
-    id = request_id(call).hex()
-    by_id = {f"{id}.{number}": record for number, record in enumerate(records)}
+    request_hash = request_id(call).hex()
+    by_id = {f"{request_hash}.{number}": record for number, record in enumerate(records)}
     result = await call.client.append_once(call[TOPIC], by_id, window_s=_WINDOW_S)
     return _appended(call, len(records), len(result.duplicates), {})
 
@@ -181,12 +194,13 @@ def _is_one_transaction(records: Sequence[RecordData], size_bytes: int) -> bool:
     return len(records) == 1 or (
         len(records) <= _MAX_RECORDS_ONCE
         and size_bytes <= _MAX_BYTES_ONCE
-        and sum(len(each.headers or ()) for each in records) <= _MAX_HEADERS_ONCE
+        and sum(len(record.headers or ()) for record in records) <= _MAX_HEADERS_ONCE
     )
 
 
 def request_id(call: Call) -> bytes:
-    """With the whole request, so that a key that is used twice by mistake loses no records."""
+    """Return the id by which a repeated request is recognized. It is a hash of the whole request,
+    so that an Idempotency-Key that is used twice by mistake loses no records."""
     request = call.request
     digest = hashlib.sha256(repr((call[IDEMPOTENCY_KEY], request.path, request.query)).encode())
     digest.update(call.body)
@@ -227,8 +241,8 @@ async def _produce_in(
         except QuorumlogError as error:
             failures.append(error)
         outcomes = await asyncio.gather(*futures, return_exceptions=True)
-    runs = [each for each in outcomes if isinstance(each, RunMetadata)]
-    failures += (each for each in outcomes if isinstance(each, BaseException))
+    runs = [outcome for outcome in outcomes if isinstance(outcome, RunMetadata)]
+    failures += (outcome for outcome in outcomes if isinstance(outcome, BaseException))
     if not failures:
         return {run.partition: run.last_offset for run in runs}
     failure = next((each for each in failures if isinstance(each, OutcomeUnknown)), failures[0])
@@ -239,9 +253,11 @@ async def _produce_in(
 
 
 def _steps(records: Sequence[RecordData]) -> Iterator[Sequence[RecordData]]:
+    """Cut ``records`` into parts that the producer can encode without blocking the event loop."""
     first = items = 0
     for end, record in enumerate(records, 1):
         items += 1 + len(record.headers or ())
         if items >= _ITEMS_PER_STEP or end == len(records):
             yield records[first:end]
-            first, items = end, 0
+            first = end
+            items = 0

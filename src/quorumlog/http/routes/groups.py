@@ -126,7 +126,8 @@ async def reset_group(call: Call) -> object:
 )
 async def list_dead_letters(call: Call) -> object:
     """Return the dead letters of a queue that were not redriven, oldest first."""
-    group, page = call.client.group(call[_GROUP]), Page(call[LIMIT])
+    group = call.client.group(call[_GROUP])
+    page = Page(call[LIMIT])
     await call.reserve()
     async with aclosing(group.dead_letters(call[TOPIC], call[_FROM])) as letters:
         async for letter in letters:

@@ -1,4 +1,8 @@
-"""The keys of topics with a key index, which are the streams of an event store."""
+"""The keys of topics with a key index, which are the streams of an event store.
+
+In such a topic, the records of each key are numbered: their *versions*. These routes list the keys,
+read the records of one key, and append a record if the key is at an expected version.
+"""
 
 from operator import itemgetter
 from typing import Final
@@ -92,7 +96,8 @@ async def list_keys(call: Call) -> object:
     """
     expected_id, partition, after = call[_CURSOR] or KeyCursor(ANY_TOPIC, 0, None)
     layout = await call.identify(call[TOPIC], expected_id)
-    topic_id, partitions = text_of(layout.id), layout.partitions
+    topic_id = text_of(layout.id)
+    partitions = layout.partitions
     page = Page(call[LIMIT])
     await call.reserve()
     for _ in range(_CALLS_PER_PAGE):
@@ -107,7 +112,8 @@ async def list_keys(call: Call) -> object:
             if page.is_full and number < len(keys):
                 after = key
                 break
-        partition += after is None
+        if after is None:  # the partition has no further keys
+            partition += 1
     if after is not None and len(after) > _CURSOR_KEY_BYTES:
         after = await _shortened(call, partition, after, topic_id)
     cursor = str(KeyCursor(layout.id, partition, after)) if partition < partitions else None
@@ -115,7 +121,8 @@ async def list_keys(call: Call) -> object:
 
 
 async def _shortened(call: Call, partition: int, after: bytes, topic_id: str) -> bytes:
-    """A short key between ``after`` and the next key, if there is one."""
+    """Return a short key between ``after`` and the next key, for a cursor. If there is none, return
+    ``after``."""
     short = after[:_CURSOR_KEY_BYTES] + b"\xff" * 16
     keys, last = await call.pages.keys(
         call[TOPIC], partition, call[_PREFIX] or b"", after, 1, topic_id
@@ -134,13 +141,15 @@ async def _shortened(call: Call, partition: int, after: bytes, topic_id: str) ->
 )
 async def read_key(call: Call) -> object:
     """Return the records of one key in the order of their versions."""
-    topic, key = call[TOPIC], call[_KEY]
+    topic = call[TOPIC]
+    key = call[_KEY]
     layout = await call.identify(topic)
     await call.reserve()
     records, next_version, _ = await call.pages.records_of_key(
         topic, key, call[_FROM_VERSION], call[_REVERSE], call[LIMIT], 0, text_of(layout.id)
     )
-    page, partition = Page(call[LIMIT]), partition_of_key(key, layout.partitions)
+    page = Page(call[LIMIT])
+    partition = partition_of_key(key, layout.partitions)
     for each in records:
         if page.is_full:
             next_version = each.version
@@ -167,7 +176,9 @@ async def append_to_key(call: Call) -> object:
 
     An Idempotency-Key is remembered as long as the record exists.
     """
-    key, headers, expected = call[_KEY], headers_of(call), call[_EXPECTED]
+    key = call[_KEY]
+    headers = headers_of(call)
+    expected = call[_EXPECTED]
     if call[IDEMPOTENCY_KEY] is not None:
         headers[RECORD_ID] = request_id(call)
     offset, (version,), is_duplicate = await call.client.append_keyed(

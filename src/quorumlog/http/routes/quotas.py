@@ -1,4 +1,7 @@
-"""Quotas, and the clients that are connected."""
+"""The routes that list, set and delete quotas, and list the clients that are connected.
+
+A quota limits what its *subject* can use: a principal, or the topics whose names have a prefix.
+"""
 
 from typing import Any, Final
 
@@ -37,7 +40,7 @@ async def list_quotas(call: Call) -> object:
 )
 async def set_quota(call: Call) -> object:
     """Set limits of a quota, which need not exist yet. Its other limits keep their values."""
-    await call.client.set_quota(call[_SUBJECT], **{each.name: call[each] for each in _LIMITS})
+    await call.client.set_quota(call[_SUBJECT], **{limit.name: call[limit] for limit in _LIMITS})
     return {"subject": call[_SUBJECT]}
 
 

@@ -1,4 +1,12 @@
-"""Reads, searches and follows the records of a topic."""
+"""The routes that read, search and follow the records of a topic, and find offsets.
+
+The node keeps nothing between requests. A response is one page, with a *cursor* that has the next
+offset of each partition. ``follow`` sends records as server-sent events instead, and each event's
+id is such a cursor. ``http/reading.py`` does the fetching for all of them.
+
+The leaders apply the filters (``since``, ``before``, ``key``, ``contains``). The text of a search
+is looked for here, because the response shows where it was found.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -52,6 +60,7 @@ SEARCH_S: Final = 1.0
 _MAX_TEXT_BYTES: Final = 1024
 _BEFORE_MATCH_BYTES: Final = 24
 _AFTER_MATCH_BYTES: Final = 96
+"""How much of a record a search shows before and after the text."""
 
 _WHERE: Final = (
     "`earliest`, `latest`, an offset, `-N` for N offsets before the end, or an ISO 8601 time "
@@ -128,9 +137,13 @@ async def read(call: Call) -> object:
     """
     if call[_WAIT] and call[_UNTIL] is not None:
         raise InvalidArgument("wait_s and until exclude each other")
-    wanted, reading, page = _filter(call), await _begin(call), Page(call[LIMIT])
+    wanted = _filter(call)
+    reading = await _begin(call)
+    page = Page(call[LIMIT])
     now = asyncio.get_running_loop().time
-    end_s, has_waited, has_records = now() + call[_WAIT], False, False
+    end_s = now() + call[_WAIT]
+    has_waited = False
+    has_records = False
     while True:
         if call[_WAIT] and reading.is_at_end:
             if not has_waited:
@@ -165,18 +178,24 @@ async def search(call: Call) -> object:
     """
     if not 1 <= len(call[_TEXT]) <= _MAX_TEXT_BYTES:
         raise InvalidArgument(f"text must have 1 to {_MAX_TEXT_BYTES} bytes")
-    reading, page = await _begin(call), Page(call[LIMIT])
+    reading = await _begin(call)
+    page = Page(call[LIMIT])
     fold: Callable[[bytes], bytes] = bytes.lower if call[_IGNORE_CASE] else bytes
-    text, places = fold(call[_TEXT]), call[_IN]
+    text = fold(call[_TEXT])
+    places = call[_IN]
     now = asyncio.get_running_loop().time
-    end_s, scanned, scanned_bytes = now() + SEARCH_S, 0, 0
+    end_s = now() + SEARCH_S
+    scanned = 0
+    scanned_bytes = 0
     async with aclosing(reading.records(PAGE_BYTES, _filter(call))) as records:
         async for record in records:
             match = None
             for place, part in _parts(record):
                 scanned_bytes += len(part)
-                is_wanted = match is None and (not places or place in places)
-                if is_wanted and (start := fold(part).find(text)) >= 0:
+                if match is not None or (places and place not in places):
+                    continue
+                start = fold(part).find(text)
+                if start >= 0:
                     match = {"in": place} | _excerpt(call, part, start, start + len(text))
             if match is not None:
                 page.add(_document(call, record) | {"match": match})
@@ -194,6 +213,7 @@ def _parts(record: ConsumedRecord) -> Iterator[tuple[str, bytes]]:
 
 
 def _excerpt(call: Call, part: bytes, start: int, end: int) -> Document:
+    """Describe the match from byte ``start`` to ``end`` of ``part``, with the bytes around it."""
     first = _character_start(part, max(start - _BEFORE_MATCH_BYTES, 0))
     last = _character_start(part, end + _AFTER_MATCH_BYTES)
     return {
@@ -205,12 +225,14 @@ def _excerpt(call: Call, part: bytes, start: int, end: int) -> Document:
     }
 
 
-def _character_start(data: bytes, position: int) -> int:
-    """Text that is cut inside a character of UTF-8 would become base64."""
-    lowest = max(position - 3, 0)
-    while lowest < position < len(data) and data[position] & 0xC0 == 0x80:
-        position -= 1
-    return position
+def _character_start(data: bytes, byte_position: int) -> int:
+    """Return the start of the UTF-8 character at ``byte_position``. Text that is cut inside a
+    character would become base64."""
+    # Up to three bytes of the form 10xxxxxx continue a character.
+    lowest = max(byte_position - 3, 0)
+    while lowest < byte_position < len(data) and data[byte_position] & 0xC0 == 0x80:
+        byte_position -= 1
+    return byte_position
 
 
 def _filter(call: Call) -> ReadFilter | None:
@@ -221,6 +243,7 @@ async def _begin(call: Call) -> Reading:
     reading = await Reading.begin(call, call[_PARTITIONS], call[_FROM], call[_CURSOR])
     if (until := call[_UNTIL]) is not None:
         await reading.stop_at(until)
+    # Nothing will be fetched, so no leader would check that the caller may read.
     if reading.is_at_end:
         await reading.check_permission()
     return reading
@@ -231,6 +254,7 @@ def _document(call: Call, record: ConsumedRecord) -> Document:
 
 
 def _progress(reading: Reading) -> Document:
+    """Return the members of a page that say how far the reading has come."""
     positions = reading.cursor.positions
     partitions = [
         {"partition": at, "next": positions[at], "start": start, "end": end}
@@ -251,7 +275,8 @@ def _progress(reading: Reading) -> Document:
 )
 async def follow(call: Call) -> NoReturn:
     """Send records as server-sent events, without an end. The id of an event is a cursor."""
-    wanted, cursor = _filter(call), call[_LAST_EVENT_ID] or call[_CURSOR]
+    wanted = _filter(call)
+    cursor = call[_LAST_EVENT_ID] or call[_CURSOR]
     reading = await Reading.begin(call, call[_PARTITIONS], call[_FROM_LATEST], cursor)
     reading.prepare_to_wait()
     await reading.check_permission()
@@ -280,7 +305,8 @@ async def follow(call: Call) -> NoReturn:
 )
 async def get_record(call: Call) -> object:
     """Return one record."""
-    partition, offset = call[_PARTITION], call[_OFFSET]
+    partition = call[_PARTITION]
+    offset = call[_OFFSET]
     missing = NotFound(f"partition {partition} has no record at offset {offset}")
     try:
         reading = await Reading.begin(call, [partition], offset)

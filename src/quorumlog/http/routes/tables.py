@@ -1,4 +1,9 @@
-"""Reads, changes and watches the keys of tables, and lists and revokes their locks."""
+"""The routes that read, change and watch the keys of tables, and list and revoke their locks.
+
+Each change of a table has a *revision*. A caller can make a write depend on the revision of its key
+in two ways: with the parameter ``if_revision``, or with ``If-Match`` and an ETag, which also has
+the id of the table (``http/etags.py``).
+"""
 
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
@@ -97,14 +102,17 @@ def _table(call: Call) -> AsyncTable[bytes]:
 async def _existing_table(
     call: Call, topic_id: TopicId = ANY_TOPIC
 ) -> tuple[AsyncTable[bytes], TopicId]:
-    """For the calls that would create a missing table. Raises UnknownTopic and TopicRecreated."""
-    table, layout = _table(call), await call.identify(call[_TABLE], topic_id)
+    """Return the table of the request and its id, for the calls that would otherwise create a
+    missing one. Raises UnknownTopic and TopicRecreated."""
+    table = _table(call)
+    layout = await call.identify(call[_TABLE], topic_id)
     call.pages.bind(table, layout.id)
     return table, layout.id
 
 
 async def _tagged(response: Response, table: AsyncTable[bytes], revision: int) -> Response:
-    """``table`` has had a response, so it knows its id."""
+    """Add the ETag for ``revision``. ``table`` has had a response, so it knows its id without a
+    call."""
     tag = etag_of(TopicId(await table._port.open()), revision)
     return response._replace(headers=((ETAG, tag),))
 
@@ -148,7 +156,8 @@ async def list_tables(call: Call) -> object:
 )
 async def list_entries(call: Call) -> object:
     """List keys with their values, sorted by key. To follow them, watch from the next revision."""
-    table, page = _table(call), Page(call[LIMIT])
+    table = _table(call)
+    page = Page(call[LIMIT])
     await call.reserve()
     found = await table._port.list(
         pb.ListRequest(
@@ -214,10 +223,15 @@ async def put_entry(call: Call) -> object:
 
 
 async def _put_if(call: Call) -> tuple[AsyncTable[bytes], int]:
+    """Put the key if the preconditions are true. A missing table is created only if they allow a
+    missing key. Returns the table and the new revision."""
+
     async def attempt() -> tuple[AsyncTable[bytes], int]:
         table, _ = await _existing_table(call)
         _, revision = await _commit_if(
-            call, table, lambda each: each.put(call[_KEY], call.body, ttl_s=call[_TTL])
+            call,
+            table,
+            lambda transaction: transaction.put(call[_KEY], call.body, ttl_s=call[_TTL]),
         )
         return table, revision
 
@@ -241,7 +255,9 @@ async def delete_entry(call: Call) -> object:
     """Delete a key, if it exists. The table must exist."""
     table, _ = await _existing_table(call)
     if any(call.preconditions):
-        existed, _ = await _commit_if(call, table, lambda each: each.delete(call[_KEY]))
+        existed, _ = await _commit_if(
+            call, table, lambda transaction: transaction.delete(call[_KEY])
+        )
     else:
         existed = await table.delete(
             call[_KEY], if_revision=call[_IF_REVISION], fencing_token=call[FENCING_TOKEN]
@@ -259,7 +275,8 @@ async def delete_entry(call: Call) -> object:
 )
 async def list_changes(call: Call) -> object:
     """Return the changes of a key, newest first, as far as compaction has kept them."""
-    page, before = Page(call[LIMIT]), call[_BEFORE]
+    page = Page(call[LIMIT])
+    before = call[_BEFORE]
     await call.reserve()
     async with aclosing(_table(call).history(call[_KEY])) as changes:
         async for change in changes:
@@ -301,13 +318,15 @@ async def watch(call: Call) -> NoReturn:
 
 
 async def _send(call: Call, changes: Sequence[Change[bytes]], first: WatchCursor) -> None:
-    """``changes`` has whole transactions. Those of their changes up to ``first`` are left out."""
+    """Send ``changes``, which are whole transactions, as events. A caller may have reconnected
+    within a transaction, so the changes up to the cursor ``first`` are left out."""
     await call.reserve(sum(len(each.key) + len(each.value or b"") for each in changes))
     cursor = WatchCursor(first.topic_id, 0, 0)
     for change in changes:
         await call.slices.pause_if_due()
         sent = cursor.sent if change.revision == cursor.revision else 0
-        if (cursor := cursor._replace(revision=change.revision, sent=sent + 1)) > first:
+        cursor = cursor._replace(revision=change.revision, sent=sent + 1)
+        if cursor > first:
             await call.events.add(str(cursor), change_document(change, call.value_member))
     await call.events.flush()
     await call.reserve(0)
@@ -335,7 +354,7 @@ async def list_locks(call: Call) -> object:
         found = pb.ListLocksResponse()
     for lock in found.locks:
         await call.slices.pause_if_due()
-        holders = [Holder(each.token, each.value)._asdict() for each in lock.holders]
+        holders = [Holder(holder.token, holder.value)._asdict() for holder in lock.holders]
         counts = {"holder_count": lock.holder_count, "waiting": lock.waiting}
         page.add({"name": lock.name, "holders": holders} | counts)
         if page.is_full:
@@ -352,7 +371,9 @@ async def list_locks(call: Call) -> object:
 )
 async def revoke_lock(call: Call) -> object:
     """Take a lock from a holder, which notices that at its next renewal."""
-    table, name, token = _table(call), call[_KEY], call[_TOKEN]
+    table = _table(call)
+    name = call[_KEY]
+    token = call[_TOKEN]
     # A mistyped token could be that of another lock.
     if all(each.token != token for each in await table.lock(name).holders()):
         raise NotFound(f"{name!r} has no holder with token {token}")

@@ -1,4 +1,8 @@
-"""Creates, describes, changes and deletes topics, and brings deleted ones back."""
+"""The routes that create, describe, change and delete topics, and bring deleted ones back.
+
+Each makes a call of the caller's client. A topic can have thousands of partitions, so they are
+encoded one by one, with pauses for the other tasks of the node.
+"""
 
 from dataclasses import fields
 from datetime import UTC, datetime
@@ -66,6 +70,8 @@ _SETTINGS: Final = {
     each.name: optional(f"config.{each.name}", _KINDS[each.type], "A setting of topics.")
     for each in fields(TopicConfig)
 }
+"""A member of the body for each field of ``TopicConfig``, so that a new setting needs nothing here.
+"""
 _MEMBERS: Final = _PARTITIONS, _REPLICAS, *_SETTINGS.values()
 
 
@@ -105,7 +111,7 @@ def _summary(topic: pb.Topic) -> Document:
         "kind": kind,
         "partitions": len(topic.partitions),
         "replicas": topic.replicas,
-        "partitions_without_leader": sum(not each.leader for each in topic.partitions),
+        "partitions_without_leader": sum(not partition.leader for partition in topic.partitions),
         "config": config,
         "size_bytes": topic.size_bytes if topic.HasField("size_bytes") else None,
         "object_bytes": topic.object_bytes if topic.HasField("size_bytes") else None,
@@ -115,6 +121,7 @@ def _summary(topic: pb.Topic) -> Document:
 
 
 async def _encoded(call: Call, topic: TopicInfo) -> bytes:
+    """Return the JSON of a topic, with pauses between its partitions."""
     partitions = Page()
     for partition in topic.partitions:
         await call.slices.pause_if_due()
@@ -175,7 +182,7 @@ async def create_topic(call: Call) -> object:
 @route("PATCH", _PATH, TOPIC, _FORCE, members=_MEMBERS, needs=["Admin/AlterTopic"], returns=_INFO)
 async def alter_topic(call: Call) -> object:
     """Change the settings of a topic, its number of partitions or of replicas."""
-    if all(call[each] is None for each in _MEMBERS):
+    if all(call[member] is None for member in _MEMBERS):
         raise InvalidArgument(
             "nothing to change: the body must have partitions, replicas or config"
         )

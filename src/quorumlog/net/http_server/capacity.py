@@ -1,4 +1,9 @@
-"""Frees connections and memory that slow callers hold."""
+"""Frees connections and memory that slow callers hold.
+
+The server has a limited number of connections and of bytes. A caller that sends or reads slowly
+could keep them for long. So when either runs out, the server *evicts* the connection that has
+waited longest for its caller. A connection whose handler is working is never evicted.
+"""
 
 import asyncio
 from collections.abc import Iterable
@@ -10,6 +15,11 @@ from quorumlog.net.http_server.messages import HttpLimits, Refusal
 
 
 class Holder(Protocol):
+    """A connection, as far as eviction needs to know it.
+
+    ``waiting_since_s`` is when it began to wait for its caller, or None if it does not wait.
+    """
+
     waiting_since_s: float | None
 
     def evict(self) -> None: ...
@@ -18,7 +28,9 @@ class Holder(Protocol):
 def evict_slowest(holders: Iterable[Holder], after_s: float) -> float | None:
     """Evict the holder that has waited longest for its caller, if that is at least ``after_s``.
     Otherwise return the time until then, or None if no holder waits."""
-    waiting = {each: since_s for each in holders if (since_s := each.waiting_since_s) is not None}
+    waiting = {
+        holder: since_s for holder in holders if (since_s := holder.waiting_since_s) is not None
+    }
     if not waiting:
         return None
     oldest = min(waiting, key=waiting.__getitem__)
@@ -52,7 +64,8 @@ class Memory:
 
     async def reserve(self, holder: Holder, size_bytes: int) -> None:
         """As :meth:`set`, but wait for room. Raises Refusal."""
-        limits, now = self._limits, asyncio.get_running_loop().time
+        limits = self._limits
+        now = asyncio.get_running_loop().time
         more_bytes = size_bytes - self._held.get(holder, 0)
         deadline_s = now() + 2 * limits.stall_s
         while more_bytes > 0 and self.used_bytes + more_bytes > limits.memory_bytes:
@@ -63,6 +76,7 @@ class Memory:
                     "for them: try again, or use another node",
                 )
             self._freed.clear()
+            # An evicted connection frees its memory when its task ends, which sets the event.
             wait_s = evict_slowest(self._held, limits.stall_s) or limits.stall_s
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(min(now() + wait_s, deadline_s)):

@@ -1,4 +1,13 @@
-"""Serves the requests of one connection, one after the other."""
+"""Serves the requests of one connection, one after the other.
+
+The library h11 parses and writes HTTP/1.1, and does no IO. This module feeds it, and puts a limit
+of time and size on each step:
+
+1. Receive the *head* of a request: its first line and its headers.
+2. Call the handler. That reads the body through this object, if it wants one.
+3. Send the response.
+4. If the request was read wholly, go on with the next one. Otherwise close the connection.
+"""
 
 import asyncio
 import socket
@@ -49,6 +58,9 @@ class Services(NamedTuple):
 
 
 class _Protocol(asyncio.StreamReaderProtocol):
+    """A stream protocol that calls ``on_end`` as soon as the caller closes, even if
+    nothing reads."""
+
     def __init__(self, reader: asyncio.StreamReader, on_end: Callable[[], None]) -> None:
         super().__init__(reader)
         self._on_end = on_end
@@ -63,7 +75,7 @@ class _Protocol(asyncio.StreamReaderProtocol):
 
 
 class Connection:
-    """Implements :class:`~quorumlog.net.http_server.messages.Exchange` for its present request.
+    """One connection of a caller. It is also the ``Exchange`` of its present request.
 
     Attributes:
         waiting_since_s: since when it waits for its caller to send or to receive, by the clock of
@@ -76,13 +88,15 @@ class Connection:
         self._loop = asyncio.get_running_loop()
         self.waiting_since_s: float | None = self._loop.time()
         self._socket = accepted
-        self._hosts = accepted.getsockname()[0], remote[0]
-        self._remote_port = remote[1]
+        self._local_host = accepted.getsockname()[0]
+        self._remote_host, self._remote_port = remote
         self._handler, self._limits, self._memory, self._slices, self._on_response = services
         self._reader = asyncio.StreamReader(self._limits.head_bytes)
         self._unparsed = b""
         self._has_ended = False
         self._handling: asyncio.Timeout | None = None
+        """A time limit around the running handler, which is set only to cancel it when the caller
+        leaves."""
         self._begin_request()
 
     def _begin_request(self) -> None:
@@ -224,18 +238,23 @@ class Connection:
             self._body_bytes = int(headers.get("content-length", 0))
         certificate = self._writer.get_extra_info("peercert") or None
         return Request(
-            head.method.decode(),
-            path,
-            query,
-            headers,
-            certificate,
-            *self._hosts,
-            self,
-            self._remote_port,
+            method=head.method.decode(),
+            path=path,
+            query=query,
+            headers=headers,
+            certificate=certificate,
+            local_host=self._local_host,
+            remote_host=self._remote_host,
+            exchange=self,
+            remote_port=self._remote_port,
         )
 
     async def _next_head(self) -> object:
-        room_bytes, is_first_line, has_begun = self._limits.head_bytes, True, False
+        """Feed the parser until it has a head or the end of the connection, and return that event.
+        Raises Refusal if the head is too large."""
+        room_bytes = self._limits.head_bytes
+        is_first_line = True
+        has_begun = False
         while True:
             # Pipelined requests are already in memory, and must not hold up other tasks.
             await self._slices.pause_if_due()
@@ -266,6 +285,7 @@ class Connection:
 
     @asynccontextmanager
     async def _waiting_for_caller(self) -> AsyncIterator[None]:
+        """Limit the time of a block that depends on the caller, and allow an eviction meanwhile."""
         before_s = self.waiting_since_s
         self.waiting_since_s = before_s or self._loop.time()
         try:
@@ -292,8 +312,10 @@ class Connection:
     # -- responses -----------------------------------------------------------------------------
 
     async def _send(self, response: Response) -> None:
+        """Send a response, or end the stream that the handler has begun."""
         events: list[h11.Event] = []
         if self._parser.our_state is not h11.SEND_BODY:
+            # The parser has to see the end of an empty body, or the connection could not be kept.
             if self._parser.their_state is h11.SEND_BODY and self._body_bytes == 0:
                 self._parser.next_event()
             more = [("Content-Length", str(len(response.body)))]
@@ -327,7 +349,7 @@ class Connection:
                     events.append(h11.EndOfMessage())
                 if self._writer.is_closing():
                     raise ConnectionResetError("the caller has closed the connection")
-                self._writer.write(b"".join(self._parser.send(each) or b"" for each in events))
+                self._writer.write(b"".join(self._parser.send(event) or b"" for event in events))
                 events = []
                 await self._writer.drain()
         self._memory.add(self, -len(data))

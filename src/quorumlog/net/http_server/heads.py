@@ -1,4 +1,9 @@
-"""The rules of RFC 9112 for the head of a request that the parser does not check."""
+"""The rules of RFC 9112 for the head of a request that the parser does not check.
+
+The *head* is the first line and the headers. A connection calls :func:`parse_head` after h11 has
+parsed one. Most of these rules keep the node and a proxy before it from reading one request in two
+ways.
+"""
 
 import re
 from http import HTTPStatus
@@ -9,6 +14,8 @@ import h11
 from quorumlog.net.http_server.messages import Refusal
 
 _ABSOLUTE: Final = re.compile(r"(https?)://([^/?]*)(.*)", re.IGNORECASE)
+"""A target as clients send it to a proxy, such as ``http://host/path``. Its host replaces the
+header."""
 _HOST: Final = re.compile(r"(\[[\w:.%~-]+\]|[\w.~%!$&'()*+,;=-]*)(:[0-9]*)?", re.ASCII)
 
 
@@ -18,9 +25,11 @@ def parse_head(head: h11.Request, is_secure: bool) -> tuple[str, str, dict[str, 
         raise Refusal(HTTPStatus.HTTP_VERSION_NOT_SUPPORTED, "the version must be HTTP/1.1")
     headers: dict[str, str] = {}
     for raw_name, raw_value in head.headers:
-        name, value = raw_name.decode(), raw_value.decode("latin-1")
+        name = raw_name.decode()
+        value = raw_value.decode("latin-1")
         headers[name] = f"{headers[name]}, {value}" if name in headers else value
-    # A proxy may have used the length, or may not know chunks.
+    # A proxy may have used the length, or may not know chunks. It would then see another end of the
+    # body.
     if "transfer-encoding" in headers and (
         "content-length" in headers or head.http_version == b"1.0"
     ):

@@ -8,7 +8,7 @@ from quorumlog._dataclasses import dataclass
 
 
 class Response(NamedTuple):
-    """``headers`` replace the server's own ones of the same names."""
+    """The result of a handler. ``headers`` replace the server's own ones of the same names."""
 
     status: HTTPStatus
     body: bytes
@@ -61,7 +61,8 @@ class Exchange(Protocol):
 
 
 class Request(NamedTuple):
-    """For HEAD, the server leaves out the body of the response.
+    """The head of a request. Its handler gets the body from ``exchange``. For HEAD, the server
+    leaves out the body of the response.
 
     Attributes:
         path, query: percent-encoded.
@@ -92,7 +93,8 @@ def text_response(status: HTTPStatus, line: str) -> Response:
 
 @dataclass(frozen=True, slots=True)
 class HttpLimits:
-    """
+    """The sizes and times that one server allows its callers.
+
     Attributes:
         connections: each takes one file descriptor, also during its TLS handshake.
         head_bytes: of the request line and the headers together.

@@ -1,4 +1,10 @@
-"""``If-Match`` and ``If-None-Match``, as in RFC 9110, section 13."""
+"""``If-Match`` and ``If-None-Match``, as in RFC 9110, section 13.
+
+An *ETag* names one version of a resource. With ``If-Match``, a request is carried out only if the
+resource has one of the given tags, which keeps a write from replacing a change that its caller has
+not seen. With ``If-None-Match``, only if it has none of them. ``*`` is any tag, so it asks whether
+the resource exists. A *weak* tag begins with ``W/``, and counts only for ``If-None-Match``.
+"""
 
 import re
 from collections.abc import Mapping

@@ -94,7 +94,8 @@ class HttpServer:
             self._serving.start(self._serve(connection), "http-connection")
 
     async def _caller_arrived(self) -> None:
-        readable, descriptor = Wakeup(), self._listening.fileno()
+        readable = Wakeup()
+        descriptor = self._listening.fileno()
         self._loop.add_reader(descriptor, readable.notify)
         try:
             await readable.wait()

@@ -34,6 +34,13 @@ _OFFER: Final = re.compile(r"([1-9][0-9]{0,4}):([0-9a-f]{32}):([0-9a-f]{32})")
 
 @dataclass(frozen=True, slots=True)
 class Offer:
+    """A node's invitation to move one call to its stream port.
+
+    Attributes:
+        greeting: random bytes by which the caller recognizes the node at ``port``.
+        ticket: random bytes by which the node recognizes the call.
+    """
+
     port: int
     greeting: bytes
     ticket: bytes

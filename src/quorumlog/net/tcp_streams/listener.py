@@ -1,4 +1,8 @@
-"""The stream port of a node: accepts the connections for the offers that it has made."""
+"""The stream port of a node: accepts the connections for the offers that it has made.
+
+The handler of a gRPC stream sends its caller an *offer*: this port, and a random *ticket*. The
+caller connects and shows the ticket, and the listener attaches the connection to that stream.
+"""
 
 import asyncio
 import contextlib
@@ -25,13 +29,16 @@ MAX_HANDSHAKES: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class _Offered:
+    """A stream that waits for its connection, and what is known of its caller."""
+
     stream: SwitchingStream
     is_node: bool
     needs_tls: bool
 
 
 class StreamListener:
-    """Until :meth:`start`, it makes no offers, and all messages stay on gRPC."""
+    """The server of the stream port. Until :meth:`start`, it makes no offers, and all messages stay
+    on gRPC."""
 
     def __init__(
         self, max_connections: int = 0, certificates: NodeCertificates | None = None
@@ -140,6 +147,8 @@ class StreamListener:
 
 
 class _Accepted(TcpConnection):
+    """A connection to the stream port, which turns TLS on if the caller begins with it."""
+
     def __init__(
         self, on_made: Callable[[TcpConnection], None], context: ssl.SSLContext | None
     ) -> None:

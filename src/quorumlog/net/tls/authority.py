@@ -1,6 +1,10 @@
 """A certificate authority in a directory, for development and small installations.
 
 This is the only module of TLS that needs the package ``cryptography``.
+
+``quorumlog certs`` uses it. The directory has ``ca.pem`` and ``ca.key``, and a pair of such files
+for each node and client. A node's certificate differs from a client's by its hosts, and by the name
+``NODE_NAME``, which other nodes check.
 """
 
 import ipaddress
@@ -38,13 +42,17 @@ _HOST: Final = re.compile(r"(\*\.)?[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
 
 
 class Authority:
-    """Its certificate is ``ca.pem``, which may also have those of other authorities. Its key is
-    ``ca.key``."""
+    """A key that issues certificates, with its own certificate.
+
+    The key is in ``ca.key``. The certificate is in ``ca.pem``, which may also have those of other
+    authorities.
+    """
 
     def __init__(self, directory: Path) -> None:
         """Open the authority in ``directory``, or create one. Raises ConfigError and OSError."""
         self.directory = directory
-        self.path, key_path = directory / "ca.pem", directory / "ca.key"
+        self.path = directory / "ca.pem"
+        key_path = directory / "ca.key"
         self.is_new = not self.path.exists() and not key_path.exists()
         if self.is_new:
             directory.mkdir(parents=True, exist_ok=True)
@@ -58,7 +66,8 @@ class Authority:
             hosts: the names and addresses of a node. Empty: the certificate is that of a client.
         """
         check_request(name, hosts)
-        cert_path, key_path = self.directory / f"{name}.pem", self.directory / f"{name}.key"
+        cert_path = self.directory / f"{name}.pem"
+        key_path = self.directory / f"{name}.key"
         _save(cert_path, key_path, *self._sign(name, hosts, lifetime))
         return Tls(ca=self.path, cert=cert_path, key=key_path)
 
@@ -118,9 +127,11 @@ def _new_authority() -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
 def _builder(
     name: str, key: ec.EllipticCurvePrivateKey, lifetime: timedelta, issuer: x509.Certificate | None
 ) -> x509.CertificateBuilder:
-    """Without an ``issuer``, the certificate is that of an authority."""
+    """Return an unsigned certificate with what all have. Without an ``issuer``, it is that of an
+    authority."""
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    is_authority, now = issuer is None, datetime.now(UTC)
+    is_authority = issuer is None
+    now = datetime.now(UTC)
     usage = x509.KeyUsage(
         digital_signature=not is_authority,
         content_commitment=False,

@@ -1,4 +1,13 @@
-"""Reads the files for TLS, checks them, and reads them again when they change."""
+"""Reads the files for TLS, checks them, and reads them again when they change.
+
+Certificates are replaced while nodes and clients run. A wrong file must not take a node out of its
+cluster, so each new connection calls :meth:`Certificates.current`:
+
+1. It reads the files. Usually they are unchanged, and it returns what is in use.
+2. Otherwise a thread loads them, and tries them in handshakes with itself: with OpenSSL, which says
+   what is wrong, and with gRPC, which accepts less. That is a *trial*.
+3. If both work, they are used from then on. If not, the old ones stay, and a warning says why.
+"""
 
 import asyncio
 import ssl
@@ -8,7 +17,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from math import inf
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn
 
 from quorumlog.errors import ConfigError, Unavailable
 from quorumlog.net.tls.contexts import Loaded, load, new_context, use_key_pair
@@ -42,6 +51,13 @@ _USE_OTHER_KEY: Final = f"use one of {', '.join(_OWN_KEYS)}"
 _log = get_logger(__name__)
 
 
+class _Trial(NamedTuple):
+    """The result of trying files with gRPC. ``failure`` is empty if they work."""
+
+    pem: Pem
+    failure: str
+
+
 class Certificates:
     """The certificates of a client. Any thread can call the methods.
 
@@ -56,7 +72,7 @@ class Certificates:
         self._loaded = self._load(self._read())
         self._checked: Pem | None = self._loaded.source
         self._retry_at_s = inf
-        self._last_trial: tuple[Pem, str] | None = None
+        self._last_trial: _Trial | None = None
         self._reloading = threading.Lock()
         self._thread: threading.Thread | None = None
         # A key that gRPC can load does no harm if nodes ask for no certificate. If they do, the
@@ -89,7 +105,8 @@ class Certificates:
         """Check the files, and use them from now on. If they cannot be used, for example because
         only one of them has been replaced yet, log that once. This blocks."""
         with self._reloading:
-            source, refusal = None, ""
+            source = None
+            refusal = ""
             try:
                 source = self._read()
                 if source != self._loaded.source:
@@ -102,7 +119,8 @@ class Certificates:
                 if (source, refusal) != (self._checked, self.refusal):
                     hint = "the old ones remain in use"
                     _log.warning("certificates_not_reloaded", error=refusal, hint=hint)
-            self._checked, self.refusal = source, refusal
+            self._checked = source
+            self.refusal = refusal
             self._retry_at_s = time.monotonic() + _RETRY_S if refusal else inf
 
     def try_with_grpc(self) -> None:
@@ -152,17 +170,17 @@ class Certificates:
         return load(source, self.files)
 
     def _check_with_grpc(self, loaded: Loaded) -> None:
-        """Raises ConfigError, or Unavailable if the trial has no result. Only then is it
-        repeated."""
+        """Raise ConfigError if gRPC cannot use ``loaded``, or Unavailable if the trial has no
+        result. A result is remembered, so only a trial without one is repeated."""
         if not self.files.cert:
             return
         tried = self._last_trial
-        if tried is None or tried[0] != loaded.pem:
+        if tried is None or tried.pem != loaded.pem:
             try:
-                tried = self._last_trial = loaded.pem, self._try(loaded)
+                tried = self._last_trial = _Trial(loaded.pem, self._try(loaded))
             except (OSError, RuntimeError) as error:
                 raise Unavailable(f"{self.files.cert} cannot be tried now: {error}") from error
-        if failure := tried[1]:
+        if failure := tried.failure:
             raise ConfigError(
                 _key_problem(loaded, self.files)
                 or f"gRPC cannot use {self.files.cert} with the authorities in {self.files.ca} "
@@ -170,6 +188,7 @@ class Certificates:
             )
 
     def _try(self, loaded: Loaded) -> str:
+        """Return why gRPC cannot use the certificate of a client, or ``""``."""
         pem = loaded.pem
         if error := self._refusal_by_openssl(loaded):
             if error.verify_code not in _UNKNOWN_ISSUER:
@@ -191,7 +210,8 @@ class Certificates:
 
     def _trusting_anyone(self, loaded: Loaded) -> ssl.SSLContext:
         context = new_context(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
         use_key_pair(loaded.pem, self.files, context)
         return context
 
@@ -238,7 +258,7 @@ class NodeCertificates(Certificates):
         """
         loaded = self._loaded
         own, *issuers = loaded.chain
-        shown = [each.lifetime for each in issuers if each not in loaded.trusted]
+        shown = [issuer.lifetime for issuer in issuers if issuer not in loaded.trusted]
         found = {"node": min([own.lifetime, *shown], key=lambda each: each.end_s)}
         if authorities := in_use([each.lifetime for each in loaded.trusted], now_s):
             found["authority"] = min(authorities, key=lambda each: each.warning_s)
@@ -333,11 +353,13 @@ def _not_for(name: str) -> str:
 
 def _key_problem(loaded: Loaded, files: Tls) -> str:
     """Name a key in the chain that gRPC is not known to use, or return ``""``."""
-    for at, each in enumerate(loaded.chain):
-        if each.key_kind not in (_AUTHORITY_KEYS if at else _OWN_KEYS):
+    for index, certificate in enumerate(loaded.chain):
+        is_authority = index > 0
+        if certificate.key_kind not in (_AUTHORITY_KEYS if is_authority else _OWN_KEYS):
+            owner = f"an authority of {files.cert}" if is_authority else files.cert
             return (
-                f"{'an authority of ' if at else ''}{files.cert} has a kind of key that gRPC "
-                f"cannot use, {each.key_kind}: {_USE_OTHER_KEY}"
+                f"{owner} has a kind of key that gRPC cannot use, {certificate.key_kind}: "
+                f"{_USE_OTHER_KEY}"
             )
     return ""
 

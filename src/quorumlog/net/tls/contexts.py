@@ -1,4 +1,9 @@
-"""Turns the contents of the files for TLS into contexts of OpenSSL, and into PEM for gRPC."""
+"""Turns the contents of the files for TLS into contexts of OpenSSL, and into PEM for gRPC.
+
+A node uses two libraries: gRPC has its own, and the other ports use Python's ``ssl``. :func:`load`
+prepares one reading of the three files for both, so they always agree. ``certificates.py`` calls it
+at the start, and when a file has changed.
+"""
 
 import contextlib
 import os
@@ -45,8 +50,10 @@ class Loaded:
 
 
 def load(source: Pem, files: Tls) -> Loaded:
-    """Raises ConfigError, which names one of ``files``."""
-    trusted, chain = certificates_in(source.ca, files.ca), []
+    """Decode the contents of the files, and check that the key belongs to the certificate. Raises
+    ConfigError, which names one of ``files``."""
+    trusted = certificates_in(source.ca, files.ca)
+    chain = []
     pem = Pem(joined(trusted), b"", b"")
     client, server = map(new_context, (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER))
     try:
@@ -65,6 +72,8 @@ def load(source: Pem, files: Tls) -> Loaded:
 
 
 def new_context(protocol: Any) -> ssl.SSLContext:
+    """Return a context for a client or a server that verifies the other side, and trusts nothing
+    yet."""
     context = ssl.SSLContext(protocol)
     context.verify_mode = ssl.CERT_REQUIRED
     # As in gRPC, an intermediate authority needs no root. That does not trust what else the root
@@ -81,7 +90,7 @@ def new_context(protocol: Any) -> ssl.SSLContext:
 
 
 def use_key_pair(pem: Pem, files: Tls, *contexts: ssl.SSLContext) -> None:
-    """Raises ConfigError."""
+    """Let ``contexts`` show the certificate of ``pem``. Raises ConfigError and _OtherKey."""
     try:
         with _as_file(pem.key + pem.cert) as path:
             for context in contexts:

@@ -88,7 +88,8 @@ class Diagnosis:
         return ""
 
     async def _examine_tls(self, certificates: Certificates, limit: asyncio.Timeout) -> str:
-        address, files = self._address, certificates.files
+        address = self._address
+        files = certificates.files
         name = certificates.server_name(parse_address("a node", address)[0])
         try:
             if await self._serves(certificates.current().client_context, name):

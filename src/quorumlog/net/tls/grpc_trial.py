@@ -1,6 +1,9 @@
 """Tries certificates in a real handshake with gRPC, whose BoringSSL accepts less than OpenSSL.
 
 The server of a trial has no services, and only this machine can reach it. The functions block.
+
+gRPC does not say in advance whether it can use a certificate: its connections just fail. So
+``certificates.py`` starts a server here and connects to it, before it uses new files.
 """
 
 import secrets
@@ -65,6 +68,7 @@ def try_as_client(pem: Pem, context: ssl.SSLContext) -> str:
 
 
 def _try(pem: Pem, connect: Callable[[str], str]) -> str:
+    """Start a server with ``pem``, and return the failure that ``connect`` has at its address."""
     server = grpc.server(ThreadPoolExecutor(1), options=(("grpc.so_reuseport", 0),))
     credentials = grpc.ssl_server_credentials([(pem.key, pem.cert)], pem.ca, True)
     clear = _bind(server.add_insecure_port)
@@ -110,9 +114,11 @@ def _call(channel: Any) -> str:
     """Return why a call does not reach the server, or ``""``. Closes the channel."""
     with channel:
         call = channel.unary_unary("/quorumlog.Trial/Trial").future(b"", timeout=_TIMEOUT_S)
-        code, details = call.code(), call.details()
+        code = call.code()
+        details = call.details()
     if code is grpc.StatusCode.DEADLINE_EXCEEDED:
         raise TimeoutError(f"gRPC has not connected to itself within {_TIMEOUT_S:g} s")
+    # The server has no services, so this answer shows that the handshake has worked.
     if code is grpc.StatusCode.UNIMPLEMENTED:
         return ""
     # The rest of the message has the address, which differs in each trial.

@@ -2,6 +2,10 @@
 
 OpenSSL and gRPC differ in what they tolerate, so both get only the blocks that this module writes.
 It reads just enough of a certificate to describe it, and verifies nothing.
+
+A PEM file has *blocks* of base64 between ``-----BEGIN LABEL-----`` and ``-----END LABEL-----``. The
+bytes in a block are *DER*: nested elements that each have a tag, a length and contents. If a file
+has no block, the error names the format that it has instead, with the command that converts it.
 """
 
 import base64
@@ -31,6 +35,9 @@ _KEYS: Final = ("PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY", _ENCRYPTED_K
 _PKCS12: Final = re.compile(rb"\x30(\x80|\x82..|\x83...)\x02\x01\x03", re.DOTALL)
 _DER: Final = re.compile(rb"\x30([\x80-\x83]|.\x02\x01)", re.DOTALL)
 
+_VERSION_TAG: Final = 0xA0
+"""Begins the first field of a certificate, which one of version 1 lacks."""
+
 _KEY_KINDS: Final = {
     # The object identifier of the algorithm, or of its curve.
     "2a864886f70d010101": "RSA",
@@ -55,7 +62,8 @@ class Pem(NamedTuple):
 
 
 class Certificate(NamedTuple):
-    """``issuer`` and ``subject`` are encoded."""
+    """One certificate: its block, and the fields that messages and checks need. ``issuer`` and
+    ``subject`` are names in DER, which are only compared."""
 
     pem: bytes
     issuer: bytes
@@ -96,7 +104,7 @@ def key_in(data: bytes, path: str) -> bytes:
 
 
 def joined(certificates: Iterable[Certificate]) -> bytes:
-    return b"".join(each.pem for each in certificates)
+    return b"".join(certificate.pem for certificate in certificates)
 
 
 def authorities_of(own: Certificate, others: Iterable[Certificate]) -> list[Certificate]:
@@ -105,10 +113,14 @@ def authorities_of(own: Certificate, others: Iterable[Certificate]) -> list[Cert
     by_subject = {
         each.subject: each for each in sorted(others, key=lambda each: each.lifetime.end_s)
     }
-    found = []
-    while issuer := by_subject.pop(own.issuer, None):
-        found.append(own := issuer)
-    return found
+    chain = []
+    wanted = own.issuer
+    # A root is its own issuer. Removing each one that is found ends the loop there.
+    while wanted in by_subject:
+        issuer = by_subject.pop(wanted)
+        chain.append(issuer)
+        wanted = issuer.issuer
+    return chain
 
 
 def _blocks(
@@ -158,13 +170,15 @@ def _certificate(der: bytes) -> Certificate:
     der = der[: der.index(contents) + len(contents)]  # settings of trust may follow
     signed = next(_elements(contents), b"")
     fields = list(_elements(signed))
-    has_version = signed[0] == 0xA0
-    _, _, issuer, validity, subject, key = fields[has_version : has_version + 6]
+    if signed[0] == _VERSION_TAG:
+        del fields[0]
+    _serial, _signature, issuer, validity, subject, key, *_ = fields
     lifetime = Lifetime(*map(_seconds, _elements(validity)))
     algorithm, _ = _elements(key)
     kinds = [
         _KEY_KINDS[name] for each in _elements(algorithm) if (name := each.hex()) in _KEY_KINDS
     ]
+    # The curve follows the algorithm, and says more.
     kind = kinds[-1] if kinds else "unknown"
     return Certificate(_encode("CERTIFICATE", der), issuer, subject, lifetime, kind)
 
@@ -174,6 +188,7 @@ def _elements(der: bytes) -> Iterator[bytes]:
     at = 0
     while at < len(der):
         length, at = der[at + 1], at + 2
+        # A long length: this byte, less 128, is the number of bytes that have it.
         if length > 127:
             end = at + length - 128
             length, at = int.from_bytes(der[at:end]), end
@@ -185,6 +200,7 @@ def _elements(der: bytes) -> Iterator[bytes]:
 
 def _seconds(time: bytes) -> float:
     text = time.decode()
+    # A year of two digits is between 1950 and 2049.
     if len(text) == len("YYMMDDHHMMSSZ"):
         text = ("20" if text < "5" else "19") + text
     return datetime.fromisoformat(f"{text[:8]}T{text[8:]}").timestamp()

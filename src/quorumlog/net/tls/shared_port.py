@@ -23,9 +23,13 @@ _LAST_BYTES_S: Final = 0.5
 
 
 class SharedPort:
+    """A relay that passes each connection to gRPC's port for TLS or for clear text, by its first
+    byte."""
+
     def __init__(self, listening: socket.socket, *, tls_port: int, clear_port: int) -> None:
         self._listening = listening
         self._ports = {True: tls_port, False: clear_port}
+        """The inner ports, by whether they use TLS."""
         self._server: asyncio.AbstractServer | None = None
         self._silent: dict[asyncio.StreamWriter, None] = {}
         self._relays: dict[asyncio.Task[None], asyncio.StreamWriter] = {}
