@@ -42,7 +42,7 @@ from support.hooked_cluster import HookedCluster
         (["consume", "t", "--from", "2013-07-01 10.30"], "10.30' is not earliest, latest"),
         (["consume", "t", "--count", "0"], "--count"),
         (["consume", "t", "--output", "xml"], "--output"),
-        (["produce", "t", "/no/such/file"], "No such file"),
+        (["produce", "t", "/no/such/file"], "'/no/such/file' does not exist"),
         (["produce", "t", "--key-sep", ""], "--key-sep: the separator must not be empty"),
         (["serve", "--listen", "nonsense"], "listen must be HOST:PORT"),
         (["serve", "--http", "7480"], "http must be HOST:PORT, auto or off, not '7480'"),
