@@ -28,6 +28,7 @@ def checked_key(key: object, name: str = "a key") -> str:
 
 
 def ttl_ms(ttl_s: object, lowest_ms: int = 1) -> int:
+    """Check a time to live in seconds, and return it in milliseconds, rounded up."""
     found_ms = checks.seconds("ttl_s", ttl_s) * 1000
     if not lowest_ms <= found_ms <= limits.MAX_TTL_MS:
         raise InvalidArgument(f"ttl_s must be {lowest_ms / 1000:g} s to ten years, not {ttl_s}")
@@ -35,6 +36,7 @@ def ttl_ms(ttl_s: object, lowest_ms: int = 1) -> int:
 
 
 def lease_id(lease: HasId | int, table: str) -> int:
+    """The id of a lease or held lock, which must belong to ``table``. An int is the id itself."""
     port = getattr(lease, "_port", None)
     if port is not None and port.name != table:
         raise InvalidArgument(
@@ -45,6 +47,7 @@ def lease_id(lease: HasId | int, table: str) -> int:
 
 
 def raw(name: str, value: object) -> bytes:
+    """``value`` as bytes. ``name`` describes it in the error."""
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
     raise InvalidArgument(
@@ -54,6 +57,8 @@ def raw(name: str, value: object) -> bytes:
 
 
 class _Undecodable(NamedTuple):
+    """A row in the form of a record, which is what ``UndecodableValue`` describes."""
+
     topic: str
     partition: int
     offset: int
@@ -61,7 +66,7 @@ class _Undecodable(NamedTuple):
 
 
 class Values(Generic[V]):
-    """The values of one table: bytes, or those of a codec."""
+    """The encoder and decoder of one table's values: plain bytes, or those of a codec."""
 
     def __init__(self, table: str, codec: Codec[V] | None) -> None:
         if codec is not None:

@@ -3,6 +3,9 @@
 The directory has an embedded log for each table, named by a number and the table's name. A number
 is never used again: tokens begin with it, and other tables know their source by it. So each number
 also has an empty file, which remains if the directory of the table is removed.
+
+The classes for tables and locks reach their table through a *port*. That of a client makes calls
+over the network. :class:`_Port` calls the same ``TableServer`` that a node runs, directly.
 """
 
 import asyncio
@@ -122,10 +125,14 @@ class Tables(Coordinator):
 
 
 class _Store:
-    """The open tables. Implements :class:`~quorumlog.tables.ports.Targets` for them."""
+    """The open tables of one directory.
+
+    It is also their :class:`~quorumlog.tables.ports.Targets`: it delivers the writes of one
+    table's transactions to the others.
+    """
 
     def __init__(self, directory: str | None, fsync: str) -> None:
-        LogConfig(fsync=fsync)
+        LogConfig(fsync=fsync)  # checks the value before any table is opened
         self.clock = SystemClock()
         self.tasks = Tasks()
         self.servers: dict[str, TableServer] = {}
@@ -134,6 +141,7 @@ class _Store:
         self._fsync = fsync
         self._affinity = Affinity("these tables")
         self._changing = asyncio.Lock()
+        """Held while tables are opened, created or closed."""
         self._last_number = 0
         self._logs: dict[int, EmbeddedTableLog] = {}
         self._executor: ThreadExecutor | None = None
@@ -175,6 +183,7 @@ class _Store:
         return tables
 
     async def create(self, name: str) -> TableServer:
+        """The server of the table ``name``, which is created if it does not exist."""
         if name not in self.servers:
             async with self._changing:
                 self.check_open()
@@ -201,6 +210,7 @@ class _Store:
         )
 
     def _use_number(self, number: int) -> None:
+        """Store durably that ``number`` was given out, so that no later table gets it."""
         self._last_number = max(self._last_number, number)
         if self._directory is not None:
             disk = SystemDisk()
@@ -222,10 +232,12 @@ class _Store:
                 async with AsyncExitStack() as closing:
                     closing.push_async_callback(self.tasks.close)
                     while self._logs:
-                        closing.push_async_callback(self._logs.popitem()[1].close)
+                        _, log = self._logs.popitem()
+                        closing.push_async_callback(log.close)
             finally:
                 self.servers = {}
-                lock, executor, self._lock, self._executor = self._lock, self._executor, None, None
+                lock, self._lock = self._lock, None
+                executor, self._executor = self._executor, None
                 if lock is not None:
                     lock.release()
                 if executor is not None:
@@ -235,6 +247,7 @@ class _Store:
         """The transaction has opened the table, and no table is deleted while it is open."""
 
     async def deliver(self, request: pb.DeliverRequest) -> bool:
+        """Apply a transaction's parts to their table. False: that table no longer exists."""
         part = request.parts[0]
         if self.numbers.get(part.topic) != part.topic_id:
             return False
@@ -253,7 +266,7 @@ class _Store:
 
 
 class _Port:
-    """Implements :class:`TablePort`."""
+    """The :class:`TablePort` of one embedded table."""
 
     timeout_s = _TIMEOUT_S
 
@@ -295,7 +308,10 @@ class _Port:
     async def _call(
         self, call: Callable[[TableServer], Awaitable[T]], empty: Callable[[], T] | None = None
     ) -> T:
-        """Retry while the table is being loaded. Without ``empty``, create the table."""
+        """Run ``call`` on the table's server, and retry while the table is being loaded.
+
+        If the table does not exist, return the result of ``empty``. Without ``empty``, create it.
+        """
         deadline_s = self.now_s() + self.timeout_s
         # A read does not wait. Without this, a loop of reads would stop all other tasks.
         await asyncio.sleep(0)

@@ -1,4 +1,11 @@
-"""An embedded log as the log of a table."""
+"""An embedded log as the log of a table.
+
+``quorumlog.open_tables`` runs the same table server as a node, but without Raft. This adapter gives
+it what it expects of a replicated log. A batch is *committed* when it is flushed. The *term* is 1
+at first, and grows when writes are rolled back, as on a full disk: the server then undoes its
+uncommitted rows, as after a change of the leader. Term 0 means that the log has failed or is
+closed.
+"""
 
 import asyncio
 from collections import deque
@@ -22,7 +29,10 @@ from quorumlog.tables.rows import committed_batches
 
 
 class EmbeddedTableLog:
-    """Implements :class:`~quorumlog.tables.ports.TableLog`. Concurrent appends share one flush."""
+    """The :class:`~quorumlog.tables.ports.TableLog` on an embedded log.
+
+    Concurrent appends share one flush.
+    """
 
     is_alone = True
     tombstones_before = 0
@@ -35,6 +45,8 @@ class EmbeddedTableLog:
         self._committed = Watermark(log.end_offset)
         self.appended_end = log.end_offset
         self._waiting: deque[tuple[Ticket, asyncio.Future[None]]] = deque()
+        """The appends that are not flushed yet, oldest first, each with the future of its
+        caller."""
         self._flushing: asyncio.Task[None] | None = None
         self._failure: QuorumlogError = Closed("these tables are closed")
 
@@ -62,28 +74,36 @@ class EmbeddedTableLog:
         return outcome
 
     async def _flush(self) -> None:
-        waiting = self._waiting
+        """Flush until no append waits. Those that arrive during one flush share the next."""
         try:
-            while waiting:
+            while self._waiting:
                 await self._executor.run(self._log._commits.flush)
-                while waiting and waiting[0][0].is_done:
-                    ticket, outcome = waiting.popleft()
-                    self._committed.advance(ticket.end_offset)
-                    outcome.set_result(None)
-                if waiting and (error := waiting[0][0].error) is not None:
-                    self.term += 1
-                    self._fail(error)
+                self._report_flushed()
         except QuorumlogError as error:
-            self.term, self._failure = 0, error
+            self.term = 0
+            self._failure = error
             self._committed.close(error)
             self._fail(OutcomeUnknown(f"the change may or may not be on the disk: {error}"))
         finally:
             self._flushing = None
 
+    def _report_flushed(self) -> None:
+        while self._waiting:
+            ticket, outcome = self._waiting[0]
+            if not ticket.is_done:
+                if ticket.error is not None:
+                    # It was rolled back. The later appends were decided on its rows, and fail too.
+                    self.term += 1
+                    self._fail(ticket.error)
+                return
+            self._waiting.popleft()
+            self._committed.advance(ticket.end_offset)
+            outcome.set_result(None)
+
     def _fail(self, error: Exception) -> None:
         self.appended_end = self._committed.value
         while self._waiting:
-            outcome = self._waiting.popleft()[1]
+            _, outcome = self._waiting.popleft()
             outcome.set_exception(error)
             outcome.exception()  # no task may be waiting for it
 

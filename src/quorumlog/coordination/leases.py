@@ -1,4 +1,15 @@
-"""Leases that a task of the client keeps alive."""
+"""Leases that a task of the client keeps alive.
+
+A *lease* ends unless it is renewed within its time to live. Keys can belong to it, and locks and
+elections are built on it. The holder must stop its work before the table ends the lease::
+
+    renewal sent     renew again                      lost             the table may end it
+    |----------------|--------------------------------|----------------|
+    0                RENEW_AFTER                      LOST_AFTER       1 (times to live)
+
+A port can also renew the lease *externally*, from another process, so that it survives while this
+one is busy.
+"""
 
 import asyncio
 import inspect
@@ -59,11 +70,14 @@ class AsyncLease(KeepsFormerNames):
         """Whether a loss cancels the ``async with`` block."""
         self._port = port
         self._renewed_s = sent_s
+        """When the last confirmed renewal of this object was sent."""
         self._external = port.renew_externally(id, self.ttl_s)
         self._is_revoked = self._has_lapsed = False
         self._on_loss: list[Callable[[], object]] = []
         self._block: asyncio.Task[Any] | None = None
+        """The task that is inside ``async with``."""
         self._cancelling = 0
+        """The cancellations that this task had at the beginning of the block."""
         self._keeper = port.start(self._keep())
         # Also if the task is cancelled before its first step.
         self._keeper.add_done_callback(self._lose)
@@ -86,13 +100,17 @@ class AsyncLease(KeepsFormerNames):
         return 0.0 if self._is_revoked else max(self._until_s(1.0), 0.0)
 
     def _until_s(self, fraction: float) -> float:
+        """The time until this ``fraction`` of the time to live has passed since the last
+        renewal."""
         external = self._external
         renewed_s = self._renewed_s if external is None else max(self._renewed_s, external.sent_s())
         return renewed_s + fraction * self.ttl_s - self._port.now_s()
 
     def _end_external(self) -> None:
-        if (external := self._external) is not None:
-            self._renewed_s, self._external = max(self._renewed_s, external.sent_s()), None
+        external = self._external
+        if external is not None:
+            self._renewed_s = max(self._renewed_s, external.sent_s())
+            self._external = None
             external.end()
 
     def on_loss(self, callback: Callable[[], object]) -> None:
@@ -107,6 +125,7 @@ class AsyncLease(KeepsFormerNames):
             self._on_loss.append(callback)
 
     async def _keep(self) -> None:
+        """Renew the lease for as long as possible. The end of this task reports the loss."""
         while True:
             await asyncio.sleep(max(self._until_s(RENEW_AFTER), 0.0))
             sent_s = self._port.now_s()
@@ -117,6 +136,7 @@ class AsyncLease(KeepsFormerNames):
                     await self._port.write(pb.Command(renew=self.id))
             except (LeaseEnded, DirectoryChanged):
                 self._end_external()
+                # The lease has ended already, so no time remains.
                 self._renewed_s = min(self._renewed_s, sent_s - self.ttl_s)
                 return
             except TimeoutError:
@@ -191,6 +211,8 @@ class AsyncLease(KeepsFormerNames):
         block, self._block = self._block, None
         is_lost = not (self._is_revoked or self.is_valid)
         is_own_cancellation = False
+        # If only the loss has cancelled the block, that becomes an error. A cancellation from
+        # outside has to continue as one.
         if block is not None and self._cancels_on_loss and self.lost.is_set():
             is_own_cancellation = block.uncancel() <= self._cancelling
         await self.revoke()
@@ -220,6 +242,7 @@ async def granted(kind: type[L], port: TablePort, grant: pb.Grant) -> tuple[L, b
     await port.open()
     for _ in range(_GRANT_ATTEMPTS):
         sent_s = port.now_s()
+        # In a task of its own, so that a cancellation still learns which lease to revoke.
         writing = port.start(_outcome(port, pb.Command(request_id=uuid.uuid4().bytes, grant=grant)))
         try:
             await asyncio.wait([writing])

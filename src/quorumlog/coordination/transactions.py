@@ -1,4 +1,10 @@
-"""Transactions: conditions on one table, and writes to any tables and topics."""
+"""Transactions: conditions on one table, and writes to any tables and topics.
+
+A transaction is built in the client, and sent as one command to the leader of its table. That
+leader checks the conditions and commits. Writes to other tables and to topics are the *parts* of
+the transaction, one for each partition. They are committed in the table's log too, and the leader
+delivers them afterwards. The command has a request id, so repeating it has no second effect.
+"""
 
 import uuid
 from collections.abc import Awaitable, Iterable, Mapping
@@ -57,13 +63,14 @@ class TransactionBuilder(KeepsFormerNames, Generic[V]):
         if fencing_token is not None:
             self._own.fencing_token = checks.number("fencing_token", fencing_token)
         self._tables: dict[str, tuple[TablePort, list[pb.Change]]] = {}
+        """By the name of another table: its port, and the changes to it."""
         self._records: dict[str, list[tuple[int | None, bytes | None, bytes]]] = {}
         """By topic: partition, key, and the encoded record without its tag."""
         self._has_times = False
         self._outgoing = hooks.tracer.outgoing()
         self._is_sent = False
         self._doubt = Doubt()
-        """Of all calls of ``commit``."""
+        """Whether an attempt may have taken effect, over all calls of ``commit``."""
         self._committed: pb.Result | None = None
 
     def _untraced(self) -> Self:
@@ -138,7 +145,8 @@ class TransactionBuilder(KeepsFormerNames, Generic[V]):
         if port.name == self._port.name:
             self._own.changes.append(change)
         else:
-            self._tables.setdefault(port.name, (port, []))[1].append(change)
+            _, changes = self._tables.setdefault(port.name, (port, []))
+            changes.append(change)
         return self
 
     def append(
@@ -231,6 +239,7 @@ class TransactionBuilder(KeepsFormerNames, Generic[V]):
         return await self._port.write(self._command, self._doubt)
 
     async def _parts(self, is_cached: bool) -> list[pb.Part]:
+        """The writes to other tables and to topics, as one part for each partition."""
         parts = {
             (name, 0): pb.Part(
                 topic=name, topic_id=await port.open(is_cached=is_cached), changes=changes
@@ -242,6 +251,7 @@ class TransactionBuilder(KeepsFormerNames, Generic[V]):
                 topic, is_cached=is_cached, has_times=self._has_times
             )
             bodies: dict[int, list[bytes]] = {}
+            # By the request id, so that a repetition chooses the same partition.
             without_key = partition_of_key(self._command.request_id, partitions)
             for partition, key, encoded in records:
                 if partition is None:
@@ -254,6 +264,7 @@ class TransactionBuilder(KeepsFormerNames, Generic[V]):
         return list(parts.values())
 
     async def _is_delivered(self, revision: int) -> bool:
+        """Wait for the parts of the committed transaction. Returns whether all have arrived."""
         port = self._port
         deadline_s = port.now_s() + port.timeout_s
         try:
@@ -319,7 +330,11 @@ def _put(key: str, value: bytes, ttl_s: float | None) -> pb.Change:
 
 def _failed(comparison: pb.Comparison, failed: pb.FailedComparison) -> FailedComparison:
     kind = comparison.WhichOneof("expected")
-    expected: int | str = comparison.revision or "absent"
-    if kind != "revision":
-        expected = "value" if kind == "value" else "present" if comparison.present else "absent"
+    expected: int | str
+    if kind == "revision":
+        expected = comparison.revision or "absent"
+    elif kind == "value":
+        expected = "value"
+    else:
+        expected = "present" if comparison.present else "absent"
     return FailedComparison(comparison.key, expected, failed.revision or None)

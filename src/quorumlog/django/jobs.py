@@ -1,4 +1,9 @@
-"""Treats the database connections of a job as Django treats those of a request."""
+"""Treats the database connections of a job as Django treats those of a request.
+
+Django closes broken and expired connections before and after each request. A queue consumer has no
+requests, so a connection that the server has dropped would fail every later job. This module wraps
+the handler of a queue consumer, so that each job gets that care.
+"""
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
@@ -26,6 +31,7 @@ def as_requests(handler: Callable[[Any], object]) -> Iterator[Callable[[Any], ob
 
 
 def _in_thread(handler: Callable[[Any], object], job: object) -> object:
+    """Run a job of a plain handler, and close this thread's outdated connections around it."""
     forks = affinity.forks()
     db.reset_queries()
     _close_old()
@@ -37,9 +43,13 @@ def _in_thread(handler: Callable[[Any], object], job: object) -> object:
 
 
 async def _in_task(handler: Callable[[Any], Awaitable[object]], job: object) -> object:
-    """As under ASGI, the queries of each job get a thread, and so connections, of their own.
-    Otherwise all jobs would wait for one connection, and close it while others use it."""
-    forks, thread = affinity.forks(), AsyncExitStack()
+    """Run a job of an async handler, and close its connections afterwards.
+
+    As under ASGI, the queries of each job get a thread, and so connections, of their own. Otherwise
+    all jobs would wait for one connection, and close it while others use it.
+    """
+    forks = affinity.forks()
+    thread = AsyncExitStack()
     await thread.enter_async_context(ThreadSensitiveContext())
     try:
         return await handler(job)

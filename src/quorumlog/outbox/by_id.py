@@ -2,6 +2,9 @@
 
 InnoDB locks each row that a statement reads, and waits for rows that are not committed yet. If the
 ids are a large part of the table, its optimizer reads all rows, unless it has to use the index.
+
+A relay would then wait for the open transactions of the program, and block them in turn. So for
+MySQL and MariaDB, these statements name the primary key's index.
 """
 
 from collections.abc import Iterator, Sequence
@@ -44,6 +47,8 @@ def delete(table: sql.Table, ids: Sequence[int]) -> sql.Delete:
 
 
 class _Delete(sql.Delete):
+    """A DELETE that is compiled with the index hint for MySQL, and as usual for other databases."""
+
     inherit_cache = True
 
 

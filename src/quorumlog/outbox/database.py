@@ -2,6 +2,10 @@
 
 Most drivers wait forever on a silent connection. So a call runs in a thread or a task of its own,
 which the relay can leave behind.
+
+A *link* is one connection with that thread or task. When a call exceeds its time, the relay closes
+the link: it waits a second, shuts the socket down, and then *abandons* the link, whose call may
+still end by itself. The next call gets a new link.
 """
 
 import asyncio
@@ -36,14 +40,15 @@ _CANCEL_S: Final = 0.5
 _NAME: Final = "quorumlog-outbox"
 _VERB: Final = re.compile(r"^(SELECT|UPDATE|DELETE)\b")
 _MAX_ABANDONED: Final = 16
-"""Of calls that do not end. A thread cannot be interrupted while its driver connects."""
+"""The limit of abandoned calls. A thread cannot be interrupted while its driver connects."""
 
 
 class Database:
-    """Runs one call at a time. Each statement sees all that was committed before it.
+    """A relay's access to its database. It runs one call at a time.
 
-    Calls use a connection outside the pool of the engine. So they do not wait for the transactions
-    of the program that fill this pool, and a silent connection takes no place in it.
+    Each statement sees all that was committed before it. Calls use a connection outside the pool of
+    the engine. So they do not wait for the transactions of the program that fill this pool, and a
+    silent connection takes no place in it.
     """
 
     def __init__(self, engine: "sql.Engine | AsyncEngine", timeout_s: float) -> None:
@@ -90,7 +95,7 @@ class Database:
                 self._abandoned.append(closed)
 
     def _new_link(self) -> "_Link":
-        self._abandoned = [each for each in self._abandoned if not each.done()]
+        self._abandoned = [call for call in self._abandoned if not call.done()]
         if len(self._abandoned) >= _MAX_ABANDONED:
             problem = (
                 f"{len(self._abandoned)} calls still wait for the database: give its driver a time "
@@ -101,6 +106,10 @@ class Database:
         return _InTasks(pool) if self._is_async else _InThread(pool)
 
     def _outcome(self, pool: sql.Pool | None, work: Callable[[sql.Connection], T]) -> T | Exception:
+        """Run ``work`` in a transaction, in the link's thread or task.
+
+        An error is returned and not raised, because no caller may be waiting for it any more.
+        """
         engine = self._engine
         try:
             if pool is None:
@@ -126,7 +135,10 @@ class Database:
             return error
 
     def _limit_transaction(self, connection: sql.Connection) -> None:
-        """PostgreSQL would keep the locks of a relay that is gone, and its place in their queue."""
+        """Give this transaction of PostgreSQL time limits on the server.
+
+        Otherwise it would keep the locks of a relay that is gone, and its place in their queue.
+        """
         limit_ms = str(math.ceil(self._timeout_s * 1000))
         connection.exec_driver_sql(
             f"SELECT set_config('statement_timeout', '{limit_ms}', true), "
@@ -136,8 +148,11 @@ class Database:
     def _limited(
         self, connection: object, cursor: object, statement: str, values: object, *_: object
     ) -> tuple[str, object]:
-        """With TLS, MySQL lets a closed connection wait for a locked table, until it has no
-        connections left. A hint, unlike a setting, cannot remain in a pool. MariaDB ignores it."""
+        """Add a time limit for locks to a statement of MySQL. SQLAlchemy calls this for each.
+
+        With TLS, MySQL lets a closed connection wait for a locked table, until it has no
+        connections left. A hint, unlike a setting, cannot remain in a pool. MariaDB ignores it.
+        """
         hint = f"/*+ SET_VAR(lock_wait_timeout = {math.ceil(self._timeout_s)}) */"
         return _VERB.sub(rf"\g<0> {hint}", statement), values
 
@@ -214,7 +229,7 @@ class _Link(ABC):
 
 
 class _InThread(_Link):
-    """For a driver without asyncio. The thread is a daemon, so it keeps no process alive."""
+    """The link for a driver without asyncio. Its thread is a daemon, and keeps no process alive."""
 
     def __init__(self, pool: sql.Pool | None) -> None:
         super().__init__(pool)
@@ -245,7 +260,7 @@ class _InThread(_Link):
 
 
 class _InTasks(_Link):
-    """For a driver with asyncio."""
+    """The link for a driver with asyncio. Each call is a task."""
 
     _call: "asyncio.Task[Any]"
     _closed: "asyncio.Task[None]"
@@ -274,6 +289,7 @@ class _InTasks(_Link):
 
 
 def failure(error: Exception) -> OperationalError:
+    """Wrap ``error`` as an error of SQLAlchemy, after which a relay starts again."""
     return OperationalError(None, None, error)
 
 

@@ -1,4 +1,9 @@
-"""An engine of SQLAlchemy whose connections Django opens, so that all its settings apply."""
+"""An engine of SQLAlchemy whose connections Django opens, so that all its settings apply.
+
+A relay of the outbox works only with SQLAlchemy, and in a thread of its own. It cannot use a
+connection of Django, which belongs to one thread. So for each connection, this module makes a new
+object of Django's class with the same settings, lets it connect, and takes the driver's connection.
+"""
 
 from typing import Any, Final, Protocol
 
@@ -33,6 +38,7 @@ def engine_of(database: Any) -> Any:
     def connect() -> Any:
         # Read each time, because the test runner replaces the name of the database.
         settings = original.settings_dict
+        # Without Django's pool, because SQLAlchemy closes the connection and would not return it.
         options = {name: value for name, value in settings["OPTIONS"].items() if name != "pool"}
         own = type(original)({**settings, "OPTIONS": options}, original.alias)
         try:

@@ -1,4 +1,9 @@
-"""What a program does with an outbox. This module works without SQLAlchemy."""
+"""What a program does with an outbox. This module works without SQLAlchemy.
+
+A program cannot commit to its database and append to a topic in one step. So it inserts the record
+into an SQL table, the *outbox*, within its own transaction. A *relay* (:mod:`.relay`) later appends
+the committed rows to their topics, and deletes them.
+"""
 
 import inspect
 import re
@@ -251,8 +256,10 @@ def headers_and_time(data: bytes | None) -> tuple[Any, int | None]:
 
 
 def _time_in(entry: object) -> int:
+    """The event time in the entry ``_EVENT_TIME`` of a row's headers. Raises InvalidArgument."""
     name = f"the header {_EVENT_TIME}"
-    if not _MILLISECONDS.fullmatch(digits := as_bytes(name, entry)):
+    digits = as_bytes(name, entry)
+    if not _MILLISECONDS.fullmatch(digits):
         raise InvalidArgument(
             f"{name} must be milliseconds since 1970 as decimal digits, not {entry!r:.80}"
         )
@@ -267,6 +274,7 @@ def _row(
     timestamp: datetime | int | None,
     codec: Codec[Any] | None,
 ) -> dict[str, object]:
+    """Check the arguments of ``add``, and return the values of the columns."""
     check_topic_name(checks.text("topic", topic))
     if codec is not None:
         value = encoded(codec, value)
@@ -293,11 +301,13 @@ def _row(
 
 
 def _is_of_driver(database: object) -> bool:
+    """Whether ``database`` is a connection or a cursor of Django or of a DB-API driver."""
     return hasattr(database, "cursor") or hasattr(database, "fetchall")
 
 
 @cache
 def _with_sqlalchemy() -> ModuleType:
+    """The module that needs SQLAlchemy, which is imported only at its first use."""
     from quorumlog.outbox import with_sqlalchemy
 
     return with_sqlalchemy

@@ -1,4 +1,9 @@
-"""``AsyncRelay``: does the work of an outbox under a lock, and starts again after each error."""
+"""``AsyncRelay``: does the work of an outbox under a lock, and starts again after each error.
+
+A *relay* appends the rows of an SQL table, the *outbox*, to their topics. :mod:`.work` has the
+steps that make this happen exactly once. The outbox has a random *identity* in the database, which
+names its table in the cluster. That table also has the lock, so that only one relay works.
+"""
 
 import asyncio
 import os
@@ -109,7 +114,8 @@ class AsyncRelay:
                 task.result()
 
     def _report_end(self, task: "asyncio.Task[None]") -> None:
-        if not task.cancelled() and (error := task.exception()) is not None:
+        error = None if task.cancelled() else task.exception()
+        if error is not None:
             _log.error("outbox_relay_failed", outbox=self._name, error=describe(error))
 
     async def run(self) -> None:
@@ -154,7 +160,8 @@ class AsyncRelay:
             QuorumlogError, SQLAlchemyError: the cluster or the database has failed. The call can be
                 repeated.
         """
-        database, appended = Database(self._engine, self._database_timeout_s), 0
+        database = Database(self._engine, self._database_timeout_s)
+        appended = 0
         while True:
             async with self._work(database) as work:
                 appended += await work.drain()
@@ -163,6 +170,7 @@ class AsyncRelay:
 
     @asynccontextmanager
     async def _work(self, database: Database) -> AsyncIterator[Work]:
+        """Read the outbox's identity, open its table in the cluster, and yield the work on both."""
         rows = Rows(self._outbox, database)
         try:
             identity = await rows.identity()

@@ -1,4 +1,9 @@
-"""The SQL statements of a relay. None of them waits for a row that a transaction has locked."""
+"""The SQL statements of a relay. None of them waits for a row that a transaction has locked.
+
+A *relay* (:mod:`.work`) lists the oldest rows of the outbox, reads them in batches, and deletes
+them after they were appended. It *marks* a row that has failed with its error. A row is identified
+by its id and its uuid, because a database can use an id again, for example after TRUNCATE.
+"""
 
 import uuid
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -27,6 +32,8 @@ RowId = tuple[int, str]
 
 
 class Row(NamedTuple):
+    """A row of the outbox. The fields are the columns that make its record."""
+
     id: int
     uuid: str
     topic: str
@@ -40,10 +47,11 @@ class Row(NamedTuple):
 
 
 class Batch(NamedTuple):
-    """
+    """The rows that were read for one transaction of the cluster.
     Attributes:
         covered: the number of the requested ids that were looked up. Some rows may be gone.
-        identity: that of the outbox, after the rows were read.
+        identity: the outbox's identity after the rows were read. If it has changed, the SQL tables
+            were created again.
     """
 
     rows: list[Row]
@@ -63,13 +71,14 @@ class Rows:
 
     async def identity(self) -> str:
         """Return the random name of this outbox. The first call chooses it."""
-        if (found := await self._run(self._identity_in)) is None:
+        identity = await self._run(self._identity_in)
+        if identity is None:
             insert = self._identity.insert().values(id=1, uuid=uuid.uuid4().hex)
             with suppress(IntegrityError):  # another relay was first
                 await self._run(lambda connection: connection.execute(insert).close())
             query = self._identity_query()
-            found = await self._run(lambda connection: connection.execute(query).scalar_one())
-        return str(found)
+            identity = await self._run(lambda connection: connection.execute(query).scalar_one())
+        return str(identity)
 
     def _identity_in(self, connection: sql.Connection) -> str | None:
         found: str | None = connection.scalar(self._identity_query())
@@ -107,7 +116,7 @@ class Rows:
                     columns.error.is_(None) | error.not_in(_literals(without_errors))
                 )
             found = connection.execute(query.order_by(columns.id).limit(_LISTED_ROWS)).all()
-            return [((id, name), topic) for id, name, topic in found]
+            return [((id, row_uuid), topic) for id, row_uuid, topic in found]
 
         return await self._run(work)
 
@@ -117,19 +126,21 @@ class Rows:
         query = sql.select(columns.id, columns.uuid, columns.topic).order_by(columns.id)
         query = query.where(columns.topic.in_(_literals(topics)), columns.error.is_(None))
         found = await self._run(lambda connection: connection.execute(query.limit(limit)).all())
-        return [((id, name), topic) for id, name, topic in found]
+        return [((id, row_uuid), topic) for id, row_uuid, topic in found]
 
     async def read(self, rows: Sequence[RowId]) -> Batch:
         """Return as many of ``rows`` as fit into one batch."""
         columns = self._table.c
         key, value, headers = (
-            sql.func.coalesce(sql.func.length(each), 0)
-            for each in (columns.record_key, columns.record_value, columns.record_headers)
+            sql.func.coalesce(sql.func.length(column), 0)
+            for column in (columns.record_key, columns.record_value, columns.record_headers)
         )
         ids = [id for id, _ in rows]
         sizes = sql.select(columns.id, key + value + headers).where(self._has_id_in(ids))
 
         def work(connection: sql.Connection) -> Batch:
+            # The sizes come first, so that no more values are loaded than fit. The first row always
+            # counts, however large it is.
             size_of = {id: size_bytes for id, size_bytes in connection.execute(sizes).all()}
             covered = batch_bytes = 0
             for id in ids:
@@ -140,13 +151,18 @@ class Rows:
             query = sql.select(*(columns[name] for name in Row._fields)).order_by(columns.id)
             query = query.where(self._has_id_in(ids[:covered]), ~columns.is_refused)
             wanted = set(rows)
-            found = [Row(*row) for row in connection.execute(query).all() if row[:2] in wanted]
+            selected = (Row(*row) for row in connection.execute(query).all())
+            found = [row for row in selected if (row.id, row.uuid) in wanted]
             return Batch(found, covered, self._identity_in(connection))
 
         return await self._run(work)
 
     def _has_id_in(self, ids: Sequence[int]) -> sql.ColumnElement[bool]:
-        """``ids`` increase. A range is cheaper for the driver than a parameter for each row."""
+        """The condition for the increasing ``ids``.
+
+        It is a range if they have no holes, which is cheaper for the driver than a parameter for
+        each.
+        """
         if ids and ids[-1] - ids[0] == len(ids) - 1:
             return self._table.c.id.between(ids[0], ids[-1])
         return self._table.c.id.in_(ids)
@@ -179,22 +195,24 @@ class Rows:
         self, rows: Sequence[RowId], change: Callable[[Sequence[int]], sql.Update | sql.Delete]
     ) -> list[RowId]:
         """Apply ``change`` to those of ``rows`` that are not locked, and return the others."""
-        query, wanted = by_id.select(self._table, [id for id, _ in rows]), set(rows)
+        query = by_id.select(self._table, [id for id, _ in rows])
+        wanted = set(rows)
 
         def present(connection: sql.Connection, query: Any) -> list[RowId]:
             found = connection.execute(query).all()
-            return [(id, name) for id, name in found if (id, name) in wanted]
+            return [(id, row_uuid) for id, row_uuid in found if (id, row_uuid) in wanted]
 
         def work(connection: sql.Connection) -> list[RowId]:
             skips = self._may_lock and _can_skip_locked(connection.dialect)
             free = present(connection, query.with_for_update(skip_locked=True) if skips else query)
             if free:
-                ids, names = zip(*free, strict=True)
+                ids, uuids = zip(*free, strict=True)
                 statement = change(ids)
                 if not (skips and self._has_transactions):
                     # The rows are not locked, so the table can be emptied and use the ids again.
-                    statement = statement.where(self._table.c.uuid.in_(names))
+                    statement = statement.where(self._table.c.uuid.in_(uuids))
                 connection.execute(statement).close()
+            # A row that was skipped is either locked or gone. A read without a lock tells which.
             wanted.difference_update(free)
             return present(connection, query) if wanted and skips else []
 
@@ -209,6 +227,7 @@ class Rows:
 
 
 def _can_skip_locked(dialect: sql.Dialect) -> bool:
+    """Whether the database has ``FOR UPDATE SKIP LOCKED``."""
     if dialect.name not in by_id.MYSQL:
         return dialect.name == "postgresql"
     first_release = (10, 6) if getattr(dialect, "is_mariadb", False) else (8, 0)
@@ -216,5 +235,5 @@ def _can_skip_locked(dialect: sql.Dialect) -> bool:
 
 
 def _literals(texts: Collection[str]) -> "sql.BindParameter[Any]":
-    """Not as parameters, whose number databases limit. SQLAlchemy quotes the texts."""
+    """``texts`` as quoted literals of the statement, because databases limit the parameters."""
     return sql.bindparam(None, list(texts), sql.String(), expanding=True, literal_execute=True)

@@ -1,4 +1,14 @@
-"""The topics and partitions that accept no records now. Their rows wait in the database."""
+"""The topics and partitions that accept no records now. Their rows wait in the database.
+
+One missing topic, or one partition without a leader, must not stop the rest of the outbox. So the
+relay leaves out such rows when it lists the oldest ones. Two tasks find out when they can continue:
+
+- A waiting topic is checked with a transaction that appends to it, but can never commit.
+- A partition waits while it lacks a *part*: the records that a committed transaction has for it.
+  The leader of the outbox's table reports which parts it has not delivered yet.
+
+What can continue is first only noted as *ready*, and takes effect at :meth:`Waiting.release`.
+"""
 
 import asyncio
 import re
@@ -40,7 +50,9 @@ Partition = tuple[str, int]
 
 
 class Waiting:
-    """Checks in the background what can continue, so that no other row waits for the checks.
+    """The waiting topics and partitions of one relay.
+
+    It checks in the background what can continue, so that no other row waits for the checks.
 
     Attributes:
         topics: those that are missing or forbidden, or whose rows have event times below the
@@ -57,6 +69,7 @@ class Waiting:
         self._ready_topics: set[str] = set()
         self._ready_partitions: set[Partition] = set()
         self._delayed_revision = 0
+        """The revision of the newest transaction whose parts were delayed."""
         self._tasks = Tasks()
         self._watcher: asyncio.Task[None] | None = None
         self._tasks.start(self._check_topics(), f"topics of {name}")
@@ -86,12 +99,14 @@ class Waiting:
         for error in errors.values():
             if not isinstance(error, REJECTIONS):
                 raise error
-        if (of_table := await self._check(None)) is not None:
+        # If even a transaction without a topic fails, the topics are not to blame.
+        of_table = await self._check(None)
+        if of_table is not None:
             raise of_table
         return errors
 
     def add_topic(self, topic: str, error: QuorumlogError) -> bool:
-        """Returns False if waiting does not help, or too many topics wait."""
+        """Let ``topic`` wait. Returns False if waiting does not help, or too many topics wait."""
         if len(self.topics) >= _MAX_TOPICS:
             return False
         if isinstance(error, NotFound):
@@ -107,8 +122,10 @@ class Waiting:
         return True
 
     async def _check(self, topic: str | None, *, has_time: bool = False) -> QuorumlogError | None:
-        """Return the error of an append. A node checks the targets of a transaction before its
-        conditions, and these are never met."""
+        """Return the error that an append to ``topic`` would get, without appending anything.
+
+        A node checks the targets of a transaction before its conditions, and these are never met.
+        """
         transaction = self._table.transaction()._untraced().if_present("-").if_absent("-")
         if topic is not None:
             transaction.append(topic, b"", key=b"-", timestamp=0 if has_time else None)
@@ -158,7 +175,9 @@ class Waiting:
         """Return the partition for a record. Without a key, it is one that works, if one does."""
         if key is not None:
             return partition_of_key(arguments.raw("the key of a record", key), count)
-        return next((each for each in range(count) if (topic, each) not in self.partitions), 0)
+        return next(
+            (number for number in range(count) if (topic, number) not in self.partitions), 0
+        )
 
     async def until_delivered(self) -> bool:
         """Wait for delayed records, up to the time limit of the client. Returns whether a partition
@@ -168,8 +187,11 @@ class Waiting:
         return bool(self._ready_partitions)
 
     async def _watch_delivery(self) -> None:
+        """Note the partitions that get their parts, until all parts are delivered."""
         while True:
-            revision, before = self._delayed_revision, set(self.partitions)
+            # The answer says nothing about a transaction that is committed during the call.
+            revision = self._delayed_revision
+            before = set(self.partitions)
             with suppress(QuorumlogError):  # the next batch reports it
                 result = await self._table._port.write(pb.Command(await_parts=ALL_TRANSACTIONS))
                 # A leader that is being replaced names no partitions.

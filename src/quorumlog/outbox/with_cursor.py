@@ -1,4 +1,12 @@
-"""The statements of a program in plain SQL, for Django and for DB-API drivers (PEP 249)."""
+"""The statements of a program in plain SQL, for Django and for DB-API drivers (PEP 249).
+
+An *outbox* is an SQL table into which a program inserts records within its own transactions.
+``Outbox`` uses this module unless the program passes an object of SQLAlchemy;
+:mod:`.with_sqlalchemy` has the same statements for that case.
+
+PEP 249 leaves two things to each driver: the *dialect* of SQL, and the ``paramstyle``, which is the
+form of placeholders. Both are found from the class of the cursor.
+"""
 
 import inspect
 import re
@@ -6,7 +14,7 @@ import sys
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, nullcontext
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS
@@ -26,16 +34,29 @@ _PLACEHOLDERS: Final = {
     "pyformat": "%({name})s",
     "numeric_dollar": "${number}",
 }
+
+
+class _Types(NamedTuple):
+    """The SQL for the columns that differ between dialects. ``collation`` is that of topics."""
+
+    id: str
+    collation: str
+    binary: str
+    time: str
+
+
 _TYPES: Final = {
-    "sqlite": ("INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT", "", "BLOB", "DATETIME"),
-    "postgresql": ("BIGSERIAL PRIMARY KEY", "", "BYTEA", "TIMESTAMP WITH TIME ZONE"),
-    "mysql": ("BIGINT AUTO_INCREMENT PRIMARY KEY", " COLLATE ascii_bin", "MEDIUMBLOB", "DATETIME"),
+    "sqlite": _Types("INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT", "", "BLOB", "DATETIME"),
+    "postgresql": _Types("BIGSERIAL PRIMARY KEY", "", "BYTEA", "TIMESTAMP WITH TIME ZONE"),
+    "mysql": _Types(
+        "BIGINT AUTO_INCREMENT PRIMARY KEY", " COLLATE ascii_bin", "MEDIUMBLOB", "DATETIME"
+    ),
 }
-"""The id, the collation of topics, bytes and times, as ``with_sqlalchemy`` defines them."""
+"""By dialect. They must be the types that ``with_sqlalchemy`` defines."""
 _NAME: Final = re.compile(r"[\w .-]+")
 """Drivers disagree on how other characters are kept apart from placeholders."""
 _IDS: Final = 400
-"""Of one statement."""
+"""The number of ids in one statement."""
 _MYSQL_NO_SUCH_TABLE: Final = 1146
 
 
@@ -52,7 +73,7 @@ class Cursor(Protocol):
 
 
 class CursorStatements:
-    """Runs statements in the present transaction of a connection or a cursor."""
+    """The SQL behind the methods of ``Outbox``, in the present transaction of the program."""
 
     def __init__(self, database: Any, name: str, schema: str | None) -> None:
         self._database = database
@@ -127,7 +148,8 @@ class CursorStatements:
     ) -> None:
         """Find the rows first, and change them by their ids: MySQL locks each row that a change
         reads, which would block ``add`` and the relay."""
-        for where in [condition] if ids is None else _among(condition, ids):
+        searches = [condition] if ids is None else _among(condition, ids)
+        for where in searches:
             found = driver.select(["id"], f"{self._table(driver)} WHERE {where} ORDER BY id")
             for part in _among(condition, [id for (id,) in found]):
                 driver.execute(f"{change} WHERE {part}")
@@ -137,6 +159,8 @@ class CursorStatements:
 
     @contextmanager
     def _driver(self) -> Iterator["_Driver"]:
+        """Yield the program's cursor, or a new one of its connection, which is closed
+        afterwards."""
         database = self._database
         methods = (getattr(database, name, None) for name in ("execute", "commit", "fetchall"))
         if any(map(inspect.iscoroutinefunction, methods)):
@@ -215,8 +239,10 @@ def _conventions_of(cursor: Any) -> tuple[str, str]:
         module, package = kind.__module__, kind.__module__.partition(".")[0]
         if (package, kind.__name__) == ("psycopg", "RawCursor"):
             return "postgresql", "numeric_dollar"
+        # The `paramstyle` is an attribute of the class's module, or of a package above it.
         while module:
-            if (style := getattr(sys.modules.get(module), "paramstyle", "")) in _PLACEHOLDERS:
+            style = getattr(sys.modules.get(module), "paramstyle", "")
+            if style in _PLACEHOLDERS:
                 # A cursor of pg8000 can have its own.
                 return _DIALECTS.get(package, package), getattr(cursor, "paramstyle", None) or style
             module = module.rpartition(".")[0]
@@ -227,19 +253,24 @@ def _conventions_of(cursor: Any) -> tuple[str, str]:
 
 
 def _classes_behind(cursor: Any) -> Iterator[type]:
-    """Pools and tracers wrap cursors, and forward their methods or their ``connection``."""
+    """The classes that may belong to the driver of ``cursor``, the most likely first.
+
+    Pools and tracers wrap cursors, and forward their methods or their ``connection``.
+    """
     yield from cursor.__class__.__mro__
     yield from type(getattr(cursor.fetchall, "__self__", None)).__mro__
     yield from type(getattr(cursor, "connection", None)).__mro__
 
 
 def _among(condition: str, ids: Sequence[int]) -> list[str]:
+    """``condition``, limited to ``ids``: one text for each statement that is needed."""
     literals = [_literal("the id of a row", id) for id in ids]
     parts = (literals[start : start + _IDS] for start in range(0, len(ids), _IDS))
     return [f"{condition} AND id IN ({', '.join(part)})" for part in parts]
 
 
 def _literal(what: str, number: object) -> str:
+    """``number`` as SQL. It is checked, because it becomes a part of the statement's text."""
     if not isinstance(number, int) or number < 0:
         raise InvalidArgument(f"{what} must be an int of at least 0, not {number!r:.80}")
     return f"{number:d}"

@@ -1,4 +1,10 @@
-"""The tables of an outbox, and the statements of a program, in SQLAlchemy."""
+"""The tables of an outbox, and the statements of a program, in SQLAlchemy.
+
+An *outbox* is an SQL table into which a program inserts records within its own transactions. A
+*relay* later appends them to their topics. A second table holds the outbox's random *identity*.
+``Outbox`` uses this module if the program passes a session or a connection of SQLAlchemy, and
+:mod:`.with_cursor` otherwise. Both must define the same columns.
+"""
 
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
@@ -68,7 +74,7 @@ def define(
 
 
 class SqlAlchemyStatements:
-    """Runs statements in the present transaction of a session or a connection."""
+    """The SQL behind the methods of ``Outbox``, in the present transaction of the program."""
 
     def __init__(
         self,
@@ -86,6 +92,7 @@ class SqlAlchemyStatements:
             database = database.connection(bind_arguments={"clause": self._table})
         tables = [self._table, self._identity]
         is_mysql = database.dialect.name in by_id.MYSQL
+        # In MySQL, CREATE TABLE would commit the program's changes. So only check that they exist.
         if is_mysql and mysql_may_have_changes(partial(_rows_of, database)):
             for table in tables:
                 schema = database.schema_for_object(table)
@@ -122,15 +129,18 @@ class SqlAlchemyStatements:
     def _ids_where(
         self, condition: sql.ColumnElement[bool], ids: Sequence[int] | None
     ) -> Iterator[Sequence[int]]:
-        """Find rows without locking any. In MySQL, a change that searches would lock all rows until
-        the commit, and block ``add`` and the relay."""
+        """Yield the ids of the rows that meet ``condition``, among ``ids`` if given, in chunks.
+
+        This locks no row. In MySQL, a change that searches would lock all rows until the commit,
+        and block ``add`` and the relay.
+        """
         column = self._table.c.id
         query = sql.select(column).where(condition).order_by(column)
         queries = [query]
         if ids is not None:
             queries = [query.where(column.in_(part)) for part in by_id.chunks(ids)]
-        for each in queries:
-            yield from by_id.chunks(self._database.execute(each).scalars().all())
+        for select in queries:
+            yield from by_id.chunks(self._database.execute(select).scalars().all())
 
 
 def _rows_of(connection: sql.Connection, statement: str) -> Sequence[object]:

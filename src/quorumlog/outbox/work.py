@@ -11,6 +11,10 @@ may still be in the database. A relay repeats these steps:
 If step 3 succeeds, no batch was appended since step 1, and each row of an earlier batch was deleted
 before step 2 or left out. So no row of the batch was appended before, wherever relays crash or
 pause. The lock of the relays only keeps them from doing the same work.
+
+A row that cannot be appended is *marked* with the error, in its column ``error``; that has nothing
+to do with the marker. If its topic or partition may accept it later, the row *waits*
+(:mod:`.waiting`). Otherwise it is *refused*, and stays until the program retries or discards it.
 """
 
 import asyncio
@@ -45,7 +49,7 @@ _MARKER_ROWS: Final = 900
 
 
 class Work:
-    """The steps of a relay up to its next error.
+    """The state of a relay from one start to its next error, and the steps that it takes.
 
     Attributes:
         is_current: False after the SQL tables were created again. They have another marker then.
@@ -60,14 +64,14 @@ class Work:
         self._rows = rows
         self._identity = identity
         self._revision: int | None = None
-        """That of the marker. None: the marker has to be read."""
+        """The revision of the marker. None: the marker has to be read."""
         self._undeleted: list[RowId] = []
         """The rows of the marker that are still in the database."""
         self._listed: deque[tuple[RowId, str]] = deque()
         """The rows for the next batches, with their topics."""
         self._listed_count = 0
         self._locked_count = 0
-        """Of the listed rows that have failed and could not be marked."""
+        """The number of listed rows that have failed, but were locked and could not be marked."""
         self._next_marks_s = 0.0
 
     async def close(self) -> None:
@@ -88,11 +92,13 @@ class Work:
         try:
             await self._relay(await self._next_batch())
         except ComparisonFailed:
+            # Another relay has changed the marker, and may have appended the listed rows.
             self._revision = None
             self._listed.clear()
         return True
 
     async def _list(self, last_id: int | None) -> bool:
+        """Steps 1 and 2: list the rows for the next batches. Returns whether there are any."""
         if self._revision is None:
             marker = await self.table.get(_MARKER)
             self._undeleted = [] if marker is None else [*map(tuple, json.loads(marker.value))]
@@ -101,25 +107,28 @@ class Work:
         were_all_locked = 0 < self._listed_count == self._locked_count
         self._listed_count = self._locked_count = 0
         if were_all_locked:
+            # The same rows would be listed again at once. Let the caller pause first.
             return False
         self._waiting.release()
         await self._mark_later_rows()
         delays = [*map(delay_of, self._waiting.partitions)]
-        found = await self._rows.oldest([*self._waiting.topics], delays, last_id)
+        oldest = await self._rows.oldest([*self._waiting.topics], delays, last_id)
         appended = set(self._undeleted)
-        self._listed.extend(each for each in found if each[0] not in appended)
+        self._listed.extend((row_id, topic) for row_id, topic in oldest if row_id not in appended)
         self._listed_count = len(self._listed)
         return bool(self._listed)
 
     async def _mark_later_rows(self) -> None:
         """Store the error in rows that have joined a waiting topic."""
-        topics, now_s = self._waiting.topics, asyncio.get_running_loop().time()
+        topics = self._waiting.topics
+        now_s = asyncio.get_running_loop().time()
         if topics and now_s >= self._next_marks_s:
             self._next_marks_s = now_s + CHECK_S
             found = await self._rows.unmarked([*topics], _BATCH_ROWS)
             await self._rows.mark({row: topics[topic] for row, topic in found})
 
     async def _next_batch(self) -> list[Row]:
+        """Read as many listed rows as fit into the marker and into one transaction."""
         room = min(_MARKER_ROWS - len(self._undeleted), _BATCH_ROWS)
         if room <= 0:
             problem = (
@@ -129,15 +138,17 @@ class Work:
             raise failure(BlockingIOError(problem))
         wanted: list[tuple[RowId, str]] = []
         while self._listed and len(wanted) < room:
-            if (each := self._listed.popleft())[1] not in self._waiting.topics:
-                wanted.append(each)
+            row_id, topic = self._listed.popleft()
+            if topic not in self._waiting.topics:
+                wanted.append((row_id, topic))
         batch = await self._rows.read([row for row, _ in wanted])
+        # The rows that did not fit are the first of the next batch.
         self._listed.extendleft(reversed(wanted[batch.covered :]))
         self.is_current = batch.identity == self._identity
         return batch.rows if self.is_current else []
 
     async def _relay(self, batch: Sequence[Row]) -> None:
-        """Append the rows, or mark them as failed."""
+        """Step 3: append the rows, or mark them as failed."""
         topics = {row.topic for row in batch if row.topic not in self._waiting.topics}
         counts = await self._waiting.partition_counts(topics)
         batch = [row for row in batch if row.topic not in self._waiting.topics]
@@ -148,7 +159,9 @@ class Work:
         delayed: dict[RowId, str] = {}
         with_times: set[str] = set()
         for row in batch:
-            topic, key, partition = row.topic, row.record_key, None
+            topic, key = row.topic, row.record_key
+            # The transaction chooses it, unless some partition of the topic has to be avoided.
+            partition = None
             try:
                 if topic in counts:
                     partition = self._waiting.partition_of(topic, key, counts[topic])
@@ -190,6 +203,8 @@ class Work:
             self._undeleted = await self._rows.delete(self._undeleted)
 
     async def _commit(self, transaction: AsyncTransaction[bytes], batch: Sequence[Row]) -> None:
+        """Commit ``transaction`` with the new marker. Raises ComparisonFailed if that has
+        changed."""
         marked = [*self._undeleted, *(row.row_id for row in batch)]
         transaction.if_revision(_MARKER, self._revision or 0)
         transaction.put(_MARKER, json.dumps(marked, separators=(",", ":")).encode())
@@ -215,7 +230,7 @@ class Work:
         topics = {row.topic for row in batch}
         rejected = {} if isinstance(error, RecordTooLarge) else await self._waiting.rejected(topics)
         if rejected:
-            waits = {each for each in rejected if self._waiting.add_topic(each, rejected[each])}
+            waits = {topic for topic in rejected if self._waiting.add_topic(topic, rejected[topic])}
             failed = {row: rejected[row.topic] for row in batch if row.topic in rejected}
             await self._rows.mark(
                 {row.row_id: str(cause) for row, cause in failed.items() if row.topic in waits}
@@ -227,10 +242,12 @@ class Work:
         elif len(batch) == 1:
             await self._refuse({batch[0]: error})
         else:
+            # No topic is to blame, so one of the rows is. Halve the batch until it is alone.
             await self._relay(batch[: len(batch) // 2])
             await self._relay(batch[len(batch) // 2 :])
 
     async def _refuse(self, errors: Mapping[Row, QuorumlogError]) -> None:
+        """Mark rows as refused, so that no relay tries them again by itself."""
         texts = {row.row_id: str(error) for row, error in errors.items()}
         locked = await self._rows.mark(texts, is_refused=True)
         self._locked_count += len(locked)

@@ -1,4 +1,9 @@
-"""Turns the argument ``database`` of a runner into a database."""
+"""Turns the argument ``database`` of a runner into a database.
+
+The argument can be the path of an SQLite file, a function or an engine that connects, or an open
+connection or session. They differ in who closes the connection, and in whether the runner can
+connect again after a failure. Drivers are recognised by their modules, so none is imported.
+"""
 
 import inspect
 import os
@@ -110,6 +115,7 @@ def _open_sqlite(path: str) -> Database:
 
 
 def _opened(connect: Callable[[], Any]) -> Database:
+    """Call the program's function, and wrap its result, which may itself be a path or an engine."""
     connection = connect()
     _refuse_async(connection)
     if isinstance(connection, str | os.PathLike) or _connects(connection):

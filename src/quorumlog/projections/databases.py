@@ -1,4 +1,10 @@
-"""The databases of read models: SQLite, and the program's own connections and sessions."""
+"""The databases of read models: SQLite, and the program's own connections and sessions.
+
+A projection stores its position in the same transactions in which its handlers write, so each event
+takes effect once. :class:`Database` is what it needs for that, whatever the driver. The connection
+may be one that the program has used before. So this module also finds out whether it has
+uncommitted changes, which a projection must neither commit nor roll back.
+"""
 
 import os
 import sqlite3
@@ -42,7 +48,8 @@ class Database(Protocol):
         ...
 
     def socket(self) -> DriverSocket | None:
-        """That of the next transaction, which the caller releases. None: there is no server."""
+        """The socket of the next transaction, which the caller releases. None: there is no
+        server."""
         ...
 
     def has_uncommitted_work(self) -> bool | None:
@@ -179,7 +186,7 @@ def has_table(database: Database, name: str) -> bool:
 
 
 class ConnectionDatabase:
-    """A connection of a driver that implements PEP 249."""
+    """The :class:`Database` on a connection of a driver that implements PEP 249."""
 
     was_disconnected = False
 
@@ -204,10 +211,12 @@ class ConnectionDatabase:
         """The driver begins a transaction with the first statement."""
 
     def execute(self, sql: str, *values: object) -> Sequence[Sequence[Any]]:
-        return self._run(sql, values)[0]
+        rows, _ = self._run(sql, values)
+        return rows
 
     def change(self, sql: str, *values: object) -> int:
-        return self._run(sql, values)[1]
+        _, changed_count = self._run(sql, values)
+        return changed_count
 
     def _run(self, sql: str, values: Sequence[object]) -> tuple[Sequence[Sequence[Any]], int]:
         with closing(self.handle.cursor()) as cursor:
@@ -233,7 +242,7 @@ class ConnectionDatabase:
 
 
 class SqliteDatabase(ConnectionDatabase):
-    """A connection of ``sqlite3``."""
+    """The :class:`Database` on a connection of ``sqlite3``."""
 
     handle: sqlite3.Connection
 

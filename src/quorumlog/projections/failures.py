@@ -2,6 +2,9 @@
 
 The classes of PEP 249 do not: ``OperationalError`` is also a missing column in SQLite, and a
 violated ``CHECK`` in MySQL. So this uses the codes of the databases, without importing a driver.
+
+A runner needs the difference. After a failure of the database, it connects again and repeats the
+events, for as long as it takes. An error that an event causes counts as one of its few attempts.
 """
 
 import re
@@ -61,25 +64,33 @@ def failure_code(error: BaseException, outer: BaseException | None = None) -> st
 
 def _chain(error: BaseException, outer: BaseException | None) -> Iterator[BaseException]:
     """``error``, and all errors that it wraps or that were handled when it was raised."""
-    seen, waiting = {id(outer)}, [error]
+    seen = {id(outer)}
+    waiting = [error]
     while waiting:
-        each = waiting.pop()
-        if id(each) not in seen:
-            seen.add(id(each))
-            yield each
-            linked = [each.__context__, each.__cause__, *each.args, *vars(each).values()]
-            if isinstance(each, BaseExceptionGroup):
-                linked += each.exceptions
+        current = waiting.pop()
+        if id(current) not in seen:
+            seen.add(id(current))
+            yield current
+            linked = [
+                current.__context__,
+                current.__cause__,
+                *current.args,
+                *vars(current).values(),
+            ]
+            if isinstance(current, BaseExceptionGroup):
+                linked += current.exceptions
             waiting += [other for other in linked if isinstance(other, BaseException)]
 
 
 def _code(error: BaseException) -> str | None:
+    """The code of ``error`` itself, if it is a failure of the database; otherwise None."""
     kind = type(error).__name__
     if isinstance(error, sqlite3.Error):
         code = getattr(error, "sqlite_errorcode", None)
         if code is None:
             return kind if _SQLITE_TEXT.search(text_of(error)) else None
-        return error.sqlite_errorname if code & 0xFF in _SQLITE else None
+        primary_code = code & 0xFF  # the higher bits only give details
+        return error.sqlite_errorname if primary_code in _SQLITE else None
     if is_of(error, "psycopg", "psycopg2", "pg8000"):
         if state := sqlstate(error):
             return state if state.startswith(_POSTGRESQL) else None

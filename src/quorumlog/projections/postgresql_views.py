@@ -5,6 +5,9 @@ end. Otherwise the view is renamed, a new one gets its name and its properties, 
 view is changed in the same way, so that it reads the new one. All of this is one transaction.
 
 Each name is SQL here: PostgreSQL has quoted it where that is necessary.
+
+:mod:`.views` calls this when a version of a projection takes over, or is dropped. Readers see a
+read model through views, so these have to move to the tables of the new version.
 """
 
 from typing import Final, NamedTuple
@@ -12,16 +15,28 @@ from typing import Final, NamedTuple
 from quorumlog.projections.databases import Database
 from quorumlog.runtime.sql_drivers import sqlstate
 
+# SQLSTATEs: the view would get other columns; other objects depend on the object.
 _OTHER_COLUMNS: Final = "42P16"
 _HAS_DEPENDENTS: Final = "2BP01"
 
 _OID: Final = "CAST(CAST(? AS text) AS regclass)"
+"""SQL for the id of the table or view whose name is the parameter."""
 _ROLE: Final = "CASE grantee WHEN 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(grantee)) END"
+"""SQL for the name of the role in a row of ``aclexplode``."""
 _COLUMNS: Final = f"pg_attribute WHERE attrelid = {_OID} AND attnum > 0 AND NOT attisdropped"
+"""SQL after ``FROM`` for the columns of the table or view whose name is the parameter."""
 
 
 class _View(NamedTuple):
-    """``options`` is a clause ``WITH``, or empty. ``spare_name`` is for the time of a change."""
+    """A view or a materialized view, as PostgreSQL's catalog describes it.
+
+    Attributes:
+        name: with its schema.
+        spare_name: the name that it has while it is being replaced.
+        kind: ``VIEW`` or ``MATERIALIZED VIEW``.
+        options: a clause ``WITH``, or empty.
+        is_populated: False for a materialized view that has no data yet.
+    """
 
     name: str
     spare_name: str
@@ -30,6 +45,15 @@ class _View(NamedTuple):
     owner: str
     options: str
     is_populated: bool
+
+
+class _Grant(NamedTuple):
+    """A privilege of a role. ``column`` is None if it is for the whole table or view."""
+
+    role: str
+    privilege: str
+    is_grantable: bool
+    column: str | None
 
 
 def show(database: Database, name: str, table: str) -> None:
@@ -54,14 +78,14 @@ def clear(database: Database, name: str) -> None:
     view = _own_view(database, name)
     if view is None:
         return
-    is_shared = any(role != view.owner for role, *_ in _grants(database, view.name))
+    is_shared = any(grant.role != view.owner for grant in _grants(database, view.name))
     if is_shared or not _try(database, f"DROP VIEW {view.name}", _HAS_DEPENDENTS):
         columns = database.execute(
             "SELECT 'CAST(NULL AS ' || format_type(atttypid, atttypmod) || ') AS ' || "
             f"quote_ident(attname) FROM {_COLUMNS} ORDER BY attnum",
             view.name,
         )
-        _replace(database, view, f"SELECT {', '.join(each for (each,) in columns)} WHERE false")
+        _replace(database, view, f"SELECT {', '.join(column for (column,) in columns)} WHERE false")
 
 
 def drop_tables_if_unused(database: Database, tables: str) -> bool:
@@ -80,11 +104,13 @@ def copy_grants(database: Database, source: str, target: str) -> None:
 
 
 def _replace(database: Database, view: _View, query: str) -> None:
+    """Give ``view`` the new ``query``, and keep its properties and the views that read it."""
     definition = f"{view.kind} {view.name} {view.options} AS {query}"
     if view.kind == "VIEW" and _try(database, f"CREATE OR REPLACE {definition}", _OTHER_COLUMNS):
         return
     # These texts have to be read while the view has its name.
     dependents = _dependents(database, view)
+    # The statements that create its indexes, triggers and rules. Rule type 1 is its own query.
     additions = database.execute(
         f"SELECT pg_get_indexdef(indexrelid) FROM pg_index WHERE indrelid = {_OID} UNION ALL "
         f"SELECT pg_get_triggerdef(oid) FROM pg_trigger WHERE tgrelid = {_OID} UNION ALL "
@@ -95,7 +121,7 @@ def _replace(database: Database, view: _View, query: str) -> None:
     database.execute(f"ALTER {view.kind} {view.name} RENAME TO {view.spare_name}")
     database.execute(f"CREATE {definition}{'' if view.is_populated else ' WITH NO DATA'}")
     # Default privileges may grant more than the earlier view did.
-    for role in {role for role, *_ in _grants(database, view.name)}:
+    for role in {grant.role for grant in _grants(database, view.name)}:
         database.execute(f"REVOKE ALL ON {view.name} FROM {role}")
     database.execute(f"ALTER {view.kind} {view.name} OWNER TO {view.owner}")
     copy_grants(database, earlier, view.name)
@@ -108,12 +134,16 @@ def _replace(database: Database, view: _View, query: str) -> None:
 
 
 def _own_view(database: Database, name: str) -> _View | None:
-    """A later schema of the ``search_path`` may have a view of the same name."""
+    """The view ``name`` in the present schema, or None.
+
+    A later schema of the ``search_path`` may have a view of the same name, which must not count.
+    """
     condition = "relkind = 'v' AND oid = to_regclass(quote_ident(current_schema()) || '.' || ?)"
     return next(iter(_views(database, condition, name)), None)
 
 
 def _views(database: Database, condition: str, value: str) -> list[_View]:
+    """The views in ``pg_class`` that meet ``condition``, whose one parameter is ``value``."""
     schema = "CAST(CAST(relnamespace AS regnamespace) AS text)"
     rows = database.execute(
         f"SELECT {schema} || '.' || quote_ident(relname), 'quorumlog_replaced_' || oid, {schema}, "
@@ -138,8 +168,8 @@ def _dependents(database: Database, view: _View) -> list[tuple[str, str]]:
     return [(name, query.removesuffix(";")) for name, query in rows]
 
 
-def _grants(database: Database, name: str) -> list[tuple[str, str, bool, str | None]]:
-    """Roles with a privilege, whether they may grant it, and its column if it is only for one."""
+def _grants(database: Database, name: str) -> list[_Grant]:
+    """All privileges on the table or view ``name``, and on its columns."""
     rows = database.execute(
         f"SELECT {_ROLE}, privilege_type, is_grantable, name FROM ("
         "SELECT coalesce(relacl, acldefault('r', relowner)) AS acl, NULL AS name "
@@ -147,7 +177,7 @@ def _grants(database: Database, name: str) -> list[tuple[str, str, bool, str | N
         f"SELECT attacl, quote_ident(attname) FROM {_COLUMNS}) AS lists, aclexplode(acl)",
         *[name] * 2,
     )
-    return [(role, privilege, grantable, column) for role, privilege, grantable, column in rows]
+    return [_Grant(*row) for row in rows]
 
 
 def _copy_comments(database: Database, source: str, target: _View) -> None:

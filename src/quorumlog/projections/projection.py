@@ -47,6 +47,8 @@ class _Decorator(Protocol[D_co]):
 
 
 class _Registered(NamedTuple):
+    """The handler of one type of events, and whether it also gets those whose data was erased."""
+
     handler: Handler
     takes_erased: bool
 

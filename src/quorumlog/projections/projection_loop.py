@@ -1,4 +1,16 @@
-"""Keeps a read model up to date: retries what fails, and adapts the size of transactions."""
+"""The projection loop: keeps a read model up to date, retries what fails, and sizes transactions.
+
+A *projection* turns events into SQL tables, its *read model*. A *runner* (:mod:`.runner` for
+threads, :mod:`.aio` for asyncio) reads the events from the store, and leaves all work in the
+database to this module. A *session* is one open connection to that database. The runner calls:
+
+1. :meth:`ProjectionLoop.open`, which connects and waits for the projection's lock.
+2. :meth:`ProjectionLoop.start`, and then :meth:`ProjectionLoop.apply` for each batch of events.
+3. :meth:`ProjectionLoop.take_over` when a new version has caught up, so that readers see it.
+
+If the database fails, these raise :class:`Reopen`, and the runner begins again with step 1, from
+the stored position. If a handler fails, only its event is tried again.
+"""
 
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
@@ -64,7 +76,7 @@ class Reopen(Exception):
 
 
 class Wakeup:
-    """Lets one thread sleep. Any thread and any signal handler may end that."""
+    """A sleep of one thread that any thread and any signal handler can end."""
 
     def __init__(self) -> None:
         self.is_stopped = False
@@ -114,8 +126,7 @@ class ProjectionLoop:
     Attributes:
         opened: done when the database was opened for the first time, or with the error that
             prevented it.
-        poll_s: when there are no new events for this time, the runner calls
-            :meth:`check_version`.
+        poll_s: when there are no new events for this time, the runner calls :meth:`check_version`.
         is_job: whether a caller waits for the end, so that the database may not fail for ever.
     """
 
@@ -146,7 +157,7 @@ class ProjectionLoop:
         self._failures = 0
         """Errors of the database since it last worked."""
         self._tries = 0
-        """Those of them at which it was not still running a slow statement of this runner."""
+        """The same, without the errors at which it was still running a statement of this runner."""
         self._limit = _FIRST_EVENTS
         """The number of events in the next transaction."""
         self._paused_until_s = 0.0
@@ -319,9 +330,12 @@ class ProjectionLoop:
         """
         events = [item for item in items if isinstance(item, Event)]
         self._is_caught_up |= len(events) < len(items)
+        # The next transaction has `count` events from `begin` on. `attempts` counts the failures of
+        # the event at `begin`.
         begin, count, attempts = 0, self._limit, 0
         while begin < len(events) and not self.wakeup.is_stopped:
-            if (pause_s := self._paused_until_s - self._clock.monotonic_s()) > 0:
+            pause_s = self._paused_until_s - self._clock.monotonic_s()
+            if pause_s > 0:
                 self._paused_until_s = 0.0
                 self.wakeup.sleep(pause_s)
                 continue
@@ -343,7 +357,7 @@ class ProjectionLoop:
                 if session.blocks_writers and elapsed_s > _TRANSACTION_S / 4:
                     self._paused_until_s = begin_s + elapsed_s * (1 + _PAUSE_SHARE)
             elif failure.preceding > 0:
-                # These were rolled back because of the next one.
+                # The events before the failed one were rolled back with it. Apply them alone.
                 count = failure.preceding
             else:
                 count, attempts = 1, attempts + 1
@@ -358,6 +372,7 @@ class ProjectionLoop:
             session.check_version()
 
     def _sleep_with_lock(self, session: Session, seconds: float) -> None:
+        """Sleep in short steps, and renew the lock between them."""
         while seconds > self.poll_s and not self.wakeup.is_stopped:
             self.wakeup.sleep(self.poll_s)
             self.check_version(session)
@@ -365,9 +380,13 @@ class ProjectionLoop:
         self.wakeup.sleep(seconds)
 
     def _failed(self, session: Session, event: Event, error: Exception, attempts: int) -> bool:
-        """Return whether to continue with the next event."""
+        """Handle a failed attempt: wait for the next one, set the event aside, or raise.
+
+        Returns whether to continue with the next event.
+        """
         self._error = error
-        name, at = self._projection.name, {"position": event.position, "type": event.type}
+        name = self._projection.name
+        at = {"position": event.position, "type": event.type}
         if attempts < self._options.attempts:
             self._log("warning", "event_failed", error=error_text(error), attempts=attempts, **at)
             self._sleep_with_lock(session, delay_after(attempts, _FIRST_DELAY_S, _MAX_DELAY_S))
@@ -407,6 +426,7 @@ class ProjectionLoop:
         self._end_position, self._end_read_s = position, self._clock.monotonic_s()
 
     def _adapt_limit(self, count: int, elapsed_s: float) -> None:
+        """Halve the size of transactions after a slow one, and double it after a fast full one."""
         if elapsed_s > _TRANSACTION_S:
             self._limit = max(1, count // 2)
         elif count == self._limit and elapsed_s < _TRANSACTION_S / 2:

@@ -23,6 +23,8 @@ _log = get_logger(__name__)
 
 
 class RunnerBase(Generic[Store]):
+    """The arguments, the progress and the waiting of a runner, without its thread or task."""
+
     def __init__(
         self,
         projection: Projection,

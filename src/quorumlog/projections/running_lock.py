@@ -6,6 +6,9 @@ runner can take the lock during a transaction, and one that has lost it changes 
 
 On a server the row is a lease, which ends by the clock of the database. With SQLite all runners are
 on one machine, and a lock file shows whether the owner still runs.
+
+Each write to the row also counts up its *turn*. The runner stores its position only if the row
+still has that turn, which shows that no handler has rolled the transaction back in between.
 """
 
 import hashlib
@@ -14,7 +17,7 @@ import secrets
 import socket
 import zlib
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.errors import ConfigError
 from quorumlog.ports import Clock
@@ -61,6 +64,18 @@ _END_IF_IDLE: Final = (
 """Lets PostgreSQL end this transaction if the runner falls silent. A stricter setting remains."""
 
 
+_NO_PRIVILEGE: Final = ("42501", "1142")
+"""The codes of PostgreSQL and of MySQL for a statement that the user may not run."""
+
+
+class _LockRow(NamedTuple):
+    """The committed row of a lock. ``is_free``: it has expired, or this runner is its owner."""
+
+    owner: str
+    is_free: bool
+    expires_at: float
+
+
 class LockLost(Exception):
     """Another runner has taken the lock."""
 
@@ -97,7 +112,7 @@ def create_lock_table(database: Database, guard: Guard) -> None:
         # In PostgreSQL, this fails if another process creates it at the same time.
         if exists():
             return
-        if failure_code(error) in ("42501", "1142"):
+        if failure_code(error) in _NO_PRIVILEGE:
             raise ConfigError(
                 f"the user of the database may not create or read the table {_TABLE}: run `CREATE "
                 f"TABLE {_TABLE} {_COLUMNS}`, and grant SELECT, INSERT and UPDATE on it"
@@ -133,7 +148,8 @@ class RunningLock:
         self._turn = 0
         self._renewed_s: float | None = None
         """None: this object does not have the lease."""
-        self._old_lock_seen = -1, 0.0
+        self._old_runner_position = -1
+        self._old_runner_since_s = 0.0
         """The position at which a runner of release 0.2 is, and since when."""
 
     @property
@@ -154,7 +170,9 @@ class RunningLock:
         return sql, (*self._key, self._owner, self._turn)
 
     def acquire(self, position: int, timeout_s: float) -> bool:
-        """False: another runner has the lock. ``position`` is that of the version.
+        """Try to become the owner. False: another runner has the lock.
+
+        ``position`` is the stored position of the version.
 
         Raises:
             TransactionRemains
@@ -204,8 +222,11 @@ class RunningLock:
         return self._clock.monotonic_s() - since_s
 
     def _lock_file(self) -> bool:
+        """With SQLite: lock a file beside the database. False: another runner has it."""
         database = self._database
-        path = next(row[2] for row in database.execute("PRAGMA database_list") if row[1] == "main")
+        path = next(
+            file for _, name, file in database.execute("PRAGMA database_list") if name == "main"
+        )
         # Without a path, the database is in memory, and only this connection has it.
         if path:
             try:
@@ -217,14 +238,20 @@ class RunningLock:
         return True
 
     def _lock_row(self, position: int) -> bool:
-        database, owner = self._database, self._owner
+        """On a server: lock the row if its lease is free. Returns whether that has succeeded.
+
+        The row is read first, so that a waiting runner never holds up the one that works.
+        """
+        database = self._database
+        owner = self._owner
         is_free = f"(owner = ? OR expires_at < {self._now})"
         found = database.execute(
             f"SELECT owner, {is_free}, expires_at FROM {_TABLE} WHERE {_ROW}", owner, *self._key
         )
-        if (found and not found[0][1]) or self._old_runner_works(position):
+        row = _LockRow(*found[0]) if found else None
+        if (row is not None and not row.is_free) or self._old_runner_works(position):
             return False
-        if not found:
+        if row is None:
             self._insert_row()
         if database.execute(
             f"SELECT 1 FROM {_TABLE} WHERE {_ROW} AND {is_free} "
@@ -232,9 +259,10 @@ class RunningLock:
             *(*self._key, owner),
         ):
             return True
-        if found and database.dialect == "mysql":
-            self._end_silent_transaction(found[0][2])
-        if found and found[0][0] == owner:
+        # The lease seemed free, but another transaction has locked or just renewed the row.
+        if row is not None and database.dialect == "mysql":
+            self._end_silent_transaction(row.expires_at)
+        if row is not None and row.owner == owner:
             raise TransactionRemains(
                 "the database has not ended the transaction of a lost connection"
             )
@@ -285,6 +313,7 @@ class RunningLock:
             [(is_free,)] = database.execute("SELECT IS_FREE_LOCK(?)", f"quorumlog-{digest}")
         if is_free:
             return False
-        if self._old_lock_seen[0] != position:
-            self._old_lock_seen = position, self._clock.monotonic_s()
-        return self._elapsed_s(self._old_lock_seen[1]) < _OLD_LOCK_S
+        if self._old_runner_position != position:
+            self._old_runner_position = position
+            self._old_runner_since_s = self._clock.monotonic_s()
+        return self._elapsed_s(self._old_runner_since_s) < _OLD_LOCK_S

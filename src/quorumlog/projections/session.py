@@ -3,6 +3,13 @@
 Many events share a transaction. If a handler fails, the transaction is rolled back as a whole, and
 the caller applies the events before that one again. So nothing of a failed handler remains, and no
 event needs a savepoint, which would cost two round trips to a database server.
+
+Each such transaction has these steps:
+
+1. Write the row of the runner's lock (:mod:`.running_lock`), which fails if the lock is lost.
+2. Lock the row of the version, and check that it has the expected position.
+3. Call the handlers.
+4. Store the new position, and commit.
 """
 
 import sys
@@ -129,7 +136,10 @@ class Session:
             ConfigError: a handler has not run, or has ended the transaction.
             PositionMoved
         """
-        watchdog, call, outer = self._watchdog, self._projection._call, sys.exception()
+        watchdog = self._watchdog
+        call = self._projection._call
+        # An exception that the program is handling already must not count as a handler's cause.
+        outer = sys.exception()
         handle = self._database.handle
         with self._watched():
             self._begin()
@@ -240,6 +250,7 @@ class Session:
             yield
 
     def _begin(self) -> None:
+        """Begin a transaction with steps 1 and 2."""
         self._database.begin()
         self._lock.hold(self._watchdog.timeout_s)
         self._check_row(self._state.version(self._projection.version, lock=True))
@@ -254,6 +265,7 @@ class Session:
         self._database.commit()
 
     def _adopt(self, row: StoredVersion | None) -> None:
+        """Continue from the stored state of the version, if it has one."""
         if row is not None:
             self._check_status(row)
             self.position, self.event_id, self.status = row.position, row.event_id, row.status
@@ -264,10 +276,17 @@ class Session:
         self._check_status(row)
 
     def _advance(self, last: Event) -> bool:
-        """Commit. False: a handler has ended the transaction, and this changes nothing."""
-        version, position, event_id = self._projection.version, last.position + 1, str(last.id)
-        if not self._database.is_in_transaction or not self._state.advance(
-            version, position, event_id, self._lock.condition
+        """Store the position after ``last``, and commit.
+
+        False: a handler has ended the transaction, and this changes nothing.
+        """
+        position = last.position + 1
+        event_id = str(last.id)
+        if not self._database.is_in_transaction:
+            return False
+        # Not every driver can tell. The lock's condition is false after a rollback in any case.
+        if not self._state.advance(
+            self._projection.version, position, event_id, self._lock.condition
         ):
             return False
         if self._lock.is_due:

@@ -1,4 +1,10 @@
-"""Read models in a database that the program uses through SQLAlchemy."""
+"""Read models in a database that the program uses through SQLAlchemy.
+
+A projection stores its position in the same transactions in which its handlers write. So it has to
+run its own statements on the program's connection or session. This adapter gives those the
+interface ``Database`` of :mod:`.databases`, which describes the methods. It is imported only if the
+program passes an object of SQLAlchemy.
+"""
 
 import sqlite3
 from collections.abc import Sequence
@@ -21,7 +27,7 @@ from quorumlog.runtime.sql_drivers import DriverSocket
 
 
 class SqlAlchemyDatabase:
-    """A connection, or a session. Handlers get the same object."""
+    """The ``Database`` on a connection or session of SQLAlchemy. Handlers get that ``handle``."""
 
     def __init__(self, handle: Connection | Session, closes: bool) -> None:
         """``closes``: whether ``close`` closes the handle."""
@@ -84,17 +90,18 @@ class SqlAlchemyDatabase:
             begin_immediate(driver)
 
     def execute(self, sql: str, *values: object) -> Sequence[Sequence[Any]]:
-        found = self._run(sql, values)
-        return found.all() if found.returns_rows else ()
+        result = self._run(sql, values)
+        return result.all() if result.returns_rows else ()
 
     def change(self, sql: str, *values: object) -> int:
-        with self._run(sql, values) as found:
-            return found.rowcount
+        with self._run(sql, values) as result:
+            return result.rowcount
 
     def _run(self, sql: str, values: Sequence[object]) -> CursorResult[Any]:
         if not values:
             # `text` would read :NAME as a placeholder, and the driver %.
             return self._connection.exec_driver_sql(sql, execution_options={"no_parameters": True})
+        # SQLAlchemy has only named placeholders, so `a = ? AND b = ?` gets `:v0` and `:v1`.
         first, *parts = sql.split("?")
         names = [f"v{number}" for number in range(len(values))]
         named = "".join(f":{name}{part}" for name, part in zip(names, parts, strict=True))
@@ -112,6 +119,7 @@ class SqlAlchemyDatabase:
 
 
 def wrapped(database: object, closes: bool) -> Database:
+    """The ``Database`` for a connection or a session. Raises ConfigError for any other object."""
     if not isinstance(database, Connection | Session):
         raise unsupported(database)
     return SqlAlchemyDatabase(database, closes)

@@ -2,6 +2,11 @@
 
 ``quorumlog_projections`` has a row for each version, ``quorumlog_failed_events`` one for each event
 that was set aside.
+
+A *read model* is the set of SQL tables that a projection fills from events. Each *version* of the
+projection has its own tables, such as ``orders_v2``, and its own position. Readers use views, such
+as ``orders``, which show the *live* version. A new version is built beside it, and *takes over* the
+views when it has caught up.
 """
 
 import json
@@ -141,13 +146,13 @@ class StoredState:
             Exception: any error of the functions that create the tables.
         """
         versions = self.versions(lock=True)
-        live = next((each.version for each in versions if each.status == "live"), None)
+        live = next((row.version for row in versions if row.status == "live"), None)
         if live is not None and live > projection.version:
             raise ProjectionReplaced(self._name, projection.version, live)
-        found = next((each for each in versions if each.version == projection.version), None)
-        if found is not None and found.status != "creating":
-            return found
-        if found is None:
+        own = next((row for row in versions if row.version == projection.version), None)
+        if own is not None and own.status != "creating":
+            return own
+        if own is None:
             tables = [(table.name, table.stored) for table in projection.tables]
             self._database.execute(
                 "INSERT INTO quorumlog_projections (name, version, status, position, tables) "
@@ -158,7 +163,7 @@ class StoredState:
             )
         else:
             # The process ended in between, and the database had committed a part.
-            views.drop_tables(self._database, _stored_names(found))
+            views.drop_tables(self._database, _stored_names(own))
         for table in projection.tables:
             if table.columns is not None:
                 # The columns may end with a comment.
@@ -181,26 +186,29 @@ class StoredState:
             changes nothing.
         """
         versions = self.versions(lock=True)
-        own = next(each for each in versions if each.version == projection.version)
-        earlier = [each for each in versions if each.version < projection.version]
-        live = [each for each in earlier if each.status == "live"]
-        position = max((each.position for each in live), default=0)
+        own = next(row for row in versions if row.version == projection.version)
+        earlier = [row for row in versions if row.version < projection.version]
+        live = [row for row in earlier if row.status == "live"]
+        position = max((row.position for row in live), default=0)
         if position > own.position and not always:
             return position
         self._show(projection)
         # Only MySQL has names that differ in nothing but their case.
         fold = str if self._database.dialect == "mysql" else str.lower
         shown = {fold(table.name) for table in projection.tables}
-        for name in [name for each in live for name, _ in each.tables if fold(name) not in shown]:
-            views.hide(self._database, name)
-        for each in earlier:
-            self._set_status(each.version, "replaced")
+        # The views of tables that this version no longer has would show outdated rows.
+        for row in live:
+            for name, _ in row.tables:
+                if fold(name) not in shown:
+                    views.hide(self._database, name)
+        for row in earlier:
+            self._set_status(row.version, "replaced")
         self._set_status(projection.version, "live")
         if not keep_tables:
-            for each in earlier:
-                if not views.drop_tables_if_unused(self._database, _stored_names(each)):
+            for row in earlier:
+                if not views.drop_tables_if_unused(self._database, _stored_names(row)):
                     _log.warning(
-                        "projection_tables_kept", projection=self._name, version=each.version
+                        "projection_tables_kept", projection=self._name, version=row.version
                     )
         return None
 

@@ -2,6 +2,9 @@
 
 The name of a view is quoted, because it can be a word of SQL, such as ``order``. The name of a
 stored table ends with its version, so it never is one.
+
+For example, version 2 of a projection writes to the table ``orders_v2``, and readers query the view
+``orders``. :mod:`.stored_state` moves the view when a version takes over.
 """
 
 from collections.abc import Sequence

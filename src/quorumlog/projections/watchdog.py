@@ -1,4 +1,9 @@
-"""Ends a connection whose database does not answer."""
+"""Ends a connection whose database does not answer.
+
+Most drivers wait forever on a silent connection, and the runner of a projection would wait with
+them. So a second thread watches each transaction. If no event begins for too long, it shuts the
+socket down. The driver then raises an error, and the runner connects again.
+"""
 
 import threading
 from collections.abc import Iterator
@@ -16,12 +21,12 @@ MAX_TIMEOUT_S: Final = 86_400
 
 
 class Watchdog:
-    """Watches the transactions of one runner.
+    """The time limit for the transactions of one runner, and the thread that enforces it.
 
     Attributes:
         timeout_s: how long a transaction may make no progress. A slow statement or handler looks
-            like a silent database. So this doubles each time that it is reached, and they finish
-            at last.
+            like a silent database. So this doubles each time that it is reached, until they have
+            enough time.
         has_progress: the runner sets this when it begins the next event.
     """
 
@@ -42,7 +47,9 @@ class Watchdog:
         try:
             if socket is not None:
                 self._start()
-                self.has_progress, self._socket = True, socket
+                # The progress first, so that the thread never sees the new socket without it.
+                self.has_progress = True
+                self._socket = socket
             yield
         except Exception:
             if self._clock.monotonic_s() - begin_s >= self.timeout_s:
@@ -72,9 +79,12 @@ class Watchdog:
         since_s = self._clock.monotonic_s()
         while not self._is_closed.wait(min(1.0, self._least_s / 10)):
             # In this order, a socket is not taken with the time of an earlier transaction.
-            socket, now_s, timeout_s = self._socket, self._clock.monotonic_s(), self.timeout_s
+            socket = self._socket
+            now_s = self._clock.monotonic_s()
+            timeout_s = self.timeout_s
             if self.has_progress or socket is None:
-                self.has_progress, since_s = False, now_s
+                self.has_progress = False
+                since_s = now_s
             elif now_s - since_s >= timeout_s and socket.shut_down():
                 _log.warning(
                     "projection_timed_out", projection=self._projection, timeout_s=timeout_s

@@ -57,16 +57,19 @@ ONE_WRITER: Final = Writers(0, lambda writer: None)
 
 
 class TableClock:
+    """The table's clock at one replica: a base time, plus the monotonic time since then."""
+
     def __init__(self, clock: Clock, writers: Writers) -> None:
         self._clock = clock
         self._writers = writers
         self._written_ms = 0
         """The time in the newest record."""
         self._stamp = b""
-        """That of the newest record, unless this replica has appended it."""
+        """The stamp of the newest record, unless this replica has appended it."""
         self._led_since_ms = 0
         self._base_ms = 0
         self._base_s = clock.monotonic_s()
+        """The monotonic time at which the table's clock was ``_base_ms``."""
 
     def now_ms(self) -> int:
         return self._base_ms + int((self._clock.monotonic_s() - self._base_s) * 1000)
@@ -92,7 +95,7 @@ class TableClock:
         self._led_since_ms = self.now_ms()
 
     def time_and_stamp(self) -> tuple[int, bytes]:
-        """Those of a batch that the leader begins now."""
+        """The time and the stamp for a batch that the leader begins now."""
         if self._stamp:
             self._recover_lost_time()  # a reading may have arrived since the election
         now_ms, clock = self.now_ms(), self._clock
@@ -105,6 +108,7 @@ class TableClock:
         self._written_ms, self._stamp = time_ms, b""
 
     def _recover_lost_time(self) -> None:
+        """Advance the clock by the time that has certainly passed since the newest stamp."""
         if len(self._stamp) != _STAMP.size:
             return
         writer, monotonic_ms, wall_ms = _STAMP.unpack(self._stamp)
@@ -112,9 +116,11 @@ class TableClock:
         reading = ClockReading.of(self._clock) if writer == own else reading_of(writer)
         if reading is None:
             return
+        # Both clocks of the writer must have measured about the same time. The smaller one counts.
         low_ms, high_ms = sorted((reading.monotonic_ms - monotonic_ms, reading.wall_ms - wall_ms))
         if low_ms > 0 and high_ms - low_ms <= _AGREEMENT_MS + low_ms // 1000:
             base_ms = self._written_ms + low_ms - _ROUNDING_MS
+            # Only if that is later than what this clock shows for the moment of the reading.
             if base_ms - self._base_ms > (reading.known_s - self._base_s) * 1000:
                 self._base_ms, self._base_s = base_ms, reading.known_s
 

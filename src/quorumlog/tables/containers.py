@@ -1,4 +1,8 @@
-"""Containers for the state of a table."""
+"""Containers for the state of a table.
+
+A table can have millions of keys, and all changes run in the node's event loop. So these containers
+never do work in proportion to their size in a single change.
+"""
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator
@@ -12,7 +16,11 @@ CHUNK_ITEMS: Final = 1024
 
 
 class Recent(Generic[T]):
-    """A map that keeps at least the newest ``count`` entries, and at most twice as many."""
+    """A map that keeps at least the newest ``count`` entries, and at most twice as many.
+
+    Entries are added to a new dict. When that is full, it becomes the old one, and the previous old
+    one is dropped as a whole. That is cheaper than an order of single entries.
+    """
 
     def __init__(self, count: int) -> None:
         self.last_dropped: T | None = None
@@ -55,6 +63,7 @@ class SortedSet(Generic[S]):
             chunks.append([item])
             lasts.append(item)
             return
+        # An item above all others goes to the last chunk.
         number = bisect_left(lasts, item, hi=len(lasts) - 1)
         chunk = chunks[number]
         insort(chunk, item)
@@ -83,7 +92,8 @@ class SortedSet(Generic[S]):
 
     def first_from(self, item: S) -> S | None:
         """The first item that is not less than ``item``."""
-        if (number := bisect_left(self._lasts, item)) == len(self._chunks):
+        number = bisect_left(self._lasts, item)
+        if number == len(self._chunks):
             return None
         chunk = self._chunks[number]
         return chunk[bisect_left(chunk, item)]
@@ -96,6 +106,8 @@ class SortedSet(Generic[S]):
 
 
 class SortedKeys(SortedSet[bytes]):
+    """A sorted set of keys that can be listed in pages."""
+
     def page(self, prefix: bytes, after: bytes, limit: int) -> list[bytes]:
         """Up to ``limit`` keys that begin with ``prefix`` and come after ``after``."""
         keys = self.starting_at(max(prefix, after + b"\0"))

@@ -1,9 +1,15 @@
-"""Reads the changes of keys from the log of a table, for watches and histories."""
+"""Reads the changes of keys from the log of a table, for watches and histories.
+
+The state in memory has only the newest *row* of each key, so earlier changes come from the log. The
+*revision* of a change is the offset of its first row, plus one. A *watch* reads forward from a
+revision. A *history* reads one key backward: each row has ``previous``, the offset of the key's
+earlier row plus one. Compaction removes old rows, which ends a history, and fails a watch.
+"""
 
 from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.errors import InvalidArgument, RevisionCompacted
 from quorumlog.log.format.batch import Batch
@@ -19,15 +25,33 @@ _HISTORY_BYTES: Final = 1024 * 1024
 """A page of a history ends after it has read this much of the log."""
 
 
+class _Read(NamedTuple):
+    """The ``rows`` from ``revision`` through ``last_revision``."""
+
+    revision: int
+    rows: Sequence[StoredRow]
+    last_revision: int
+
+
+class _Decoded(NamedTuple):
+    """The rows of one batch, and the size of the batch."""
+
+    rows: list[StoredRow]
+    size_bytes: int
+
+
 class Events:
-    """All watches that are at the end of the log share one read of each batch. Those that are a
-    little behind, each at another revision, share its decoding."""
+    """The reader of one table's committed changes.
+
+    All watches that are at the end of the log share one read of each batch. Those that are a little
+    behind, each at another revision, share its decoding.
+    """
 
     def __init__(self, log: TableLog) -> None:
         self._log = log
-        self._last: tuple[int, Sequence[StoredRow], int] = -1, (), 0
-        self._decoded: OrderedDict[tuple[int, int], tuple[list[StoredRow], int]] = OrderedDict()
-        """The rows and the size of recent batches."""
+        self._last = _Read(-1, (), 0)
+        self._decoded: OrderedDict[tuple[int, int], _Decoded] = OrderedDict()
+        """Recent batches, by their base offset and checksum."""
         self._decoded_bytes = 0
 
     def watched(self, request: pb.WatchRequest, revision: int) -> pb.WatchResponse:
@@ -39,37 +63,39 @@ class Events:
         rows, end = self.rows_from(revision)
         prefix, exact = request.prefix.encode(), request.exact
         events = [
-            _event(each)
-            for each in rows
-            if (each.key == prefix if exact else each.key.startswith(prefix))
+            _event(stored)
+            for stored in rows
+            if (stored.key == prefix if exact else stored.key.startswith(prefix))
         ]
         return pb.WatchResponse(events=events, next_revision=end + 1, revision=self._log.end)
 
     def rows_from(self, revision: int) -> tuple[Sequence[StoredRow], int]:
         """Some rows of all keys, and the last revision that they cover. As :meth:`watched`."""
-        if self._last[0] != revision:
-            self._last = revision, *self._read(revision)
-        return self._last[1:]
+        if self._last.revision != revision:
+            self._last = _Read(revision, *self._read(revision))
+        return self._last.rows, self._last.last_revision
 
     def _read(self, revision: int) -> tuple[Sequence[StoredRow], int]:
         offset = revision - 1
         batches, end = self._log.read(offset, CHUNK_BYTES)
-        rows = [each for batch in batches for each in self._rows_of(batch)]
-        del rows[: bisect_left(rows, offset, key=lambda each: each.row.offset)]
+        rows = [stored for batch in batches for stored in self._rows_of(batch)]
+        del rows[: bisect_left(rows, offset, key=lambda stored: stored.row.offset)]
+        # Each offset has a row, unless compaction has removed it. The watch would miss that change.
         if len(rows) != end - offset:
             raise RevisionCompacted(revision, max(self._log.compacted_to, end) + 1)
         # The first rows may belong to a transaction with an earlier revision.
-        wanted = (each for each in rows if each.row.revision >= revision)
-        return [each for each in wanted if not each.key.startswith(OWN)], end
+        wanted = (stored for stored in rows if stored.row.revision >= revision)
+        return [stored for stored in wanted if not stored.key.startswith(OWN)], end
 
     def _rows_of(self, batch: Batch) -> list[StoredRow]:
         key = batch.header.base_offset, batch.header.body_crc  # compaction changes the body
         if key not in self._decoded:
             while self._decoded_bytes > _DECODED_BYTES:
-                self._decoded_bytes -= self._decoded.popitem(last=False)[1][1]
-            self._decoded[key] = list(decode_rows(batch, 0)), batch.size_bytes
+                _, oldest = self._decoded.popitem(last=False)
+                self._decoded_bytes -= oldest.size_bytes
+            self._decoded[key] = _Decoded(list(decode_rows(batch, 0)), batch.size_bytes)
             self._decoded_bytes += batch.size_bytes
-        return self._decoded[key][0]
+        return self._decoded[key].rows
 
     def history(self, key: bytes, cursor: int) -> pb.HistoryResponse:
         """Some committed changes of ``key``, back from the one at offset ``cursor - 1``."""
@@ -82,21 +108,25 @@ class Events:
             if cursor - 1 not in rows:
                 batches, _ = self._log.read(cursor - 1, 1)
                 read_bytes += sum(batch.size_bytes for batch in batches)
-                rows = {row.row.offset: row for each in batches for row in decode_rows(each, 0)}
-            found = rows.get(cursor - 1)
-            if found is None or found.key != key:
+                rows = {
+                    stored.row.offset: stored
+                    for batch in batches
+                    for stored in decode_rows(batch, 0)
+                }
+            change = rows.get(cursor - 1)
+            if change is None or change.key != key:
                 return response  # compaction has removed the rest
-            response.events.append(_event(found))
-            cursor = found.row.previous
+            response.events.append(_event(change))
+            cursor = change.row.previous
         response.cursor = cursor
         return response
 
 
-def _event(found: StoredRow) -> pb.Event:
+def _event(stored: StoredRow) -> pb.Event:
     return pb.Event(
-        key=found.key.decode(),
-        value=found.row.value,
-        revision=found.row.revision,
-        timestamp_ms=found.timestamp_ms,
-        expired=found.expired,
+        key=stored.key.decode(),
+        value=stored.row.value,
+        revision=stored.row.revision,
+        timestamp_ms=stored.timestamp_ms,
+        expired=stored.expired,
     )

@@ -20,20 +20,32 @@ _USED_NUMBER: Final = re.compile(r"([1-9][0-9]*)\.used")
 
 def numbers_of(names: Sequence[str]) -> tuple[dict[str, int], int]:
     """The number of each table in a directory with these ``names``, and the last used number."""
-    tables = {found[2]: int(found[1]) for found in map(_TABLE.fullmatch, sorted(names)) if found}
-    used = [int(found[1]) for found in map(_USED_NUMBER.fullmatch, names) if found]
+    tables: dict[str, int] = {}
+    used: list[int] = []
+    for name in sorted(names):
+        if match := _TABLE.fullmatch(name):
+            number, table = match.groups()
+            tables[table] = int(number)
+        elif match := _USED_NUMBER.fullmatch(name):
+            used.append(int(match[1]))
     return tables, max([0, *used, *tables.values()])
 
 
 def renumber(log: Log, shift: int) -> None:
-    """Append rows that add ``shift`` to the numbers of other tables, so that unfinished
-    transactions are still delivered once. No new number may be one of the old ones."""
-    state, time_ms = TableState(), 0
+    """Append rows that add ``shift`` to the numbers by which this table knows other tables.
+
+    When tables get new numbers, two kinds of rows would be wrong: the undelivered *parts* of this
+    table's transactions name their targets, and the notes of what was *delivered* here name their
+    sources. With the shift, unfinished transactions are still delivered exactly once. No new number
+    may be one of the old ones.
+    """
+    state = TableState()
+    time_ms = 0
     for batches in log.stream(log.start_index):
-        for each in (row for batch in batches for row in decode_rows(batch, 0)):
-            time_ms = each.time_ms
-            if each.key.startswith((PARTS, DELIVERED)):
-                state.set(each.key, each.row)
+        for stored_row in (row for batch in batches for row in decode_rows(batch, 0)):
+            time_ms = stored_row.time_ms
+            if stored_row.key.startswith((PARTS, DELIVERED)):
+                state.set(stored_row.key, stored_row.row)
     state.end = log.end_offset
     for key, row in list(state.rows.items()):
         changes = Changes(state, time_ms)

@@ -1,4 +1,15 @@
-"""Keeps the state of a table in step with its log, as a follower and as the leader."""
+"""Keeps the state of a table in step with its log, as a follower and as the leader.
+
+The *state* is the newest row of each key, in memory. Nothing is pushed into it: callers use
+:meth:`TableReplica.advance` to let it read the log, and to notice a change of the leader. The
+leader writes in these steps:
+
+1. ``await lead()``.
+2. ``new_changes()``, write to them, and ``append(changes)``, all without an ``await``.
+3. ``await committed()``, before any client learns of the result.
+
+The *courier* delivers the parts of committed transactions to other tables and topics.
+"""
 
 import asyncio
 from collections import deque
@@ -25,8 +36,10 @@ _COMMIT_TIMEOUT_S: Final = 10.0
 
 
 class TableReplica:
-    """At a follower, ``state`` has committed rows only. At the leader, it also has the rows that
-    the leader has appended, so that each command sees those before it. They are undone when the
+    """One replica of a table: its log, its state, its clock and its courier.
+
+    At a follower, ``state`` has committed rows only. At the leader, it also has the rows that the
+    leader has appended, so that each command sees those before it. They are undone when the
     leadership ends. The rows that were committed are then read from the log.
     """
 
@@ -53,6 +66,7 @@ class TableReplica:
         self._writers = writers
         self._on_change = on_change
         self._uncommitted: deque[tuple[Changes, asyncio.Future[Any]]] = deque()
+        """The appended batches that may not be committed, oldest first, each with its outcome."""
         self._clear()
 
     def _clear(self) -> None:
@@ -68,7 +82,10 @@ class TableReplica:
     @property
     def committed_end(self) -> int:
         """The rows of ``state`` before this offset are committed."""
-        return self._uncommitted[0][0].start if self._uncommitted else self.state.end
+        if not self._uncommitted:
+            return self.state.end
+        oldest, _ = self._uncommitted[0]
+        return oldest.start
 
     @property
     def remembered_from(self) -> int:
@@ -157,6 +174,7 @@ class TableReplica:
         raise self.log.not_leader()
 
     def _take_over(self, term: int) -> None:
+        """Begin to lead, and continue the deliveries that earlier leaders have not finished."""
         self.term, self.inherited_revision = term, self.state.end
         self.clock.take_over()
         self.courier = self._new_courier()
@@ -164,10 +182,12 @@ class TableReplica:
             self.courier.add(revision, stored.parts)
 
     def step_down(self) -> None:
+        """Cease to lead, and undo the uncommitted rows, the newest first."""
         self.term = 0
         self.courier.stop()
         while self._uncommitted:
-            self._uncommitted.pop()[0].undo()
+            newest, _ = self._uncommitted.pop()
+            newest.undo()
         self._on_change()
 
     def new_changes(self) -> Changes:
@@ -189,9 +209,12 @@ class TableReplica:
         self._on_change()
 
     def _appended(self, _: "asyncio.Future[Any]") -> None:
+        """Note the batches that have an outcome. Their parts may be delivered only now."""
         uncommitted = self._uncommitted
-        while uncommitted and uncommitted[0][1].done():
+        while uncommitted:
             changes, outcome = uncommitted[0]
+            if not outcome.done():
+                return
             if outcome.cancelled() or outcome.exception() is not None:
                 self.step_down()
                 return
@@ -207,7 +230,7 @@ class TableReplica:
         """
         if not self._uncommitted:
             return
-        outcome = self._uncommitted[-1][1]
+        _, outcome = self._uncommitted[-1]
         with suppress(TimeoutError):
             async with asyncio.timeout(_COMMIT_TIMEOUT_S):
                 await shielded(outcome)

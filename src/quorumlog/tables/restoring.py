@@ -4,12 +4,16 @@ A backup does not tell how far the table has come since. But that was less than 
 in each millisecond. So each restore continues at the number that this rate gives for its time,
 counted from a fixed day. A later restore then begins above an earlier one, whichever backups they
 use. The log gets a row that says so, and gaps up to that number (docs/decisions/0026).
+
+Those numbers are its revisions, and the fencing tokens that are made of them. If a restored table
+gave them out again, a holder from the lost history could have a higher token than the present one.
+A *gap* is a batch that takes offsets, but has no records.
 """
 
 from typing import Final, NamedTuple
 
 from quorumlog.errors import InvalidArgument, ProtocolError
-from quorumlog.log.format.batch import MAX_GAP, Draft, Kind, gap_batch
+from quorumlog.log.format.batch import MAX_GAP, Draft, gap_batch
 from quorumlog.log.log import Log
 from quorumlog.tables.rows import RESTORED, Row, StoredRow, decode_rows, encode_row
 from quorumlog.types import Term
@@ -18,8 +22,8 @@ NUMBERS_PER_MS: Final = 100
 """The revisions stay below 2^53 for 2,800 years, and the gaps of a table grow by 60 KB a year."""
 
 SKIPPED_GROUPS: Final = 500
-"""The tokens of a table grow with its number, so the tables that are created after a restore skip
-this many numbers. In a small cluster, their tokens are still below 2^53."""
+"""The tokens of a table grow with the number of its Raft group, so the tables that are created
+after a restore skip this many numbers. In a small cluster, their tokens are still below 2^53."""
 
 _FIRST_DAY_MS: Final = 1_767_225_600_000
 """2026-01-01, UTC."""
@@ -53,7 +57,16 @@ def skip_lost_revisions(log: Log, term: Term, lost: LostTime) -> None:
     """Append the row ``RESTORED`` and the gaps after it to the log of a table, in ``term``."""
     offset = log.end_offset
     end = lost.number_after(offset + 1)
-    row = Row(b"%d" % end, offset, offset + 1, offset + 1, 0, 0, 0, 0)
+    row = Row(
+        value=b"%d" % end,
+        offset=offset,
+        revision=offset + 1,
+        created_revision=offset + 1,
+        previous=0,
+        lease=0,
+        expires_at_ms=0,
+        fencing_token=0,
+    )
     newest = _newest_time(log)
     # The clock of the table continues as it would without this row.
     time_ms, stamp = (0, b"") if newest is None else (newest.time_ms, newest.stamp)
@@ -69,7 +82,8 @@ def _newest_time(log: Log) -> StoredRow | None:
     index = log.next_index
     while batches := log.batches_before(index, _READ_BYTES):
         for batch in reversed(batches):
-            if batch.header.kind is Kind.RECORDS and (row := next(decode_rows(batch, 0), None)):
+            row = next(decode_rows(batch, 0), None)
+            if row is not None:
                 return row
         index = batches[0].header.index
     return None

@@ -1,4 +1,18 @@
-"""Serves the calls of one table, and does what its leader has to do without being asked."""
+"""Serves the calls of one table, and does what its leader has to do without being asked.
+
+A table is a log of changes to keys, and each replica has the newest *row* of each key in memory
+(:mod:`.state`). The *revision* of a change is the offset of its first row, plus one.
+
+The leader's state is ahead of the commit, so that each command sees those before it. Every call
+therefore has the same shape:
+
+1. Make sure that this replica leads. A read also confirms that with the other replicas.
+2. Read or change the state, without an ``await``.
+3. Wait until all rows that the answer rests on are committed, and only then respond.
+
+Without a call, :meth:`TableServer.run` follows the log, and the leader expires keys and leases. The
+*parts* of a transaction are its writes to other tables and topics (:mod:`.courier`).
+"""
 
 import asyncio
 from collections.abc import Sequence
@@ -71,10 +85,11 @@ _POLL_S: Final = 0.1
 
 _IDLE_S: Final = 60.0
 _RETRY_S: Final = 0.2
+_WARNING_INTERVAL_S: Final = 10.0
 
 
 class TableServer:
-    """One for each replica of a table. :meth:`run` must be running.
+    """The server of one replica of a table. :meth:`run` must be running.
 
     The calls are those of ``table.proto``, and ignore the fields that name the table. They raise
     InvalidArgument, NotLeader, Unavailable and the errors of the log.
@@ -89,15 +104,18 @@ class TableServer:
         clock: Clock,
         writers: Writers = ONE_WRITER,
     ) -> None:
-        """``group`` is unique for each table that can deliver to ``targets``, and larger for later
-        ones."""
+        """``group`` is the number of the table, in a cluster that of its Raft group. It is unique
+        among the tables that can deliver to ``targets``, and larger for later ones."""
         self._name = name
         self._log = log
         self._targets = targets
         self.replica = TableReplica(name, group, log, targets, clock, writers, self._wake_waiters)
         self._commands = commands.Commands(name, group)
         self.first_token = self._commands.first_token
+        """Clients know a lease by its token: this number plus the revision that created the
+        lease."""
         self._maintained_term = 0
+        """The last term in which a call has first expired what was due."""
         self.expired_leases = 0
         """The number of leases that this server has ended. Its owner may reset it."""
         self._events = Events(log)
@@ -115,7 +133,10 @@ class TableServer:
         await self._before_read(request.local)
         replica = self.replica
         response = pb.GetResponse(revision=replica.committed_end)
-        is_committed, size_bytes = True, 0
+        # If all rows are committed already, the read need not wait for other writes. A missing key
+        # does not tell: its deletion may be uncommitted.
+        is_committed = True
+        size_bytes = 0
         for key in dict.fromkeys(keys):
             row = replica.state.rows.get(limits.check_key(key))
             is_committed &= row is not None and row.offset < replica.committed_end
@@ -135,7 +156,8 @@ class TableServer:
         state = self.replica.state
         limit = min(request.limit or _PAGE_ENTRIES, _PAGE_ENTRIES)
         keys = state.keys.page(request.prefix.encode(), request.after.encode(), limit + 1)
-        response, size_bytes = pb.ListResponse(revision=state.end), 0
+        response = pb.ListResponse(revision=state.end)
+        size_bytes = 0
         for key in keys[:limit]:
             size_bytes += self._fill(response.entries.add(), key.decode(), state.rows[key])
             if size_bytes >= PAGE_BYTES:
@@ -145,7 +167,7 @@ class TableServer:
         return response
 
     def _fill(self, entry: pb.Entry, key: str, row: Row) -> int:
-        """Returns about the size of the entry."""
+        """Copy a row into an entry of a response, and return about the size of the entry."""
         entry.key, entry.value = key, row.value or b""
         entry.revision, entry.created_revision = row.revision, row.created_revision
         if row.lease:
@@ -165,8 +187,9 @@ class TableServer:
         return self._events.history(key, cursor)
 
     async def watch(self, request: pb.WatchRequest) -> pb.WatchResponse:
-        """Raises RevisionCompacted."""
-        loop, log = asyncio.get_running_loop(), self._log
+        """Return changes from a revision on, or wait for the first. Raises RevisionCompacted."""
+        loop = asyncio.get_running_loop()
+        log = self._log
         deadline_s = loop.time() + min(request.wait_ms, limits.MAX_WAIT_MS) / 1000
         await log.confirm()
         revision = request.start_revision or log.end + 1
@@ -186,7 +209,8 @@ class TableServer:
                     return response
                 revision = response.next_revision
                 await asyncio.sleep(0)  # a long log of other keys must not block the event loop
-            if (remaining_s := deadline_s - loop.time()) <= 0:
+            remaining_s = deadline_s - loop.time()
+            if remaining_s <= 0:
                 return pb.WatchResponse(next_revision=revision, revision=log.end)
             keys = Selector(request.prefix.encode(), is_prefix=not request.exact)
             revision = await self._watches.wait(keys, revision, remaining_s)
@@ -194,12 +218,17 @@ class TableServer:
     async def _check_not_restored(self, error: RevisionCompacted) -> None:
         """Name the restore if the watch is from before it."""
         await self.replica.catch_up()
-        if error.revision <= (restored := self.replica.state.skipped.stop):
+        restored = self.replica.state.skipped.stop
+        if error.revision <= restored:
             resume_revision = max(self._log.compacted_to, restored) + 1
             raise RevisionCompacted(error.revision, resume_revision, is_restored=True) from None
 
     async def read_lock(self, request: pb.ReadLockRequest) -> pb.ReadLockResponse:
-        """Raises LeaseEnded."""
+        """Return the holders of a lock, after a wait of up to ``wait_ms``. Raises LeaseEnded.
+
+        With ``lease``, it waits until that lease holds the lock. Without, it waits until the
+        revision of the first holder is not ``known_revision``.
+        """
         limits.check_key(request.lock, "the name of a lock")
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + min(request.wait_ms, limits.MAX_WAIT_MS) / 1000
@@ -213,7 +242,8 @@ class TableServer:
             response = self._holders(request.lock, number)
             revision = response.holders[0].revision if response.holders else 0
             remaining_s = deadline_s - loop.time()
-            if revision != (0 if number else request.known_revision) or remaining_s <= 0:
+            known_revision = 0 if number else request.known_revision
+            if revision != known_revision or remaining_s <= 0:
                 await self._read_is_committed()
                 return response
             await self._waiters.wait(self.replica.state, request.lock, number, remaining_s)
@@ -223,13 +253,16 @@ class TableServer:
         state = self.replica.state
         limit = min(request.limit or limits.MAX_OPERATIONS, limits.MAX_OPERATIONS)
         names = state.locks.page(request.prefix.encode(), request.after.encode(), limit + 1)
-        response, size_bytes = pb.ListLocksResponse(), 0
+        response = pb.ListLocksResponse()
+        size_bytes = 0
         for name in map(bytes.decode, names[:limit]):
-            found, count = self._holders(name, 0, _LISTED_HOLDERS), state.queue(name).holders
+            lock = self._holders(name, 0, _LISTED_HOLDERS)
+            count = state.queue(name).holders
             response.locks.add(
-                name=name, holders=found.holders, holder_count=count, waiting=found.waiting
+                name=name, holders=lock.holders, holder_count=count, waiting=lock.waiting
             )
-            if (size_bytes := size_bytes + found.ByteSize()) >= PAGE_BYTES:
+            size_bytes += lock.ByteSize()
+            if size_bytes >= PAGE_BYTES:
                 break
         response.has_more = len(response.locks) < len(names)
         await self._read_is_committed()
@@ -238,6 +271,7 @@ class TableServer:
     def _holders(
         self, lock: str, only: int, limit: int = limits.MAX_OPERATIONS
     ) -> pb.ReadLockResponse:
+        """Up to ``limit`` holders of ``lock``; or, unless ``only`` is 0, only that lease."""
         state = self.replica.state
         queue = state.queue(lock)
         response = pb.ReadLockResponse(waiting=len(queue.leases) - queue.holders)
@@ -259,6 +293,7 @@ class TableServer:
         state.changed_leases.clear()
 
     async def _before_read(self, local: bool = False) -> None:
+        """Bring the state up to date. A ``local`` read accepts a follower, which may be behind."""
         if local:
             await self.replica.catch_up()
             if not self.replica.is_whole:
@@ -298,7 +333,8 @@ class TableServer:
         await self._lead()
         if admission is not None:
             admission.check(replica.term)
-        start, courier = replica.state.end, replica.courier
+        start = replica.state.end
+        courier = replica.courier  # each leadership has its own
         try:
             outcomes = self._execute_all(requested, admission)
         except QuorumlogError as error:
@@ -318,6 +354,7 @@ class TableServer:
             await self._log.confirm()
             if self._log.term != term or replica.courier is not courier:
                 raise self._log.not_leader()
+        # The results that wait for the delivery of parts, by the revision of their transaction.
         waiting: dict[int, list[pb.Result]] = {}
         for command, outcome in zip(requested, outcomes, strict=True):
             if isinstance(outcome, QuorumlogError):
@@ -345,6 +382,7 @@ class TableServer:
     def _execute_all(
         self, requested: Sequence[pb.Command], admission: Admission | None
     ) -> Sequence[Outcome]:
+        """Carry out the commands, and append their rows in as few batches as possible."""
         replica = self.replica
         changes = replica.new_changes()
         outcomes = []
@@ -359,8 +397,10 @@ class TableServer:
     def _execute(
         self, changes: Changes, command: pb.Command, admission: Admission | None
     ) -> Outcome:
+        """Add the rows of one command to ``changes``, and return its result or its refusal."""
         try:
             limits.check_command(command)
+            # A known request id is a repetition, for which `execute` returns the first result.
             if changes.state.requests.get(command.request_id) is None:
                 if admission is not None and admission.since is not None and command.request_id:
                     admission.check_remembered(self.replica.remembered_from)
@@ -402,7 +442,7 @@ class TableServer:
         Raises:
             InvariantViolation
         """
-        warnings = RateLimit(10.0)
+        warnings = RateLimit(_WARNING_INTERVAL_S)
         try:
             while True:
                 try:
@@ -412,9 +452,8 @@ class TableServer:
                 except InvariantViolation:
                     raise
                 except QuorumlogError as error:
-                    if not isinstance(error, Unavailable) and warnings.allows(
-                        asyncio.get_running_loop().time()
-                    ):
+                    now_s = asyncio.get_running_loop().time()
+                    if not isinstance(error, Unavailable) and warnings.allows(now_s):
                         _log.warning("table_stalled", table=self._name, error=str(error))
                     await asyncio.sleep(_RETRY_S)
         finally:
@@ -431,15 +470,21 @@ class TableServer:
             await asyncio.sleep(_REST_S)
 
     def _maintain(self) -> bool:
-        """Append what is due. Returns whether there may be more."""
+        """Append what is due. Returns whether there may be more.
+
+        That is the end of delivered parts, the expiry of keys and leases, and the table's time.
+        """
         replica = self.replica
-        changes, delivered = replica.new_changes(), replica.courier.delivered
+        changes = replica.new_changes()
+        delivered = replica.courier.delivered
         forgotten = delivered[:_EXPIRED_ROWS]
         commands.forget_parts(changes, forgotten)
         leases = len(replica.state.leases)
         while len(changes) < _EXPIRED_ROWS and changes.size_bytes < _BATCH_BYTES:
             if not commands.expire_next(changes):
                 break
+        # Every row carries the time. A table without writes has to store it by itself, or a new
+        # leader would continue from an old time, and keys would expire late.
         is_silent = changes.now_ms >= replica.clock.next_tick_ms
         if is_silent and not changes and replica.state.next_deadline() is not None:
             commands.write_time(changes)
@@ -470,6 +515,7 @@ class TableServer:
         await self.replica.committed()
 
     def _until_due_s(self) -> float:
+        """How long :meth:`run` may sleep if nothing is committed meanwhile."""
         replica = self.replica
         deadline = replica.state.next_deadline()
         # Nothing wakes this task when parts are delivered, or when rows are undone.
@@ -478,9 +524,10 @@ class TableServer:
         if deadline is None:
             needs_checks = is_busy or not (replica.term and self._log.is_alone)
             return due_s if needs_checks else LONGEST_WAIT_S
+        deadline_ms, _ = deadline
         now_ms = replica.now_ms()
         if replica.term:
-            return min(due_s, (min(deadline[0], replica.clock.next_tick_ms) - now_ms) / 1000)
+            return min(due_s, (min(deadline_ms, replica.clock.next_tick_ms) - now_ms) / 1000)
         # An election does not wake this task, so it checks in time for a new leader's first tick.
-        remaining_ms = min(deadline[0] - now_ms, FIRST_TICK_MS)
+        remaining_ms = min(deadline_ms - now_ms, FIRST_TICK_MS)
         return min(due_s, remaining_ms / 1000 if remaining_ms > 0 else _POLL_S)

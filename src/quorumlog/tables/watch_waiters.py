@@ -1,4 +1,9 @@
-"""The watches that wait for the next change of their keys."""
+"""The watches that wait for the next change of their keys.
+
+A *watch* asks for the changes of a key, or of a prefix, from a *revision* on. When it has reached
+the end of the log, the server lets it wait here. It gets no rows from this module, only the
+revision from which it has to read again.
+"""
 
 import asyncio
 from copy import copy
@@ -10,9 +15,10 @@ from quorumlog.tables.ports import TableLog
 
 
 class WatchWaiters:
-    """Wakes only the watches whose keys have changed, so the others cost a write nothing.
+    """The waiting watches of one table.
 
-    While any watch waits, one task reads the new rows for all of them.
+    While any watch waits, one task reads the new rows for all of them. It wakes only the watches
+    whose keys have changed, so the others cost a write nothing.
     """
 
     def __init__(self, log: TableLog, events: Events) -> None:
@@ -55,6 +61,7 @@ class WatchWaiters:
             changed.set_result(self._revision)
 
     async def _follow(self) -> None:
+        """Read each new row, and wake its watches. An error ends all waiting watches."""
         try:
             while True:
                 if self._revision > self._log.end:
@@ -64,6 +71,7 @@ class WatchWaiters:
                 for row in rows:
                     for changed in self._selectors.owners_of(row.key):
                         self._wake(changed)
+                # Only after the watches were woken: they must get a revision before their change.
                 self._revision = end + 1
                 if end < self._log.end:
                     await asyncio.sleep(0)  # other tasks run between two chunks

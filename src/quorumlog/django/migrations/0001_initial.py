@@ -1,4 +1,4 @@
-"""Creates the same tables as SQLAlchemy does, and keeps those that exist."""
+"""Creates the two SQL tables of the outbox as SQLAlchemy does, and keeps those that exist."""
 
 from typing import Any
 
@@ -19,6 +19,8 @@ def drop(apps: Any, editor: Any) -> None:
 
 
 class Migration(migrations.Migration):
+    """The first migration. ``Outbox`` creates the tables, and Django only notes the model."""
+
     operations = (
         migrations.SeparateDatabaseAndState(
             # MySQL cannot create tables in a transaction.
