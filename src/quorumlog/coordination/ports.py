@@ -1,4 +1,9 @@
-"""What the classes of this package need of a table, in a cluster or in this process."""
+"""What the classes of this package need of a table, in a cluster or in this process.
+
+Tables, leases and locks make all their calls through a *port*. So the same classes work with a
+client (``client/tables.py``) and with embedded tables (:mod:`.embedded`). A *part* is what a
+transaction writes to one partition of another table or topic.
+"""
 
 import asyncio
 from collections.abc import Coroutine
@@ -14,11 +19,11 @@ class ExternalRenewals(Protocol):
     """The renewals of one lease by another process, which begin when they are needed."""
 
     def sent_s(self) -> float:
-        """When the last confirmed one was sent, or 0. Any thread can call this."""
+        """When the last confirmed renewal was sent, or 0. Any thread can call this."""
         ...
 
     def end(self) -> None:
-        """Can be called again."""
+        """Stop the renewals. Can be called again."""
         ...
 
 
