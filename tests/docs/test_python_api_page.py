@@ -1,6 +1,23 @@
 """docs/reference/python-api.md has every public name."""
 
-from tools.python_api import exported, subjects
+import re
+
+from docs.examples import ROOT
+from tools.python_api import FIRST_NAMES, OVERVIEW, exported, sections, subjects
+
+
+def test_the_reference_begins_with_twenty_public_names():
+    heading, names = next(iter(sections().items()))
+    assert (heading, len(set(names))) == (FIRST_NAMES, 20)
+    assert set(names) <= set(exported())
+
+
+def test_the_manual_imports_only_packages_that_the_reference_calls_public():
+    public = set(re.findall(r"`(quorumlog[\w.]*)`", (ROOT / OVERVIEW).read_text("utf-8")))
+    parts = [ROOT / "docs", *(ROOT / "docs" / part for part in ("guides", "operations"))]
+    manual = "\n".join(page.read_text("utf-8") for part in parts for page in part.glob("*.md"))
+    imported = set(re.findall(r"^ *(?:from|import) (quorumlog(?:\.\w+)*)\b", manual, re.MULTILINE))
+    assert imported - public == set()
 
 
 def test_the_reference_has_every_public_name_once():
