@@ -88,6 +88,7 @@ check: setup ## Lint, types, import contracts, generated code
 	PYTHONPATH=src $(BIN)/lint-imports --no-cache
 	PYTHON="$(BIN)/python" bash tools/proto.sh --check
 	$(BIN)/python tools/blocking.py --check
+	$(BIN)/python tools/exports.py --check
 
 .PHONY: pages
 pages: setup ## Write the pages and the classes for threads, which are generated from the code
@@ -98,6 +99,7 @@ pages: setup ## Write the pages and the classes for threads, which are generated
 	$(BIN)/python tools/permissions_page.py
 	$(BIN)/python tools/dashboard.py
 	$(BIN)/python tools/blocking.py
+	$(BIN)/python tools/exports.py
 
 .PHONY: docs
 docs: pages ## Build the site of the documentation in site/, and install its generator first

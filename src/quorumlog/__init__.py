@@ -111,6 +111,7 @@ from quorumlog.types import (
     VersionedRecord,
 )
 
+# To make a name public, import it here, and add it to docs/reference/python-api.md.
 if TYPE_CHECKING:
     from quorumlog.backups import back_up_node, restore_node
     from quorumlog.backups.copying import NodeBackup
@@ -214,6 +215,23 @@ if TYPE_CHECKING:
 __version__ = "0.4.0"
 
 sys.meta_path.insert(0, MovedModules())
+
+
+def __getattr__(name: str) -> Any:
+    """Import a name of ``_LAZY``, which has its ``module``, or ``module:name`` if it is renamed."""
+    module, _, name_in_module = _LAZY.get(name, "").partition(":")
+    if not module:
+        raise AttributeError(f"module 'quorumlog' has no attribute {name!r}")
+    value = getattr(import_module(module), name_in_module or name)
+    globals()[name] = value  # so Python does not call this function for the name again
+    return value
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *_LAZY})
+
+
+# tools/exports.py writes the rest of this file from the imports: run `make pages`.
 
 __all__ = [
     "ABSENT",
@@ -427,6 +445,7 @@ __all__ = [
 ]
 
 _LAZY = {
+    "JSON": "quorumlog.codec",
     "AppendedOnce": "quorumlog.client.producing.deduplication",
     "AsyncClient": "quorumlog.client.client",
     "AsyncConsumer": "quorumlog.client.consuming.consumer:Consumer",
@@ -436,13 +455,16 @@ _LAZY = {
     "AsyncGroupTransaction": "quorumlog.client.groups.consumer:GroupTransaction",
     "AsyncJob": "quorumlog.client.groups.jobs:Job",
     "AsyncLog": "quorumlog.embedded.aio",
+    "AsyncLogRead": "quorumlog.embedded.log_read",
     "AsyncMultiTopicConsumer": "quorumlog.client.consuming.multi_topic:MultiTopicConsumer",
     "AsyncPermissions": "quorumlog.client.admin.permissions:Permissions",
     "AsyncProducer": "quorumlog.client.producing.producer:Producer",
     "AsyncQueue": "quorumlog.client.groups.queue:Queue",
     "AsyncTopicEventStore": "quorumlog.client.events.topic_store",
+    "BalanceInfo": "quorumlog.client.models",
     "Client": "quorumlog.client.blocking.client",
     "ClientMetrics": "quorumlog.client.metrics",
+    "ClientsInfo": "quorumlog.client.admin.quotas",
     "ClosedReplicaInfo": "quorumlog.client.models",
     "ClusterInfo": "quorumlog.client.models",
     "ClusterSettings": "quorumlog.client.models",
@@ -450,18 +472,14 @@ _LAZY = {
     "Command": "quorumlog.replicated.machine",
     "Compaction": "quorumlog.log.cleaning.compaction_plan",
     "CompactionReport": "quorumlog.log.cleaning.compaction",
+    "ConnectedClient": "quorumlog.client.admin.quotas",
     "ConsumedBatch": "quorumlog.client.consuming.consumed",
     "ConsumedRecord": "quorumlog.client.models",
     "Consumer": "quorumlog.client.consuming.consumer",
     "CopiedLog": "quorumlog.log.backup.log_copy",
-    "LeftOut": "quorumlog.log.backup.left_out",
     "DeadLetter": "quorumlog.client.groups.models",
-    "ClientsInfo": "quorumlog.client.admin.quotas",
-    "ConnectedClient": "quorumlog.client.admin.quotas",
     "Decision": "quorumlog.permissions.answers",
     "EmbeddedLog": "quorumlog.embedded",
-    "LogRead": "quorumlog.embedded.log_read",
-    "AsyncLogRead": "quorumlog.embedded.log_read",
     "EventStore": "quorumlog.eventstore.store",
     "Finding": "quorumlog.log.inspection.damage",
     "Flaw": "quorumlog.log.inspection.damage",
@@ -475,13 +493,15 @@ _LAZY = {
     "ImportedLogs": "quorumlog.backups.log_import",
     "ImportedTopic": "quorumlog.backups.log_import",
     "InMemoryGroup": "quorumlog.replicated.in_memory",
-    "JSON": "quorumlog.codec",
     "Job": "quorumlog.client.groups.jobs",
     "KeyRing": "quorumlog.log.segments.key_ring",
     "KeyState": "quorumlog.types",
+    "LeftOut": "quorumlog.log.backup.left_out",
     "LogFollower": "quorumlog.embedded.following",
+    "LogRead": "quorumlog.embedded.log_read",
     "Machine": "quorumlog.replicated.machine",
     "MaintenanceReport": "quorumlog.log.cleaning.maintenance",
+    "MoveInfo": "quorumlog.client.models",
     "Node": "quorumlog.node.node",
     "NodeBackup": "quorumlog.backups.copying",
     "NodeConfig": "quorumlog.node.config",
@@ -492,10 +512,11 @@ _LAZY = {
     "ProblemInfo": "quorumlog.client.models",
     "Producer": "quorumlog.client.producing.producer",
     "Queue": "quorumlog.client.groups.queue",
+    "QuotaInfo": "quorumlog.client.admin.quotas",
+    "RatesInfo": "quorumlog.client.models",
     "RecordMetadata": "quorumlog.client.models",
     "RecoveryReport": "quorumlog.log.opening.recovery",
     "Reject": "quorumlog.client.groups.jobs",
-    "RatesInfo": "quorumlog.client.models",
     "ReplacementInfo": "quorumlog.client.models",
     "ReplicaInfo": "quorumlog.client.models",
     "Replicated": "quorumlog.replicated.replicated",
@@ -504,15 +525,12 @@ _LAZY = {
     "RestoreInfo": "quorumlog.protocol.restore_info",
     "RestoredNode": "quorumlog.backups.restore",
     "Retention": "quorumlog.protocol.retention",
-    "QuotaInfo": "quorumlog.client.admin.quotas",
     "Rule": "quorumlog.permissions.rules",
     "RunMetadata": "quorumlog.client.models",
     "SendSummary": "quorumlog.client.models",
     "Severity": "quorumlog.log.inspection.damage",
     "Span": "quorumlog.log.inspection.damage",
     "StopInfo": "quorumlog.client.models",
-    "BalanceInfo": "quorumlog.client.models",
-    "MoveInfo": "quorumlog.client.models",
     "SubjectRule": "quorumlog.permissions.subjects",
     "SubmittedRun": "quorumlog.client.producing.producer",
     "SyncConsumer": "quorumlog.client.blocking.consumer",
@@ -549,17 +567,3 @@ _LAZY = {
     "restore": "quorumlog.embedded.backup",
     "restore_node": "quorumlog.backups",
 }
-"""The module of each name, and after a colon the name that it has there, if that is another."""
-
-
-def __getattr__(name: str) -> Any:
-    module, _, defined = _LAZY.get(name, "").partition(":")
-    if not module:
-        raise AttributeError(f"module 'quorumlog' has no attribute {name!r}")
-    value = getattr(import_module(module), defined or name)
-    globals()[name] = value
-    return value
-
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *_LAZY})

@@ -1,0 +1,12 @@
+"""tools/exports.py. `make check` compares its result with the source."""
+
+from tools import exports
+
+
+def test_an_import_for_type_checkers_makes_a_name_public_and_lazy():
+    guard = "\nif TYPE_CHECKING:\n"
+    added = "    from quorumlog.codec import Codec as Renamed\n"
+    text = exports.generated(exports.PATH.read_text("utf-8").replace(guard, guard + added))
+    assert '\n    "Renamed",\n' in text
+    assert '\n    "Renamed": "quorumlog.codec:Codec",\n' in text
+    assert '"MovedModules"' not in text
