@@ -1,10 +1,18 @@
 """Writes the classes for threads from those for asyncio: `make pages` (decision 0041).
 
-A class for threads begins with the methods that are written by hand. After the line ``MARK``, this
-tool writes every other public method of its original. Methods by hand get the docstring of the
-original, and must have its parameters. With ``--check``, the tool changes nothing.
+The class for asyncio is the *original*, the class for threads is its *copy*, and the pair is a
+*twin*. A copy begins with the methods that are written by hand. They get the docstring of the
+original, and must have its parameters. After the line ``MARK``, this tool writes the other methods
+in one of two ways:
 
-It only reads source, so it also works while the generated code cannot be imported.
+- ``TWINS``: the copy holds an instance of the original, which runs in a background event loop. Each
+  public method becomes a *forwarder*, such as ``return
+  self._background.run(self._client.whoami())``.
+- ``TRANSLATED``: the copy needs no event loop. Each method, also a private one, becomes the text of
+  the original without ``async`` and ``await``.
+
+With ``--check``, the tool changes nothing, and fails if a file is out of date. It only reads
+source, so it also works while the generated code cannot be imported.
 """
 
 import ast
@@ -26,8 +34,13 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 class Twin(NamedTuple):
-    """``copy`` and ``original`` are classes below ``quorumlog``. ``inner`` is the attribute of the
-    copy that has the original. Without it, all methods are written by hand."""
+    """A pair of classes with the same methods, named by their paths below ``quorumlog``.
+
+    Attributes:
+        copy: the class that this tool changes.
+        original: the class whose methods and docstrings are the source.
+        inner: the attribute of the copy that holds the original. Empty: the copy has no forwarders.
+    """
 
     copy: str
     original: str
@@ -89,16 +102,31 @@ TWINS: Final = (
     ),
     Twin("coordination.transactions.Transaction", "coordination.transactions.AsyncTransaction"),
 )
-DOCSTRINGS_ONLY: Final = (
+TRANSLATED: Final = (
     Twin(
         "client.blocking.topic_store.TopicEventStore",
         "client.events.topic_store.AsyncTopicEventStore",
     ),
-    Twin("eventstore.aio.AsyncEventStore", "eventstore.store.EventStore"),
+    Twin("eventstore.store.EventStore", "eventstore.aio.AsyncEventStore"),
+)
+DOCSTRINGS_ONLY: Final = (
     Twin("eventstore.aggregates.api.AsyncAggregates", "eventstore.aggregates.api.Aggregates"),
     Twin("eventstore.aio_subscription.AsyncSubscription", "eventstore.subscription.Subscription"),
     Twin("replicated.replicated.Replicated", "replicated.machine.Group"),
 )
+"""All their methods are written by hand, and only the docstrings are copied."""
+
+TRANSLATIONS: Final = {
+    r"\[(\w+) async for \1 in (.*)\]": r"list(\2)",
+    r"asyncio\.to_thread\(\s*([\w.]+),?\s*": r"\1(",
+    r"\b(async|await) ": "",
+    r"__a(enter|exit)__": r"__\1__",
+    r"\bAsync(?=[A-Z])": "",
+    r"_async\b": "",
+    r"\bTaskCalls\b": "ThreadCalls",
+    r"\b(Queue|GroupConsumer)\[": r"Sync\1[",
+}
+"""The regular expressions that turn a method for asyncio into one for threads, in this order."""
 
 LEASES: Final = {
     "AsyncLease": "Lease",
@@ -118,9 +146,14 @@ DIRECT: Final = {
 """Methods that begin in the calling thread. They follow the rules of runtime/calling_thread.py."""
 
 ASYNCIO_PARAMETER: Final = "cancel_on_loss"
-"""A thread cannot be cancelled."""
+"""The copies lack this parameter, because a thread cannot be cancelled."""
 
-LEFT_OUT: Final = {"Leadership": "on_loss", "SyncProducer": "buffered_bytes", "SyncQueue": "take"}
+LEFT_OUT: Final = {
+    "Leadership": "on_loss",
+    "SyncProducer": "buffered_bytes",
+    "SyncQueue": "take",
+    "TopicEventStore": "_prepare",
+}
 """Methods of the original that only code in the event loop uses."""
 
 DIFFERENT: Final = {
@@ -135,6 +168,10 @@ DIFFERENT: Final = {
     "SyncQueue.work",
 }
 """Methods by hand that have their own docstring and parameters."""
+
+_ALL_TWINS: Final = (*TWINS, *TRANSLATED, *DOCSTRINGS_ONLY)
+_MAX_ONE_LINE_DOCSTRING: Final = 86
+"""The characters that fit in a line of 100, besides the indentation and the quotes."""
 
 _COPIES: Final = {twin.original.rpartition(".")[2]: twin.copy for twin in TWINS}
 _NAMES: Final = {
@@ -153,14 +190,21 @@ _IMPORTS: Final = {
 
 
 class Method(NamedTuple):
-    """``definitions`` are the overloads, and then the implementation."""
+    """A method of an original.
+
+    Attributes:
+        module: the module that defines it, which can be that of a base class.
+        definitions: its overloads, and then its implementation.
+    """
 
     module: str
     definitions: list[Function]
 
 
 def main() -> None:
-    modules = sorted({_split(twin.copy)[0] for twin in (*TWINS, *DOCSTRINGS_ONLY)})
+    modules = sorted({_split(twin.copy)[0] for twin in _ALL_TWINS})
+    # All texts are generated before the first is written, because the caches hold line numbers of
+    # the files as they were.
     for module, text in [(module, generated(module)) for module in modules]:
         if text == _source(module):
             continue
@@ -172,32 +216,40 @@ def main() -> None:
 def generated(module: str) -> str:
     """Return the source of ``module`` as it should be."""
     lines = _source(module).splitlines()
-    twins = {_split(twin.copy): twin for twin in (*TWINS, *DOCSTRINGS_ONLY)}
+    twins = {_split(twin.copy): twin for twin in _ALL_TWINS}
     imports: dict[str, str] = {}
     # From the end, so that the numbers of the earlier lines remain valid.
     for kind in reversed(_classes(module).values()):
-        if (twin := twins.get((module, kind.name))) is None:
+        twin = twins.get((module, kind.name))
+        if twin is None:
             continue
         originals = _methods(*_split(twin.original))
         by_hand = _by_hand(module, kind)
-        if twin in TWINS:
-            present = {*_inherited(module, kind), *(each.name for each in by_hand)}
-            present.update(LEFT_OUT.get(kind.name, "").split())
-            missing = [name for name in originals if name not in present]
+        not_generated = {function.name for function in by_hand}
+        not_generated.update(LEFT_OUT.get(kind.name, "").split())
+        if twin in TRANSLATED:
+            _replace_after_mark(lines, kind, list(_translated_methods(twin, not_generated)))
+            imports |= _origins(_split(twin.original)[0])
+        elif twin in TWINS:
+            not_generated.update(_inherited(module, kind))
+            missing = [name for name in originals if name not in not_generated]
             if twin.inner:
                 direct = DIRECT.get(kind.name, ())
-                written = [
+                forwarders = [
                     _forwarder(originals[name], twin.inner, name in direct) for name in missing
                 ]
-                lines[lines.index(MARK, kind.lineno) + 1 : kind.end_lineno] = written
+                _replace_after_mark(lines, kind, forwarders)
                 for name in missing:
                     imports |= _origins(originals[name].module)
             elif missing:
                 sys.exit(f"{twin.copy} lacks {', '.join(missing)}: write that by hand")
+        # Of the definitions of an overloaded method, the dictionary keeps the last: the
+        # implementation.
         for function in reversed({each.name: each for each in by_hand}.values()):
             if function.name in originals and f"{kind.name}.{function.name}" not in DIFFERENT:
                 original = originals[function.name].definitions[-1]
-                if twin in TWINS and _arguments(function) != _arguments(_signature(original)):
+                has_other_parameters = _arguments(function) != _arguments(_signature(original))
+                if has_other_parameters and twin not in DOCSTRINGS_ONLY:
                     sys.exit(f"{twin.copy}.{function.name} needs the parameters of {twin.original}")
                 _copy_docstring(original, function, lines)
     text = _with_imports("\n".join(lines) + "\n", module, imports | _IMPORTS)
@@ -207,7 +259,33 @@ def generated(module: str) -> str:
 # ---------------------------------------------------------------------------------- writing
 
 
+def _replace_after_mark(lines: list[str], kind: ast.ClassDef, methods: list[str]) -> None:
+    lines[lines.index(MARK, kind.lineno) + 1 : kind.end_lineno] = methods
+
+
+def _translated_methods(twin: Twin, not_generated: set[str]) -> Iterator[str]:
+    """Yield the methods of the original as source for threads.
+
+    This works on the text and not on the syntax tree, which has no comments.
+    """
+    module, class_name = _split(twin.original)
+    lines = _source(module).splitlines()
+    for function in _classes(module)[class_name].body:
+        if not isinstance(function, Function) or function.name in not_generated:
+            continue
+        first_line = min(node.lineno for node in (function, *function.decorator_list))
+        text = "\n".join(lines[first_line - 1 : function.end_lineno])
+        for pattern, replacement in TRANSLATIONS.items():
+            text = re.sub(pattern, replacement, text)
+        if re.search(r"\basyncio\.\w", text):
+            sys.exit(
+                f"{twin.original}.{function.name} uses asyncio: write it by hand in {twin.copy}"
+            )
+        yield f"\n{text}"
+
+
 def _forwarder(method: Method, inner: str, is_direct: bool) -> str:
+    """Return the source of a method that calls ``method`` on the attribute ``inner``."""
     lines = []
     for original in method.definitions:
         function = _signature(original)
@@ -231,6 +309,7 @@ def _forwarder(method: Method, inner: str, is_direct: bool) -> str:
 
 
 def _body(function: Function, target: str, module: str, is_direct: bool) -> Iterator[str]:
+    """Yield the statements of a forwarder to ``target``. The type of the result decides which."""
     result, arguments = _result(function), _arguments(function)
     call = f"{target}({arguments})"
     bound = f"partial({target}, {arguments})" if arguments else target
@@ -261,7 +340,13 @@ def _body(function: Function, target: str, module: str, is_direct: bool) -> Iter
 
 
 def _wrapping(classes: list[str], module: str, again: str, *, is_late: bool) -> Iterator[str]:
-    """Statements that return ``made``, which has one of ``classes``, in its class for threads."""
+    """Yield statements that wrap the variable ``made`` in its class for threads, and return it.
+
+    Args:
+        classes: the classes for asyncio that ``made`` can have.
+        again: an expression that repeats the call, for the child of a fork.
+        is_late: import the class for threads in the method, and not at the top of the module.
+    """
     for name in classes:
         copy = _NAMES[name]
         if is_late:
@@ -282,6 +367,7 @@ def _result(function: Function) -> str:
 
 
 def _signature(original: Function) -> Function:
+    """Return ``original`` without the parameter that only makes sense for asyncio."""
     function = deepcopy(original)
     names = [each.arg for each in function.args.kwonlyargs]
     if ASYNCIO_PARAMETER in names:
@@ -301,16 +387,18 @@ def _arguments(function: Function) -> str:
 
 
 def _docstring(original: Function) -> list[str]:
+    """Return the indented lines of the docstring of ``original``, reworded for threads."""
     if not (text := ast.get_docstring(original)):
         return []
     text = re.sub(rf"\n +{ASYNCIO_PARAMETER}: .*|await |async (?=with|for)", "", text)
     text = text.replace("AsyncClient", "Client").replace("an ``with", "a ``with")
     text = text.replace("with ``await`` or ``with``", "in a ``with`` statement")
-    closing = "" if "\n" not in text and len(text) <= 86 else "\n"
+    closing = "" if "\n" not in text and len(text) <= _MAX_ONE_LINE_DOCSTRING else "\n"
     return [f"        {line}".rstrip() for line in f'"""{text}{closing}"""'.splitlines()]
 
 
 def _copy_docstring(original: Function, function: Function, lines: list[str]) -> None:
+    """In ``lines``, give ``function`` the docstring of ``original``, if that has one."""
     if (docstring := _docstring(original)) and not function.decorator_list:
         first = function.body[0]
         end = first.end_lineno if ast.get_docstring(function) else first.lineno - 1
@@ -364,6 +452,7 @@ def _inherited(module: str, kind: ast.ClassDef) -> dict[str, Method]:
 
 
 def _by_hand(module: str, kind: ast.ClassDef) -> list[Function]:
+    """Return the methods of a copy that come before its mark."""
     lines = _source(module).splitlines()
     functions = (each for each in kind.body if isinstance(each, Function))
     return [each for each in functions if MARK not in lines[kind.lineno : each.lineno]]
@@ -386,6 +475,7 @@ def _classes(module: str) -> dict[str, ast.ClassDef]:
 
 
 def _split(kind: str) -> tuple[str, str]:
+    """Return the full module name and the class name of a path as in :class:`Twin`."""
     module, _, name = kind.rpartition(".")
     return f"quorumlog.{module}", name
 

@@ -5,19 +5,21 @@ import pytest
 from tools import blocking
 
 CLIENT = "quorumlog.client.blocking.client"
+ASYNC_CLIENT = "quorumlog.client.client"
+STORE = "quorumlog.eventstore.store"
+ASYNC_STORE = "quorumlog.eventstore.aio"
 
 
 @pytest.fixture
 def generate_with(monkeypatch):
-    def generate(old, new):
+    def generate(old, new, original=ASYNC_CLIENT, copy=CLIENT):
         read = blocking._source
 
         def source(module):
-            is_original = module == "quorumlog.client.client"
-            return read(module).replace(old, new) if is_original else read(module)
+            return read(module).replace(old, new) if module == original else read(module)
 
         monkeypatch.setattr(blocking, "_source", source)
-        return blocking.generated(CLIENT)
+        return blocking.generated(copy)
 
     yield generate
     blocking._classes.cache_clear()
@@ -34,3 +36,23 @@ def test_a_new_method_is_forwarded_with_its_docstring_and_imports(generate_with)
 def test_a_method_by_hand_must_get_a_new_parameter(generate_with):
     with pytest.raises(SystemExit, match="event_store needs the parameters"):
         generate_with("        types: ", "        other: int = 0,\n        types: ")
+
+
+def test_a_new_method_of_the_event_store_is_translated(generate_with):
+    method = """async def _count(self) -> int:
+        # A comment about await.
+        keys = [key async for key in self._log.list_keys(b"")]
+        return await asyncio.to_thread(len, keys)
+
+    async def forget_lost_keys"""
+    translated = """    def _count(self) -> int:
+        # A comment about await.
+        keys = list(self._log.list_keys(b""))
+        return len(keys)
+"""
+    assert translated in generate_with("async def forget_lost_keys", method, ASYNC_STORE, STORE)
+
+
+def test_a_method_that_needs_an_event_loop_is_not_translated(generate_with):
+    with pytest.raises(SystemExit, match=r"EventStore\.forget_lost_keys uses asyncio"):
+        generate_with("count = 0", "count = await asyncio.sleep(0, 0)", ASYNC_STORE, STORE)

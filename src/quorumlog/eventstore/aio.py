@@ -1,4 +1,16 @@
-"""``AsyncEventStore``: an event store for asyncio."""
+"""``AsyncEventStore``: an event store for asyncio, and the source of the one for threads.
+
+The store keeps its events in one log, which is an embedded log or a topic (``ports.py``). An event
+is a record, and the name of its *stream* is the key of that record. The *version* of an event
+counts the records of its stream, and its *position* is its offset in the log. The log itself checks
+expected versions, so this class mostly translates between events and records (``translation.py``).
+
+An event can name a *subject*, the person whose data it has. Such an event is encrypted with the key
+of that subject, and deleting the key erases the data. The keys are in a database whose calls block,
+so these calls run in a thread.
+
+`make pages` translates these methods into those of ``EventStore`` (``store.py``).
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
@@ -63,7 +75,7 @@ class AsyncEventStore:
         self._calls = TaskCalls()
         self._cache = SnapshotCache()
         self._snapshots: AsyncSnapshotStore | None = None
-        self._has_keys = subject_keys is not None
+        self._has_subject_keys = subject_keys is not None
 
     async def append(
         self,
@@ -123,6 +135,7 @@ class AsyncEventStore:
         return AppendedEvents(*receipt.appended)
 
     async def _append(self, records: list[RecordData], expected: ExpectedVersions) -> Receipt:
+        """Encrypt and append ``records``. The commands of aggregates also append through this."""
         self._cache.expect_change(records)
         if subjects_of(records):
             await self._check_keys()
@@ -134,7 +147,7 @@ class AsyncEventStore:
 
     async def load(self, stream: str) -> LoadedStream:
         """All events of a stream, and the version that an append which depends on them expects."""
-        records = [each async for each in self._log.read_key(stream_key(stream))]
+        records = [record async for record in self._log.read_key(stream_key(stream))]
         events = await self._events_of(list(filter(is_event, records)))
         return LoadedStream(stream, events, _newest=records[-1] if records else None)
 
@@ -281,13 +294,12 @@ class AsyncEventStore:
         Raises:
             WrongExpectedVersion: see :meth:`append`.
         """
+        record = deletion_record(stream)
         try:
-            await self._log.append_keyed(
-                [deletion_record(stream)], expected=deletion_condition(stream, expected)
-            )
+            await self._log.append_keyed([record], expected=deletion_condition(stream, expected))
         except ConditionFailed as error:
             if expected is None:
-                return False
+                return False  # the only condition was that the stream exists
             raise conflict_of(error) from None
         await self._drop_snapshots(stream)
         return True
@@ -323,11 +335,14 @@ class AsyncEventStore:
         try:
             await self._log.close()
         finally:
-            if self._has_keys:
+            if self._has_subject_keys:
                 await asyncio.to_thread(self._subjects.close)
 
     async def _drop_snapshots(self, stream: str) -> None:
-        """They are not valid any more, but contain data of the deleted events."""
+        """Delete the stored snapshots of ``stream``, because they contain data of deleted events.
+
+        Correct states do not depend on this: a snapshot is checked against its stream before use.
+        """
         self._cache.drop_span(stream_key(stream))
         if self._snapshots is not None:
             with self._cache.dropping():
@@ -344,7 +359,9 @@ class AsyncEventStore:
         start = argument(start)
         if isinstance(start, datetime):
             offset = await self._log.offset_for_time(time_bound(start, reverse=reverse))
-            start = await self._log.version_at(key, offset) - reverse
+            start = await self._log.version_at(key, offset)
+            if reverse:
+                start -= 1  # the last event before that offset
             if start < 0:
                 return
         is_wanted = is_event_within(wanted)
@@ -367,12 +384,13 @@ class AsyncEventStore:
             reader.filter_by(wanted)
         while reader.offset < reader.end_offset and (records := await reader.read(wait=False)):
             events = chosen.plain_events(records)
-            for event in (
-                await self._events_of(chosen.select(records)) if events is None else events
-            ):
+            if events is None:
+                events = await self._events_of(chosen.select(records))
+            for event in events:
                 yield event
 
     async def _events_of(self, records: Sequence[VersionedRecord]) -> Sequence[Event]:
+        """Return the events of ``records``, decrypted if they have a subject."""
         if subjects_of(records):
             records, needs_check = await asyncio.to_thread(self._subjects.decrypted, records)
             if needs_check:
@@ -380,7 +398,11 @@ class AsyncEventStore:
         return events_of(self._types, records)
 
     async def _check_keys(self) -> None:
-        """Raise KeyMissing if the subject keys are not those of this store."""
+        """Raise KeyMissing if the subject keys are not those of this store.
+
+        With the wrong key file, new events would get keys that the right file lacks. The check
+        searches the log from its end for encrypted events, and compares their keys with the file.
+        """
         subjects = self._subjects
         if subjects.is_checked:
             return
@@ -392,6 +414,7 @@ class AsyncEventStore:
                     break
 
     async def _used_keys(self, start: int, end: int) -> list[UsedKey]:
+        """Return the subject keys that the events from position ``start`` to about ``end`` name."""
         used: list[UsedKey] = []
         # Retention may delete the oldest events in the meantime.
         with suppress(OffsetOutOfRange):

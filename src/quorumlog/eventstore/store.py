@@ -1,4 +1,15 @@
-"""``EventStore``: an event store for threads."""
+"""``EventStore``: an event store for threads.
+
+It has the methods of ``AsyncEventStore`` (``aio.py``), which explains how events are stored. Most
+of them are generated from that class, the constructor too. The methods before the mark are written
+by hand, because they behave differently:
+
+- ``read``, ``read_all`` and ``subscribe`` find their start in the call, so ``"latest"`` means the
+  time of the call. For asyncio they are no coroutines, and can only find it later.
+- ``_read`` and ``_read_to_end`` use ``islice`` and ``yield from``, which asynchronous generators
+  lack.
+- ``wait_for`` needs a timer thread for its time limit.
+"""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -47,6 +58,135 @@ class EventStore:
     events.
     """
 
+    def read(
+        self,
+        stream: str,
+        start: int | datetime | None = None,
+        *,
+        reverse: bool = False,
+        since: datetime | int | None = None,
+        before: datetime | int | None = None,
+    ) -> Iterator[Event]:
+        """The events of a stream in the order of their versions. Empty if it does not exist.
+
+        Args:
+            start: the first version to return, or a time: events appended from then on. None: from
+                the beginning.
+            reverse: return the newest event first. Then ``start`` is the newest version to return,
+                or events up to that time are returned.
+            since, before: only events whose ``event_time`` is in ``[since, before)``.
+        """
+        wanted = ReadFilter.of(since, before, None, None)
+        key = stream_key(stream)
+        start = argument(start)
+        if isinstance(start, datetime):
+            offset = self._log.offset_for_time(time_bound(start, reverse=reverse))
+            start = self._log.version_at(key, offset)
+            if reverse:
+                start -= 1  # the last event before that offset
+            if start < 0:
+                return iter(())
+        return self._read(self._log.read_key(key, start, reverse=reverse), wanted)
+
+    def _read(
+        self, records: Iterator[VersionedRecord], wanted: ReadFilter | None
+    ) -> Iterator[Event]:
+        events = filter(is_event_within(wanted), records)
+        while page := list(islice(events, PAGE_EVENTS)):
+            yield from self._events_of(page)
+
+    def read_all(
+        self,
+        start: Start = "earliest",
+        *,
+        types: Iterable[str | type] | None = None,
+        prefix: str = "",
+        allow_follower: bool = False,
+        since: datetime | int | None = None,
+        before: datetime | int | None = None,
+    ) -> Iterator[Event]:
+        """The events of all streams in the order of their positions, up to the present end.
+
+        Deleted and truncated events are returned until compaction removes them.
+
+        Args:
+            types: only events of these types: names, or registered classes.
+            prefix: only events of streams whose names begin with this.
+            allow_follower: on a cluster, read from a follower while one keeps up, to take load off
+                the leader. The events are the same, but new ones can arrive later.
+            since, before: only events whose ``event_time`` is in ``[since, before)``.
+        """
+        wanted = ReadFilter.of(since, before, None, None)
+        chosen = EventFilter(self._types, types, prefix)
+        reader = self._opener(allow_follower)(start, None)
+        if wanted is not None:
+            reader.filter_by(wanted)
+        return self._read_to_end(reader, chosen)
+
+    def _read_to_end(self, reader: RecordReader, chosen: EventFilter) -> Iterator[Event]:
+        end = reader.end_offset
+        while reader.offset < end and (records := reader.read(wait=False)):
+            events = chosen.plain_events(records)
+            if events is None:
+                events = self._events_of(chosen.select(records))
+            yield from events
+
+    def subscribe(
+        self,
+        start: Start = "earliest",
+        *,
+        stream: str | None = None,
+        types: Iterable[str | type] | None = None,
+        prefix: str = "",
+        allow_follower: bool = False,
+    ) -> Subscription:
+        """Read events, then :class:`CaughtUp`, and then new events as they are appended.
+
+        There is no gap and no duplicate. To continue in another process, store the ``position`` of
+        the subscription, and pass it as ``start``.
+
+        Args:
+            stream: only events of this stream.
+
+        Otherwise as :meth:`read_all`.
+        """
+        chosen = EventFilter(self._types, types, prefix)
+        key = None if stream is None else stream_key(stream)
+        return Subscription(self._opener(allow_follower)(start, key), chosen, self._events_of)
+
+    def wait_for(
+        self,
+        start: Start = "earliest",
+        *,
+        timeout_s: float | None = None,
+        stream: str | None = None,
+        types: Iterable[str | type] | None = None,
+        prefix: str = "",
+    ) -> Event:
+        """The first event that :meth:`subscribe` would return. Waits for it if necessary.
+
+        Raises:
+            TimedOut: there was none within ``timeout_s``.
+            Closed: the store was closed.
+        """
+        with self.subscribe(start, stream=stream, types=types, prefix=prefix) as subscription:
+            timer = None if timeout_s is None else Timer(argument(timeout_s), subscription.stop)
+            if timer is not None:
+                timer.daemon = True
+                timer.start()
+            try:
+                for item in subscription:
+                    if isinstance(item, Event):
+                        return item
+            finally:
+                if timer is not None:
+                    timer.cancel()
+        if subscription._is_stopped:
+            raise TimedOut(f"no such event was appended within {timeout_s} seconds")
+        raise Closed("the event store was closed")
+
+    # tools/blocking.py writes the rest of this class: run `make pages`.
+
     def __init__(
         self,
         log: EventLog,
@@ -63,6 +203,7 @@ class EventStore:
         self._calls = ThreadCalls()
         self._cache = SnapshotCache()
         self._snapshots: SnapshotStore | None = None
+        self._has_subject_keys = subject_keys is not None
 
     def append(
         self,
@@ -122,6 +263,7 @@ class EventStore:
         return AppendedEvents(*receipt.appended)
 
     def _append(self, records: list[RecordData], expected: ExpectedVersions) -> Receipt:
+        """Encrypt and append ``records``. The commands of aggregates also append through this."""
         self._cache.expect_change(records)
         if subjects_of(records):
             self._check_keys()
@@ -160,116 +302,6 @@ class EventStore:
         engine = Engine(self, cls, fold, version, snapshot_every, max_attempts)
         return Aggregates(engine, self._calls)
 
-    def read(
-        self,
-        stream: str,
-        start: int | datetime | None = None,
-        *,
-        reverse: bool = False,
-        since: datetime | int | None = None,
-        before: datetime | int | None = None,
-    ) -> Iterator[Event]:
-        """The events of a stream in the order of their versions. Empty if it does not exist.
-
-        Args:
-            start: the first version to return, or a time: events appended from then on. None: from
-                the beginning.
-            reverse: return the newest event first. Then ``start`` is the newest version to return,
-                or events up to that time are returned.
-            since, before: only events whose ``event_time`` is in ``[since, before)``.
-        """
-        wanted = ReadFilter.of(since, before, None, None)
-        key = stream_key(stream)
-        start = argument(start)
-        if isinstance(start, datetime):
-            offset = self._log.offset_for_time(time_bound(start, reverse=reverse))
-            start = self._log.version_at(key, offset) - reverse
-            if start < 0:
-                return iter(())
-        return self._read(self._log.read_key(key, start, reverse=reverse), wanted)
-
-    def read_all(
-        self,
-        start: Start = "earliest",
-        *,
-        types: Iterable[str | type] | None = None,
-        prefix: str = "",
-        allow_follower: bool = False,
-        since: datetime | int | None = None,
-        before: datetime | int | None = None,
-    ) -> Iterator[Event]:
-        """The events of all streams in the order of their positions, up to the present end.
-
-        Deleted and truncated events are returned until compaction removes them.
-
-        Args:
-            types: only events of these types: names, or registered classes.
-            prefix: only events of streams whose names begin with this.
-            allow_follower: on a cluster, read from a follower while one keeps up, to take load off
-                the leader. The events are the same, but new ones can arrive later.
-            since, before: only events whose ``event_time`` is in ``[since, before)``.
-        """
-        wanted = ReadFilter.of(since, before, None, None)
-        chosen = EventFilter(self._types, types, prefix)
-        reader = self._opener(allow_follower)(start, None)
-        if wanted is not None:
-            reader.filter_by(wanted)
-        return self._read_to_end(reader, chosen)
-
-    def subscribe(
-        self,
-        start: Start = "earliest",
-        *,
-        stream: str | None = None,
-        types: Iterable[str | type] | None = None,
-        prefix: str = "",
-        allow_follower: bool = False,
-    ) -> Subscription:
-        """Read events, then :class:`CaughtUp`, and then new events as they are appended.
-
-        There is no gap and no duplicate. To continue in another process, store the ``position`` of
-        the subscription, and pass it as ``start``.
-
-        Args:
-            stream: only events of this stream.
-
-        Otherwise as :meth:`read_all`.
-        """
-        chosen = EventFilter(self._types, types, prefix)
-        key = None if stream is None else stream_key(stream)
-        return Subscription(self._opener(allow_follower)(start, key), chosen, self._events_of)
-
-    def wait_for(
-        self,
-        start: Start = "earliest",
-        *,
-        timeout_s: float | None = None,
-        stream: str | None = None,
-        types: Iterable[str | type] | None = None,
-        prefix: str = "",
-    ) -> Event:
-        """The first event that :meth:`subscribe` would return. Waits for it if necessary.
-
-        Raises:
-            TimedOut: there was none within ``timeout_s``.
-            Closed: the store was closed.
-        """
-        with self.subscribe(start, stream=stream, types=types, prefix=prefix) as found:
-            timer = None if timeout_s is None else Timer(argument(timeout_s), found.stop)
-            if timer is not None:
-                timer.daemon = True
-                timer.start()
-            try:
-                for item in found:
-                    if isinstance(item, Event):
-                        return item
-            finally:
-                if timer is not None:
-                    timer.cancel()
-        if found._is_stopped:
-            raise TimedOut(f"no such event was appended within {timeout_s} seconds")
-        raise Closed("the event store was closed")
-
     def list_streams(self, prefix: str = "") -> Iterator[str]:
         """The names of the streams that begin with ``prefix``, sorted by code points."""
         for key in self._log.list_keys(stream_prefix(prefix)):
@@ -298,7 +330,7 @@ class EventStore:
             self._log.append_keyed([record], expected=deletion_condition(stream, expected))
         except ConditionFailed as error:
             if expected is None:
-                return False
+                return False  # the only condition was that the stream exists
             raise conflict_of(error) from None
         self._drop_snapshots(stream)
         return True
@@ -334,10 +366,14 @@ class EventStore:
         try:
             self._log.close()
         finally:
-            self._subjects.close()
+            if self._has_subject_keys:
+                self._subjects.close()
 
     def _drop_snapshots(self, stream: str) -> None:
-        """They are not valid any more, but contain data of the deleted events."""
+        """Delete the stored snapshots of ``stream``, because they contain data of deleted events.
+
+        Correct states do not depend on this: a snapshot is checked against its stream before use.
+        """
         self._cache.drop_span(stream_key(stream))
         if self._snapshots is not None:
             with self._cache.dropping():
@@ -348,20 +384,8 @@ class EventStore:
             return self._open_at_follower
         return self._log._open_reader
 
-    def _read(
-        self, records: Iterator[VersionedRecord], wanted: ReadFilter | None
-    ) -> Iterator[Event]:
-        events = filter(is_event_within(wanted), records)
-        while page := list(islice(events, PAGE_EVENTS)):
-            yield from self._events_of(page)
-
-    def _read_to_end(self, reader: RecordReader, chosen: EventFilter) -> Iterator[Event]:
-        end = reader.end_offset
-        while reader.offset < end and (records := reader.read(wait=False)):
-            events = chosen.plain_events(records)
-            yield from self._events_of(chosen.select(records)) if events is None else events
-
     def _events_of(self, records: Sequence[VersionedRecord]) -> Sequence[Event]:
+        """Return the events of ``records``, decrypted if they have a subject."""
         if subjects_of(records):
             records, needs_check = self._subjects.decrypted(records)
             if needs_check:
@@ -369,7 +393,11 @@ class EventStore:
         return events_of(self._types, records)
 
     def _check_keys(self) -> None:
-        """Raise KeyMissing if the subject keys are not those of this store."""
+        """Raise KeyMissing if the subject keys are not those of this store.
+
+        With the wrong key file, new events would get keys that the right file lacks. The check
+        searches the log from its end for encrypted events, and compares their keys with the file.
+        """
         subjects = self._subjects
         if subjects.is_checked:
             return
@@ -381,6 +409,7 @@ class EventStore:
                     break
 
     def _used_keys(self, start: int, end: int) -> list[UsedKey]:
+        """Return the subject keys that the events from position ``start`` to about ``end`` name."""
         used: list[UsedKey] = []
         # Retention may delete the oldest events in the meantime.
         with suppress(OffsetOutOfRange):

@@ -1,4 +1,8 @@
-"""An event store in a topic, for threads."""
+"""``TopicEventStore``: the event store that ``Client.event_store`` returns, for threads.
+
+Its events are in a topic, so queues and consumer groups can read them too. All methods after the
+mark are generated from ``AsyncTopicEventStore`` (``client/events/topic_store.py``).
+"""
 
 from collections.abc import Callable
 from functools import partial
@@ -22,6 +26,17 @@ if TYPE_CHECKING:
 
 class TopicEventStore(EventStore):
     """An event store of a client. It also has subscriptions whose positions the cluster stores."""
+
+    def _codec(self) -> RecordCodec[Event]:
+        """Return the codec that turns delivered records into events, after checking the store.
+
+        For asyncio, the codec does this check later, because ``queue`` cannot wait there.
+        """
+        self._log._open_reader("latest")  # creates the topic
+        self._check_keys()
+        return RecordCodec(partial(DeliveredEvent, self._types, self._subjects))
+
+    # tools/blocking.py writes the rest of this class: run `make pages`.
 
     def __init__(
         self,
@@ -76,8 +91,3 @@ class TopicEventStore(EventStore):
         return self._group_consumer(
             group, start=start, auto_commit_s=auto_commit_s, ttl_s=ttl_s, codec=self._codec()
         )
-
-    def _codec(self) -> RecordCodec[Event]:
-        self._log._open_reader("latest")  # creates the topic
-        self._check_keys()
-        return RecordCodec(partial(DeliveredEvent, self._types, self._subjects))

@@ -1,4 +1,9 @@
-"""An event store in a topic, for asyncio."""
+"""``AsyncTopicEventStore``: the event store that ``AsyncClient.event_store`` returns.
+
+Its events are in a topic, so the queues and consumer groups of the client can read them too. This
+class opens those with a codec that turns their records into events. `make pages` translates its
+methods into those of ``TopicEventStore``.
+"""
 
 from collections.abc import Callable
 from functools import partial
@@ -81,5 +86,6 @@ class AsyncTopicEventStore(AsyncEventStore):
         return RecordCodec(partial(DeliveredEvent, self._types, self._subjects), self._prepare)
 
     async def _prepare(self) -> None:
+        """Create the topic and check the subject keys. A consumer awaits this before it joins."""
         await self._log._open_reader("latest")  # creates the topic
         await self._check_keys()
