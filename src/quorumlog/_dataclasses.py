@@ -3,6 +3,9 @@
 The standard decorator compiles up to six methods for each class. That was a third of the time for
 which a short program imported this package, although it calls few of them (decision 0081). The
 classes are ordinary dataclasses.
+
+The decorator lets the standard one collect the fields, and write no methods. In their place it puts
+a ``_DeferredMethod`` each. Type checkers see the standard decorator.
 """
 
 import sys
@@ -33,11 +36,17 @@ _USUAL_OPTIONS: Final = {"frozen", "slots", "eq", "kw_only"}
 
 
 def _decorated(kind: type[Any], options: dict[str, bool]) -> type[Any]:
+    """Return ``kind`` as a dataclass with deferred methods.
+
+    Only a class with slots, the usual options, no ``InitVar`` and no dataclass as a base is handled
+    here. Any other class gets the standard decorator.
+    """
     is_usual = options.get("slots") and options.keys() <= _USUAL_OPTIONS
     has_init_var = any(isinstance(each, InitVar) for each in kind.__annotations__.values())
     if not is_usual or has_init_var or is_dataclass(kind):
         return _standard_dataclass(kind, **options)
-    is_frozen, compares = options.get("frozen", False), options.get("eq", True)
+    is_frozen = options.get("frozen", False)
+    compares = options.get("eq", True)
     # Without a docstring, the standard decorator makes one from the signature, which is slow.
     kind.__doc__ = kind.__doc__ or kind.__name__
     kind = _standard_dataclass(
@@ -45,12 +54,15 @@ def _decorated(kind: type[Any], options: dict[str, bool]) -> type[Any]:
     )
     # Subclasses, and libraries that inspect dataclasses, read these.
     stated = kind.__dataclass_params__
-    stated.init, stated.repr, stated.eq, stated.frozen = True, True, compares, is_frozen
+    stated.init = stated.repr = True
+    stated.eq = compares
+    stated.frozen = is_frozen
 
     for name in ("__init__", "__repr__", "__eq__") if compares else ("__init__", "__repr__"):
         if name not in vars(kind):
             setattr(kind, name, _DeferredMethod(kind, name))
     if compares and vars(kind).get("__hash__") is None:
+        # As with the standard decorator, a mutable class that compares its fields has no hash.
         hashing: Any = _DeferredMethod(kind, "__hash__") if is_frozen else None
         kind.__hash__ = hashing
     if is_frozen:
@@ -77,8 +89,11 @@ class _DeferredMethod:
 
 
 def _standard_method(kind: type[Any], name: str) -> Any:
-    """Take the method from another class that inherits the same fields. That is no subclass of
-    ``kind``, so that nothing else can find it."""
+    """Let the standard decorator write the method ``name``, and return it.
+
+    It decorates another class with the same fields. That is no subclass of ``kind``, so that
+    nothing else can find it.
+    """
     shared = ("__dataclass_fields__", "__dataclass_params__")
     base = type("Fields", (), {each: getattr(kind, each) for each in shared})
     twin = type(kind.__name__, (base,), {"__module__": kind.__module__, "__doc__": name})
@@ -95,21 +110,30 @@ class _Factory:
 
 
 def _init_of(kind: type[Any]) -> Any:
-    """A program needs this method of about a hundred classes, and :func:`_standard_method` takes
-    four times as long."""
+    """Write the source of ``__init__`` as the standard decorator would, and compile it.
+
+    A program needs this method of about a hundred classes, and :func:`_standard_method` takes four
+    times as long.
+    """
     # `typing.get_type_hints` looks for the types of quoted annotations among these names.
     names = vars(sys.modules[kind.__module__]) | {"_set": object.__setattr__}
     names["_FACTORY"] = _Factory()
-    positional, keyword_only, body = ["self"], list[str](), []
+    positional = ["self"]
+    keyword_only: list[str] = []
+    body = []
     for field in fields(kind):
-        name, default = field.name, f"_default_{field.name}"
-        parameter, value = name, name
+        name = field.name
+        default = f"_default_{name}"
+        # The source of the parameter, and of the expression that is assigned to the field.
+        parameter = value = name
         if field.default is not MISSING:
             names[default] = field.default
-            parameter, value = f"{name}={default}", name if field.init else default
+            parameter = f"{name}={default}"
+            value = name if field.init else default
         elif field.default_factory is not MISSING:
             names[default] = field.default_factory
-            parameter, value = f"{name}=_FACTORY", f"{default}()"
+            parameter = f"{name}=_FACTORY"
+            value = f"{default}()"
             if field.init:
                 value += f" if {name} is _FACTORY else {name}"
         elif not field.init:

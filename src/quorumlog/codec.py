@@ -109,6 +109,7 @@ def _to_json(value: object) -> bytes:
 
 
 def _check_keys(value: object) -> None:
+    """Raise Misfit if a dict in ``value`` has a key that is no str. JSON would make one of it."""
     if isinstance(value, dict):
         for key in value:
             if not isinstance(key, str):

@@ -1,5 +1,8 @@
 """Checks that the bytes of a value are decoded as that value, before they are stored.
 
+A record cannot be changed later, so a value that its codec distorts would be lost for good. Codecs
+with ``verify``, and event stores, therefore decode each new value once, and compare the result.
+
 Values are the same if ``==`` says so. Where it does not, these differences lose nothing:
 
 - a tuple and a list with the same items, because JSON and MessagePack have only one of them;
@@ -75,7 +78,10 @@ def check_read_back(
 
 
 def _has_equal_fields(written: Any, read: Any) -> bool:
-    """The quick answer. The ``==`` of the class may compare only some fields, such as an id."""
+    """Return True if the values are certainly the same. This is the quick check for usual values.
+
+    It compares the fields, because the ``==`` of the class may compare only some, such as an id.
+    """
     cls: type = type(written)
     get = _getter_of_fields(cls)
     if get is None:
@@ -96,7 +102,8 @@ def _is_equal(written: Any, read: Any) -> bool:
 
 def _compare(written: Any, read: Any, may_convert: bool) -> None:
     """Raise Misfit for the first difference that loses something."""
-    if _is_same_class(written, read) and (names := _fields_of(written)) is not None:
+    names = _fields_of(written) if _is_same_class(written, read) else None
+    if names is not None:
         _compare_parts(((name, _field(written, name), _field(read, name)) for name in names), False)
     elif isinstance(written, list | tuple) and isinstance(read, list | tuple):
         if len(written) != len(read):
@@ -104,7 +111,7 @@ def _compare(written: Any, read: Any, may_convert: bool) -> None:
         _compare_parts(zip(range(len(read)), written, read, strict=True), may_convert)
     elif isinstance(written, Mapping) and isinstance(read, Mapping):
         _compare_mappings(written, read, may_convert)
-    elif type(written) is type(read) and hasattr(written, "tolist"):
+    elif type(written) is type(read) and hasattr(written, "tolist"):  # arrays
         _compare(written.tolist(), read.tolist(), False)
     elif not _is_same_value(builtin(written), builtin(read)):
         if type(written) is type(read):
@@ -126,6 +133,9 @@ def _field(instance: Any, name: str) -> Any:
 
 
 def _compare_parts(parts: Iterable[tuple[object, Any, Any]], may_convert: bool) -> None:
+    """Compare the parts of two values. Each is a name or an index, what was written, and what was
+    read. An error gets that name in front, so that it shows the path to the difference.
+    """
     for key, written, read in parts:
         if not _is_equal(written, read):
             try:
@@ -143,6 +153,7 @@ def _compare_mappings(
 
 
 def _is_same_value(written: Any, read: Any) -> bool:
+    """Whether two values without parts are the same, by the rules at the top of this module."""
     if _is_equal(written, read) or (_is_nan(written) and _is_nan(read)):
         return True
     if isinstance(written, datetime) and isinstance(read, datetime):
@@ -152,7 +163,7 @@ def _is_same_value(written: Any, read: Any) -> bool:
         return _is_equal(written, read.value)
     if type(written) is not type(read):
         return False
-    if hasattr(written, "SerializeToString"):
+    if hasattr(written, "SerializeToString"):  # a protobuf message
         serialize = type(written).SerializeToString
         return bool(serialize(written, deterministic=True) == serialize(read, deterministic=True))
     try:
@@ -180,6 +191,7 @@ def _class_of(value: Any) -> Any:
 
 
 def _fields_of(value: Any) -> Iterable[str] | None:
+    """Return the names of the attributes that make up ``value``, or None if ``==`` decides."""
     names = _names_of_fields(type(value))
     if names is None and _lacks_equality(value) and hasattr(value, "__dict__"):
         return [name for name in vars(value) if not name.startswith("_")]
@@ -194,6 +206,7 @@ def _lacks_equality(value: Any) -> bool:
 
 @lru_cache(maxsize=1024)
 def _getter_of_fields(cls: type) -> Callable[[Any], Any] | None:
+    """Return a function that gets all fields of an instance in one call, if ``cls`` has fields."""
     if hasattr(cls, "model_fields") and hasattr(cls, "model_extra"):
         return attrgetter("__dict__", "__pydantic_extra__")
     names = _names_of_fields(cls)

@@ -1,4 +1,9 @@
-"""Finds out how to encode the instances of a class. Imports no library for it."""
+"""Chooses how the instances of an event class become bytes, for ``EventTypes``.
+
+A class can be ``dict``, a dataclass, a pydantic model or a protobuf message. The first three become
+*plain data* (dicts, lists, text and numbers), which a codec such as JSON encodes. Models and
+messages are recognized by their methods, so this module imports neither library.
+"""
 
 from collections.abc import Callable
 from dataclasses import is_dataclass

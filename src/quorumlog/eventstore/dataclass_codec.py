@@ -1,4 +1,4 @@
-"""Converts dataclasses to the plain data that codecs can encode, and back.
+"""Converts the dataclasses of events to the plain data that JSON or MessagePack encode, and back.
 
 The functions for a class are put together once, from the annotations of its fields. Both directions
 check the types of simple values. Numbers and times of numpy and pandas count as those of Python.
@@ -45,7 +45,7 @@ from quorumlog.scalars import builtin
 
 
 class Converter(NamedTuple):
-    """Both functions raise an exception if the data does not fit.
+    """The two functions for one annotation. Both raise an exception if the data does not fit.
 
     Attributes:
         is_exact: whatever ``to_plain`` accepts is read back the same from JSON and MessagePack, so
@@ -70,16 +70,18 @@ def dataclass_converter(cls: type) -> Converter:
 
 
 def _of_dataclass(cls: type, known: dict[type, Converter]) -> Converter:
+    """Build the converter of ``cls``. ``known`` has the classes that were begun so far."""
     if cls in known:
         # It contains itself. Its functions are complete before they are called.
         return Converter(
             lambda value: known[cls].to_plain(value), lambda v: known[cls].from_plain(v)
         )
-    known[cls] = Converter(_same, _same)
+    known[cls] = Converter(_same, _same)  # a placeholder, which ends the recursion
     hints = get_type_hints(cls)
     parts = [
         (each, _of(hints[each.name], f"{cls.__name__}.{each.name}", known)) for each in fields(cls)
     ]
+    # Readers give the arguments of the constructor. Setters fill the fields with `init=False`.
     writers = [(each.name, part.to_plain) for each, part in parts]
     readers = [
         (each.name, part.from_plain, each.default is MISSING and each.default_factory is MISSING)
@@ -128,7 +130,10 @@ def _of_dataclass(cls: type, known: dict[type, Converter]) -> Converter:
 
 
 def _only_stores_fields(cls: type) -> bool:
-    """Whether an instance is made of its fields, without any code of the program."""
+    """Whether an instance is made of its fields, without any code of the program.
+
+    Such code, like a ``__post_init__``, could change a value each time that it is read back.
+    """
     names = [each.name for each in fields(cls) if each.init]
     code = getattr(vars(cls).get("__init__"), "__code__", None)
     if code is None or sorted(code.co_varnames[1:]) != sorted(names) or type(cls) is not type:
@@ -150,8 +155,13 @@ def _same(value: Any) -> Any:
 
 
 def _checked(cls: type) -> Convert:
+    """Return a function that accepts only values of exactly ``cls``, or their twins of numpy."""
+
     def check(value: Any) -> Any:
-        if type(value) is cls or type(value := builtin(value)) is cls:
+        if type(value) is cls:
+            return value
+        value = builtin(value)
+        if type(value) is cls:
             return value
         raise Misfit(f"not {cls.__name__}")
 
@@ -161,30 +171,39 @@ def _checked(cls: type) -> Convert:
 def _to_text(cls: type, convert: Convert) -> Convert:
     def to_text(value: Any) -> str:
         # Not a subclass: a datetime is a date too.
-        if type(value) is cls or type(value := builtin(value)) is cls:
-            return str(convert(value))
-        raise Misfit(f"not {cls.__name__}")
+        if type(value) is not cls:
+            value = builtin(value)
+            if type(value) is not cls:
+                raise Misfit(f"not {cls.__name__}")
+        return str(convert(value))
 
     return to_text
 
 
 def _float(value: Any) -> float:
-    if type(value) in (float, int) or type(value := builtin(value)) in (float, int):
-        return float(value)
-    raise Misfit("not float")
+    if type(value) not in (float, int):
+        value = builtin(value)
+        if type(value) not in (float, int):
+            raise Misfit("not float")
+    return float(value)
 
 
 def _exact_float(value: Any) -> float:
+    """As :func:`_float`, but refuse an int that the conversion would round."""
     if type(value) is float:
         return value
     number = _float(value)
-    if type(value := builtin(value)) is int and number != value:
+    value = builtin(value)
+    if type(value) is int and number != value:
         raise Misfit("the int has more digits than a float")
     return number
 
 
 def _datetime_text(value: Any) -> str:
-    if type(value) is datetime or type(value := builtin(value)) is datetime:
+    if type(value) is datetime:
+        return value.isoformat()
+    value = builtin(value)
+    if type(value) is datetime:
         return value.isoformat()
     if not isinstance(value, datetime):
         raise Misfit("not datetime")

@@ -1,4 +1,8 @@
-"""The events that a queue or a group on a store hands out."""
+"""The events that a queue or a consumer group on an event store hands out as values.
+
+These read the topic of the store as plain records, so they bypass the store's own reads. Their
+codec wraps each record in a ``DeliveredEvent``.
+"""
 
 from typing import Any
 
@@ -11,12 +15,15 @@ from quorumlog.types import VersionedRecord
 
 
 class NotAnEvent(ValueError):
-    """A producer has appended the record, and not an event store."""
+    """The error for a record that a plain producer has appended, and not an event store."""
 
 
 class DeliveredEvent(Event[Any]):
-    """It is decrypted when it is first used. So a failure of the key file reaches the code that
-    handles the event, and is not taken for a record that has to be skipped."""
+    """An event that is decrypted when it is first used.
+
+    So a failure of the key file reaches the code that handles the event, and is not taken for an
+    undecodable record that has to be skipped.
+    """
 
     __slots__ = ("_plain", "_subjects", "_types")
 

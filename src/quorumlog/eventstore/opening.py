@@ -1,4 +1,8 @@
-"""``quorumlog.open_event_store`` and ``quorumlog.open_event_store_async``."""
+"""``quorumlog.open_event_store`` and ``quorumlog.open_event_store_async``.
+
+They put an embedded event store together: a log with a key index, the keys of subjects, and the
+files for the snapshots of aggregates. A store in a topic comes from ``client.event_store``.
+"""
 
 import asyncio
 from collections.abc import Callable, Generator
@@ -126,6 +130,7 @@ class OpeningStore:
 
 
 def _snapshot_files(path: PathArgument | None, settings: Settings) -> SnapshotFiles | None:
+    """Return the place for snapshots, encrypted if the log is. A store in memory has none."""
     if path is None:
         return None
     ring = key_ring(settings.get("keys"))
@@ -134,6 +139,7 @@ def _snapshot_files(path: PathArgument | None, settings: Settings) -> SnapshotFi
 
 
 def _of_log(settings: Settings) -> Settings:
+    """Return the settings of the store's log. Compaction must keep the older events of a stream."""
     if "codec" in settings:
         raise TypeError("an event store has no argument 'codec': pass `types`")
     settings = {**settings, "key_index": True}

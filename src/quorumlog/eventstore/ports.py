@@ -24,7 +24,7 @@ from quorumlog.types import (
 
 
 class RecordReader(Protocol):
-    """Reads the records of a log in order, and then waits for new ones.
+    """A reader that returns the records of a log in order, and then waits for new ones.
 
     Attributes:
         offset: all records before it were read, or are not to be read.
@@ -80,11 +80,11 @@ class EventLog(Protocol):
         ...
 
     def _oldest(self, key: bytes) -> KeyStart | None:
-        """None: ``key`` has no records."""
+        """Return where the records of ``key`` begin, or None if it has none."""
         ...
 
     def _tail(self, key: bytes, count: int) -> KeyTail:
-        """At most ``count`` records, which are found at one moment."""
+        """Return the newest records of ``key``, at most ``count``, as they were at one moment."""
         ...
 
     def read_key(
@@ -168,7 +168,7 @@ class AsyncEventLog(Protocol):
 
 
 class SnapshotStore(Protocol):
-    """Holds the newest snapshot for each stream and name. It may lose them at any time."""
+    """A place for the newest snapshot of each stream and name. It may lose them at any time."""
 
     def get(self, stream: bytes, name: str) -> bytes | None: ...
 

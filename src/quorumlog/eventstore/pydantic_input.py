@@ -1,8 +1,13 @@
 """Converts what pydantic writes for a class to what it reads for that class.
 
-The two differ. A model writes the names of its fields and reads their aliases, it writes computed
-fields that it may forbid as input, and it writes the contents of a ``Json`` field but reads text.
-Data that already has the aliases, from other programs or from upgrades, stays as it is.
+An event is stored as its model writes it, and must be read back as the same model. With
+``user_id: int = Field(alias="userId")``, the stored ``{"user_id": 7}`` has to become
+``{"userId": 7}`` first. The codecs of events call the converter before they validate.
+
+Output and input differ in three ways. A model writes the names of its fields and reads their
+aliases, it writes computed fields that it may forbid as input, and it writes the contents of a
+``Json`` field but reads text. Data that already has the aliases, from other programs or from
+upgrades, stays as it is.
 
 The functions are put together once, from the core schema of the class. The argument ``by_name`` of
 ``model_validate`` cannot replace them: it is missing before pydantic 2.11, does not reach a model
@@ -18,7 +23,9 @@ from quorumlog.errors import ConfigError
 
 Convert = Callable[[Any], Any]
 _Schema = Mapping[str, Any]
+"""A node of a core schema: the tree of dicts with which pydantic describes a class."""
 _Path = Sequence[str | int]
+"""The keys and indexes that lead to a value. A plain alias is a path with one key."""
 
 
 def input_converter(cls: Any, *, has_names: bool = False) -> Convert | None:
@@ -39,6 +46,8 @@ def input_converter(cls: Any, *, has_names: bool = False) -> Convert | None:
 
 
 class _Field(NamedTuple):
+    """One field of a model: where pydantic writes it, and where pydantic reads it."""
+
     stored: str
     """The key that pydantic writes."""
     paths: Sequence[_Path]
@@ -49,14 +58,20 @@ class _Field(NamedTuple):
 
 
 class _Object:
-    """Converts the dict of a model, a dataclass or a TypedDict."""
+    """The converter for the dict of a model, a dataclass or a TypedDict.
+
+    Attributes:
+        changes_keys: the class would not read its own output without this converter.
+    """
 
     def __init__(self, fields: Sequence[_Field], dropped: frozenset[str], extra: Convert) -> None:
         """``dropped`` has the keys to remove, and ``extra`` converts the values of unknown keys."""
         self._dropped = dropped
         self._extra = extra
         self._stored = {each.stored for each in fields} | dropped
+        """The keys that pydantic writes."""
         self._read = {path[0] for each in fields for path in each.paths}
+        """The keys that pydantic looks for."""
         self._aliases = self._read - self._stored
         renames = not all(map(self._is_found, fields))
         self.changes_keys = renames or bool(dropped)
@@ -68,11 +83,16 @@ class _Object:
         self._has_paths = any(len(each.paths[0]) > 1 for each in fields)
 
     def _is_found(self, field: _Field) -> bool:
+        """Whether pydantic would take the value of ``field`` from the key that it writes for it."""
         first = next((path for path in field.paths if path[0] in self._stored), ())
         return list(first) == [field.stored]
 
     def fit(self, plain: Any) -> tuple[bool, int]:
-        """How well ``plain`` fits this member of a union. More is better."""
+        """Return how well ``plain`` fits this member of a union. A greater result is better.
+
+        The first part says whether its ``Literal`` fields match. The second is minus the number of
+        keys that are missing or unknown.
+        """
         has_literals = all(
             each.choices is None or plain.get(each.stored, each.choices[0]) in each.choices
             for each in self._fields
@@ -85,6 +105,8 @@ class _Object:
         if plain.keys() == self._stored and not self._has_paths:
             # The usual case, in a quarter of the time.
             return {each.paths[0][0]: each.convert(plain[each.stored]) for each in self._fields}
+        # Data with any alias is in the form for input already. There, a key that is the name of one
+        # field may be the alias of another one, and must stay in its place.
         has_aliases = not self._aliases.isdisjoint(plain)
         result = {
             key: each if key in self._stored or key in self._read else self._extra(each)
@@ -94,12 +116,13 @@ class _Object:
         moved = []
         for field in self._fields:
             key = next((path[0] for path in field.paths if path[0] in plain), None)
-            is_stored = field.stored in plain
-            if is_stored and not (has_aliases and (key is not None or field.stored in self._read)):
+            stays = has_aliases and (key is not None or field.stored in self._read)
+            if field.stored in plain and not stays:
                 moved.append(field)
                 result.pop(field.stored, None)
             elif [key] in field.paths:
                 result[key] = field.convert(plain[key])
+        # Only now, so that a moved value cannot be removed as the old key of another field.
         for field in moved:
             result = _put(result, field.paths[0], field.convert(plain[field.stored]))
         return result
@@ -115,12 +138,19 @@ def _put(container: Any, path: _Path, value: Any) -> Any:
         members[step] = _put(members.get(step), path[1:], value)
         return members
     items = container if type(container) is list else []
+    # Make the list long enough for the index, which can be negative.
     items += [None] * (max(step + 1, -step) - len(items))
     items[step] = _put(items[step], path[1:], value)
     return items
 
 
 class _Builder:
+    """A walk through a core schema, which builds the converter for each of its nodes.
+
+    Attributes:
+        is_needed: some converter changes data. Otherwise the class needs none.
+    """
+
     def __init__(self, has_names: bool) -> None:
         self.is_needed = False
         self._has_names = has_names
@@ -128,6 +158,8 @@ class _Builder:
         self._built: dict[str, _Reference] = {}
 
     def build(self, schema: _Schema, config: _Schema) -> Convert:
+        """Return the converter for ``schema``. ``config`` is that of the nearest
+        enclosing class."""
         config = schema.get("config", config)
         self._definitions |= {each["ref"]: each for each in schema.get("definitions", ())}
         if schema.get("now_op") == "future":
@@ -158,6 +190,7 @@ class _Builder:
         return self._container(schema, config)
 
     def _container(self, schema: _Schema, config: _Schema) -> Convert:
+        """Return the converter for a list, a tuple, a dict, or a node that wraps another one."""
         if items := schema.get("items_schema"):
             parts = items if isinstance(items, list) else [items]
             return _items([self.build(each, config) for each in parts])
@@ -173,8 +206,10 @@ class _Builder:
         return self._built[name]
 
     def _object(self, schema: _Schema, config: _Schema) -> Convert:
-        found = schema["fields"]
-        named = found.items() if isinstance(found, Mapping) else [(f["name"], f) for f in found]
+        # A dataclass has a list of fields, and the other classes have a dict.
+        declared = schema["fields"]
+        if not isinstance(declared, Mapping):
+            declared = {field["name"]: field for field in declared}
         writes_aliases = config.get("serialize_by_alias") and not self._has_names
         fields = [
             _Field(
@@ -183,9 +218,10 @@ class _Builder:
                 self.build(field["schema"], config),
                 _literals(field["schema"]),
             )
-            for name, field in named
+            for name, field in declared.items()
         ]
         extra = schema.get("extra_behavior") or config.get("extra_fields_behavior")
+        # By default, pydantic ignores unknown keys, so computed fields can stay.
         computed = schema.get("computed_fields", ()) if extra in ("allow", "forbid") else ()
         dropped = frozenset(
             (writes_aliases and each.get("alias")) or each["property_name"] for each in computed
@@ -197,6 +233,7 @@ class _Builder:
 
 
 def _paths(name: str, alias: Any, config: _Schema) -> list[_Path]:
+    """Return the paths at which pydantic looks for a field. ``alias`` is a key, a path or paths."""
     if isinstance(alias, str):
         paths = [[alias]]
     else:
@@ -208,6 +245,7 @@ def _paths(name: str, alias: Any, config: _Schema) -> list[_Path]:
 
 
 def _literals(schema: _Schema) -> list[Any] | None:
+    """Return the allowed values if ``schema`` is that of a ``Literal``, and otherwise None."""
     if schema["type"] == "default":
         return _literals(schema["schema"])
     if schema["type"] != "literal":
@@ -216,6 +254,7 @@ def _literals(schema: _Schema) -> list[Any] | None:
 
 
 def _unlabelled(choice: Any) -> Any:
+    """Return the schema of a member of a union, which pydantic may pair with a label."""
     return choice[0] if isinstance(choice, tuple) else choice
 
 
@@ -224,7 +263,7 @@ def _same(plain: Any) -> Any:
 
 
 def _items(parts: Sequence[Convert]) -> Convert:
-    """The last of ``parts`` also converts all further items."""
+    """Return the converter for a list. The last of ``parts`` also converts all further items."""
     if all(part is _same for part in parts):
         return _same
 
@@ -248,7 +287,7 @@ def _union(members: Sequence[Convert]) -> Convert:
 
 
 class _Union:
-    """Converts a value as the member that it fits best."""
+    """The converter for a union. It converts a value as the member that the value fits best."""
 
     def __init__(self, members: Sequence[Convert]) -> None:
         self._members = members
@@ -256,11 +295,11 @@ class _Union:
     @cached_property
     def members(self) -> list[Convert]:
         """Without references, which are complete only now, and without unions in the union."""
-        found: list[Convert] = []
+        flattened: list[Convert] = []
         for member in self._members:
             target = member.target if isinstance(member, _Reference) else member
-            found += target.members if isinstance(target, _Union) else [target]
-        return found
+            flattened += target.members if isinstance(target, _Union) else [target]
+        return flattened
 
     def __call__(self, plain: Any) -> Any:
         objects = [each for each in self.members if isinstance(each, _Object)]
@@ -269,12 +308,13 @@ class _Union:
             # Data with other keys may belong to a member that is a dict.
             if len(objects) == len(self.members) or best.fit(plain) == (True, 0):
                 return best(plain)
-        others = (each(plain) for each in self.members if not isinstance(each, _Object))
-        return next((found for found in others if found != plain), plain)
+        # The first of the other members that changes the value is taken to be the right one.
+        results = (member(plain) for member in self.members if not isinstance(member, _Object))
+        return next((result for result in results if result != plain), plain)
 
 
 class _Reference:
-    """Calls the function of a class that may contain itself, and is therefore built later."""
+    """A stand-in for the converter of a class that may contain itself. ``target`` is set later."""
 
     target: Convert
 

@@ -1,8 +1,17 @@
-"""Chooses events among the records of a log.
+"""Chooses the events that ``read_all`` and subscriptions return, among the records of a log.
 
 A projection reads millions of events, and uses little more than their type and data. Decoding a
 record with its headers takes longer than such a handler. So an event in the usual encoding is cut
 out of its record, which is decoded only if the program asks for more.
+
+A record is a protobuf message. In the *usual encoding*, it has these bytes::
+
+    0A  size  key       the stream; the size has one byte, so it is below 128
+    12  size  value     the data; the size has one or two bytes, so it is below 16,384
+    _ID_HEAD  id        the first header: 18 constant bytes, and the 16 of the event's id
+    rest                the other headers, which many events have in common
+
+Each different rest is parsed only once for a page of records, and gives a ``_Kind``.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -25,7 +34,7 @@ _NOT_DECODED: Final = object()
 
 
 class EventFilter:
-    """Chooses events by type and by the beginning of the stream's name."""
+    """A filter that chooses events by type and by the beginning of the stream's name."""
 
     def __init__(self, types: EventTypes, wanted: Iterable[str | type] | None, prefix: str) -> None:
         """``wanted`` is None for all types. Raises UnknownEventType and InvalidArgument."""
@@ -35,7 +44,9 @@ class EventFilter:
 
     @property
     def selectors(self) -> list[Selector]:
-        """They select at least the matching records. Empty: any record may match."""
+        """What a reader may wait for. They select at least the matching records. Empty: any record
+        may match.
+        """
         if self._prefix:
             return [Selector(self._prefix, is_prefix=True)]
         return [Selector(name, header=TYPE) for name in sorted(self._names or ())]
@@ -54,35 +65,40 @@ class EventFilter:
         ]
 
     def plain_events(self, records: Sequence[VersionedRecord]) -> list[Event] | None:
-        """The events of :meth:`select`. None: the caller has to make them from its result, because
-        some are encrypted, or the records are decoded already.
+        """Return the events of the records that :meth:`select` would choose, without decoding
+        these.
 
-        The usual encoding is a key below 128 bytes, a value below 16 KiB, the id, and a rest that
-        many events have in common.
+        Returns None if some are encrypted, or if the records are decoded already. Then the caller
+        has to make the events from the result of :meth:`select`.
         """
         if not isinstance(records, EncodedRecords):
             return None
         events: list[Event] = []
-        kinds: dict[bytes, _Kind | None] = {}
-        shared: dict[tuple[bytes, bytes, bytes], _Kind] = {}
-        prefix, new = self._prefix, object.__new__
+        kinds: dict[bytes, _Kind | None] = {}  # by the rest of a record
+        shared: dict[tuple[bytes, bytes, bytes], _Kind] = {}  # by type, codec and schema
+        prefix = self._prefix
+        new = object.__new__
+        # This loop runs for each event, so its numbers are literals. The module's docstring has the
+        # layout that they come from.
         for stored in records.encoded:
-            raw, kind = stored[0], None
+            raw = stored[0]  # the encoded message
+            kind = None
             try:
                 key_end = raw[1] + 2
-                size, begin = raw[key_end + 1], key_end + 2
-                if size > 0x7F:
+                size = raw[key_end + 1]  # of the value
+                begin = key_end + 2
+                if size > 0x7F:  # a varint with a second byte
                     size += (raw[begin] << 7) - 0x80
                     begin += 1
             except IndexError:
-                pass
+                pass  # too short for the usual encoding
             else:
                 end = begin + size
                 is_usual = (
                     raw[0] == 0x0A and raw[key_end] == 0x12 and raw[end : end + 18] == _ID_HEAD
                 )
                 if is_usual and key_end < 130 and size < 16384:
-                    rest = raw[end + 34 :]
+                    rest = raw[end + 34 :]  # after _ID_HEAD and the id
                     if (kind := kinds.get(rest)) is None:
                         kind = kinds[rest] = self._kind_of(rest, shared)
             if kind is None:
@@ -102,17 +118,19 @@ class EventFilter:
         self, rest: bytes, shared: "dict[tuple[bytes, bytes, bytes], _Kind]"
     ) -> "_Kind | None":
         """The kind of the events whose records end with ``rest``. None: they need a decoding."""
-        fields, headers = parse_record(rest), {}
-        for each in fields.headers[:]:
-            headers[each.key] = each.value
+        fields = parse_record(rest)
+        headers = {}
+        for header in fields.headers[:]:
+            headers[header.key] = header.value
         if fields.HasField("key") or fields.HasField("value") or SUBJECT in headers:
             return None
         try:
             names = headers[TYPE], headers[CODEC], headers.get(SCHEMA, b"1")
             if (kind := shared.get(names)) is None:
-                is_wanted = self._names is None or names[0] in self._names
-                kind = _Kind(self._types, names[0].decode(), names[1].decode(), int(names[2]))
-                kind.is_wanted, shared[names] = is_wanted, kind
+                type_name, codec, schema = names
+                kind = _Kind(self._types, type_name.decode(), codec.decode(), int(schema))
+                kind.is_wanted = self._names is None or type_name in self._names
+                shared[names] = kind
         except (KeyError, ValueError):
             return None
         return kind
@@ -137,7 +155,13 @@ class _Kind:
 
 
 class _CutEvent(Event[Any]):
-    """An event that has a value and no subject."""
+    """An event that was cut out of its encoded record. It has a value and no subject.
+
+    Attributes:
+        _stored: the encoded message, its offset, the time of its append, and its version.
+        _value: the encoded data.
+        _whole: the decoded record, once an attribute has needed it.
+    """
 
     __slots__ = ("_kind", "_stored", "_value", "_whole")
 

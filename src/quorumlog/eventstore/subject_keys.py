@@ -1,4 +1,10 @@
-"""The keys of subjects: the interface of their stores, and the one in a SQLite file."""
+"""Where the encryption keys of subjects are kept: an interface, and a SQLite file that has it.
+
+A *subject* is the person whose data an event has. Each subject has one key, and deleting it erases
+that data in all events and backups. So the keys are kept apart from the log. The file remembers the
+ids of deleted keys. That lets ``subjects.py`` tell an erased event from a wrong key file. Release
+0.2 did not record deletions, and the functions at the end deal with its files.
+"""
 
 import os
 import sqlite3
@@ -65,7 +71,7 @@ class SubjectKey(NamedTuple):
 
 
 class SubjectKeys(Protocol):
-    """Holds one key for each subject. Any thread may call it. All methods block.
+    """A store with one key for each subject. Any thread may call it. All methods block.
 
     Backups of an event store must not contain the keys. Otherwise a subject that was forgotten can
     be read in them.
@@ -90,7 +96,7 @@ class SubjectKeys(Protocol):
 
 
 class SqliteSubjectKeys:
-    """Keeps the keys in a SQLite file. Several processes can use it.
+    """A store for the keys of subjects in a SQLite file. Several processes can use it.
 
     Deleted keys are overwritten in the file. Copies of its blocks are not: those in the deleted
     journal of SQLite, and those that an SSD or a file system with snapshots keeps. So keep the file
@@ -141,14 +147,16 @@ class SqliteSubjectKeys:
                             "INSERT INTO subject_keys_format VALUES (?, ?)", (_FORMAT, was_used)
                         )
             except sqlite3.Error as error:
+                # The lowest byte of an extended result code is the primary code.
                 is_read_only = error.sqlite_errorcode & 0xFF == sqlite3.SQLITE_READONLY
                 if is_read_only and self._has_table("subject_keys"):
                     return was_used
                 raise
-        found, was_used = connection.execute("SELECT * FROM subject_keys_format").fetchone()[:2]
-        if found != _FORMAT:
+        # A later format may have more columns.
+        version, was_used = connection.execute("SELECT * FROM subject_keys_format").fetchone()[:2]
+        if version != _FORMAT:
             raise StorageError(
-                f"the subject keys in {self._path} have format {found}, and this release reads "
+                f"the subject keys in {self._path} have format {version}, and this release reads "
                 f"formats 1 and {_FORMAT}: upgrade quorumlog"
             )
         return bool(was_used)
@@ -158,7 +166,10 @@ class SqliteSubjectKeys:
         return bool(self._connection.execute(query, (name,)).fetchall())
 
     def _has_had_keys(self) -> bool:
-        """False for the file that release 0.2 created for a wrong path: it has one transaction."""
+        """Whether a file of release 0.2 has keys, or has had some.
+
+        That release also created a file for a wrong path. Such a file has had only one transaction.
+        """
         if self._connection.execute("SELECT 1 FROM subject_keys LIMIT 1").fetchall():
             return True
         with open(self._path, "rb") as file:

@@ -1,5 +1,9 @@
 """Uses the keys of subjects for one event store, and notices if they are not its own.
 
+A *subject* is the person whose data an event has. The event is encrypted with the key of its
+subject, and *forgetting* the subject deletes that key. So a missing key normally means erased data.
+But with the wrong key file, all data would look erased, and this module must tell the two apart.
+
 Each encrypted event has the id of its key, and a store for keys remembers the ids of the keys that
 it has deleted. So a key is present, forgotten or unknown. The keys belong to an event store if they
 know the key of its newest encrypted event.
@@ -62,7 +66,9 @@ def ranges_from_end(start: int, end: int) -> Iterator[tuple[int, int]]:
 
 
 class Subjects:
-    """Any thread may call it. All methods block, and raise KeyMissing if there are no keys.
+    """One event store's access to the keys of its subjects, with the check that they are its own.
+
+    Any thread may call it. All methods block, and raise KeyMissing if the store has no keys.
 
     Attributes:
         is_checked: the keys belong to the event store, or that cannot be found out. Until then, no
@@ -76,6 +82,7 @@ class Subjects:
         self._forgotten = forgotten if callable(forgotten) else None
         self.is_checked = self._forgotten is None
         self._doubtful: UsedKey | None = None
+        """An unknown key that release 0.2 may have deleted, which left no trace."""
 
     @property
     def _keys(self) -> SubjectKeys:
@@ -92,18 +99,18 @@ class Subjects:
         """``records`` without encryption, and whether that result is only true if the keys belong
         to the event store. Raises KeyMissing for an unknown key."""
         used = set(used_keys(records))
-        found = self._keys.find({each.subject for each in used})
-        unknown = self._unknown(used, found)
-        for each in unknown:
-            if not may_have_forgotten(self._keys, each.id):
-                raise self._unknown_key(each)
-        return encryption.decrypted(records, found), bool(unknown)
+        present = self._keys.find({used_key.subject for used_key in used})
+        unknown = self._unknown(used, present)
+        for used_key in unknown:
+            if not may_have_forgotten(self._keys, used_key.id):
+                raise self._unknown_key(used_key)
+        return encryption.decrypted(records, present), bool(unknown)
 
     def secrets(self, used: Collection[UsedKey]) -> dict[UsedKey, bytes]:
         """The secrets of those keys that exist."""
-        found = self._keys.find({each.subject for each in used})
-        existing = {UsedKey(subject, key.id): key.secret for subject, key in found.items()}
-        return {each: existing[each] for each in used if each in existing}
+        present = self._keys.find({used_key.subject for used_key in used})
+        existing = {UsedKey(subject, key.id): key.secret for subject, key in present.items()}
+        return {used_key: existing[used_key] for used_key in used if used_key in existing}
 
     def forget(self, subject: str) -> bool:
         return self._keys.forget(subject)
@@ -116,8 +123,8 @@ class Subjects:
                 f"lost keys can only be recorded in a key file, not in {type(keys).__name__}: let "
                 "its method `forgotten` return their ids"
             )
-        lost = self._unknown(used, keys.find({each.subject for each in used}))
-        record_as_forgotten(keys, [each.id for each in lost])
+        lost = self._unknown(used, keys.find({used_key.subject for used_key in used}))
+        record_as_forgotten(keys, [used_key.id for used_key in lost])
         return len(lost)
 
     @contextmanager
@@ -136,30 +143,39 @@ class Subjects:
         self.is_checked = True
 
     def check(self, used: Sequence[UsedKey]) -> None:
-        """``used`` are the keys of some events, oldest first. Pass older ones in the next call."""
+        """Set ``is_checked`` if the newest key in ``used`` is known, and raise KeyMissing if not.
+
+        A key that release 0.2 may have deleted proves nothing, so the next older key decides.
+
+        Args:
+            used: the keys of some events, oldest first. Pass older ones in the next call.
+        """
         newest_first = dict.fromkeys(reversed(used))
-        found = self._keys.find({each.subject for each in newest_first})
-        unknown = self._unknown(newest_first, found)
-        for each in newest_first:
-            if each not in unknown:
+        present = self._keys.find({used_key.subject for used_key in newest_first})
+        unknown = self._unknown(newest_first, present)
+        for used_key in newest_first:
+            if used_key not in unknown:
                 self.is_checked = True
                 return
-            if not may_have_forgotten(self._keys, each.id):
-                raise self._unknown_key(each)
-            self._doubtful = each
+            if not may_have_forgotten(self._keys, used_key.id):
+                raise self._unknown_key(used_key)
+            self._doubtful = used_key
 
     def close(self) -> None:
         if self._optional_keys is not None:
             self._optional_keys.close()
 
-    def _unknown(self, used: Iterable[UsedKey], found: Mapping[str, SubjectKey]) -> set[UsedKey]:
+    def _unknown(self, used: Iterable[UsedKey], present: Mapping[str, SubjectKey]) -> set[UsedKey]:
+        """Return the keys of ``used`` that are neither in ``present`` nor recorded as forgotten."""
         absent = [
-            each for each in used if each.subject not in found or found[each.subject].id != each.id
+            used_key
+            for used_key in used
+            if used_key.subject not in present or present[used_key.subject].id != used_key.id
         ]
         if not absent or self._forgotten is None:
             return set()
-        forgotten = set(self._forgotten({each.id for each in absent}))
-        return {each for each in absent if each.id not in forgotten}
+        forgotten = set(self._forgotten({used_key.id for used_key in absent}))
+        return {used_key for used_key in absent if used_key.id not in forgotten}
 
     def _unknown_key(self, key: UsedKey) -> KeyMissing:
         keys = self._keys

@@ -75,8 +75,10 @@ def stream_prefix(prefix: str) -> bytes:
 
 
 def time_bound(time: datetime, *, reverse: bool) -> int:
-    """The time in milliseconds since 1970 from which on events are read, or with ``reverse``, the
-    first one at which none is."""
+    """Return the time in ms since 1970 whose offset limits a read that starts at ``time``.
+
+    A reverse read includes the events of ``time`` itself, so its limit is one millisecond later.
+    """
     return time_in_ms(time) + reverse
 
 
@@ -198,9 +200,8 @@ def stored_records(
     stored = []
     for number, record in enumerate(records):
         offset: Any = position if position == NO_POSITION else position + number
-        headers: Any = MappingProxyType(
-            record.headers or {}
-        )  # an event store has encoded their values
+        # An event store has encoded the values of the headers already.
+        headers: Any = MappingProxyType(record.headers or {})
         read = VersionedRecord(
             offset, record.value, record.key, headers, timestamp_ms, version + number
         )

@@ -1,4 +1,9 @@
-"""``Aggregates`` and ``AsyncAggregates``."""
+"""``Aggregates`` and ``AsyncAggregates``, which ``store.aggregates(cls, fold)`` returns.
+
+They load a stream as an instance of the program's class, its *state*, and run commands on it. Both
+only pass their arguments to an ``Engine``, whose coroutines do the work. For threads, these
+coroutines block instead of suspending (``calls.py``).
+"""
 
 from collections.abc import Callable, Mapping
 from functools import partial

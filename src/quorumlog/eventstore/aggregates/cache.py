@@ -1,4 +1,12 @@
-"""The snapshots of one event store: the recent ones in memory, and failures of stored ones."""
+"""Keeps the recent snapshots of one event store in memory, for all of its aggregates.
+
+A *snapshot* is the state of a stream after some event. With one in memory, a command only reads the
+later events. It reads nothing if the snapshot has a *span*: the condition that the stream is still
+as this store left it, which the log checks with the append.
+
+*Stored* snapshots are in files or in a topic. They only save time, so their failures must not fail
+a command. This module also logs these failures, and pauses their use after a timeout.
+"""
 
 from collections import OrderedDict
 from collections.abc import Hashable, Iterable, Iterator
@@ -19,8 +27,11 @@ _log = get_logger(__name__)
 MAX_SNAPSHOTS: Final = 10_000
 MAX_BYTES: Final = 64 * 1024 * 1024
 _PAUSE_S: Final = 30.0
+"""After a timeout, stored snapshots are not used for this long. Each command would wait again."""
+_WARNING_INTERVAL_S: Final = 60.0
 
 _lock = Lock()
+"""All caches share it, so that one hook can replace it after a fork, which may leave it locked."""
 
 
 def _renew_lock() -> None:
@@ -36,14 +47,18 @@ CacheKey = tuple[bytes, Hashable]
 
 
 class SnapshotCache:
-    """Drops the snapshot that was unused for the longest time. Any thread may call it."""
+    """The snapshots that one event store has in memory. Any thread may call it.
+
+    When it is full, it drops the snapshot that was unused for the longest time. Each use ends with
+    a ``put``, so ``get`` need not change the order.
+    """
 
     def __init__(self) -> None:
         self._snapshots: OrderedDict[CacheKey, Snapshot] = OrderedDict()
         self._spans: dict[bytes, KeySpan] = {}
         """For each stream, the span of the snapshot that has the last write of this store."""
         self._size_bytes = 0
-        self._warnings = RateLimit(60.0)
+        self._warnings = RateLimit(_WARNING_INTERVAL_S)
         self._paused_until_s = 0.0
 
     def get(self, key: CacheKey) -> Snapshot | None:
@@ -51,6 +66,7 @@ class SnapshotCache:
             return self._snapshots.get(key)
 
     def put(self, key: CacheKey, snapshot: Snapshot | None) -> None:
+        """Replace the snapshot for ``key``. None only removes the old snapshot."""
         stream, _ = key
         with _lock:
             snapshots = self._snapshots
@@ -65,6 +81,9 @@ class SnapshotCache:
                 self._remove(next(iter(snapshots)))
 
     def span_of(self, stream: bytes) -> KeySpan | None:
+        """Return the span after the last command on ``stream``. None: no snapshot has one, or this
+        store has changed the stream in another way since.
+        """
         return self._spans.get(stream)
 
     def _remove(self, key: CacheKey) -> None:
@@ -75,7 +94,7 @@ class SnapshotCache:
             self._spans.pop(stream, None)
 
     def expect_change(self, records: Iterable[RecordData]) -> None:
-        """Call this before the store appends ``records``."""
+        """Drop the spans that the append of ``records`` is about to make outdated."""
         for record in records:
             self._spans.pop(record.key or b"", None)
 
@@ -84,10 +103,11 @@ class SnapshotCache:
         self._spans.pop(stream, None)
 
     def forget(self, subject: str) -> None:
+        """Drop the snapshots that contain data of ``subject``, whose key is being deleted."""
         with _lock:
-            found = list(self._snapshots.items())
-        for key, snapshot in found:
-            if any(each.subject == subject for each in snapshot.keys):
+            snapshots = list(self._snapshots.items())
+        for key, snapshot in snapshots:
+            if any(used_key.subject == subject for used_key in snapshot.keys):
                 self.put(key, None)
 
     @property
@@ -114,6 +134,9 @@ class SnapshotCache:
 
     @contextmanager
     def dropping(self) -> Iterator[None]:
-        """For deletions. A program without aggregates needs no permission for snapshots."""
+        """Tolerate the errors of a block that deletes stored snapshots.
+
+        A missing permission is not even logged: a program without aggregates needs none.
+        """
         with self.tolerating("snapshot_not_deleted"), suppress(PermissionDenied):
             yield

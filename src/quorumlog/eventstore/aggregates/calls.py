@@ -1,6 +1,13 @@
-"""The calls of both event stores as coroutines, so that aggregates have one implementation.
+"""Lets one implementation of aggregates serve the event stores for threads and for asyncio.
 
-The coroutines for threads block and never suspend. :func:`finish` runs them without an event loop.
+That implementation consists of coroutines, and makes each call that can wait through a
+``ThreadCalls`` or a ``TaskCalls``::
+
+    receipt = await calls.result(store._append(records, expected))
+
+For asyncio, ``_append`` returns a coroutine, which ``result`` awaits. For threads, ``_append``
+blocks and returns the receipt, which ``result`` only passes on. So the coroutines never suspend in
+a thread, and :func:`finish` can run them without an event loop.
 """
 
 import asyncio
@@ -25,6 +32,7 @@ _TURN_S: Final = 30.0
 
 
 def finish(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that never suspends, and return its result."""
     try:
         coroutine.send(None)
     except StopIteration as end:
@@ -33,8 +41,11 @@ def finish(coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 class ThreadCalls:
+    """The ways in which aggregates wait, for an ``EventStore``. Each one blocks the thread."""
+
     def __init__(self) -> None:
         self._turns: WeakValueDictionary[object, threading.RLock] = WeakValueDictionary()
+        """The lock of each stream. It disappears when no command holds it or waits for it."""
 
     async def result(self, returned: Coroutine[Any, Any, T] | T) -> T:
         """The result of a call of the store."""
@@ -45,13 +56,17 @@ class ThreadCalls:
         return list(islice(records, _PAGE_RECORDS))
 
     async def blocking(self, function: Callable[..., T], *arguments: object) -> T:
+        """Call a function that blocks, such as one that reads the keys of subjects."""
         return function(*arguments)
 
     async def sleep(self, delay_s: float) -> None:
         await self.blocking(time.sleep, delay_s)
 
     def in_turn(self, stream: bytes, run: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run a command after the earlier ones on its stream. This only saves conflicts."""
+        """Run a command after the earlier ones of this store on its stream.
+
+        This only saves conflicts. The expected version keeps a command correct without the lock.
+        """
         # The thread that holds a lock does not exist after a fork.
         lock = self._turns.setdefault((stream, forks()), threading.RLock())
         is_held = lock.acquire(timeout=_TURN_S)
@@ -63,7 +78,7 @@ class ThreadCalls:
 
 
 class TaskCalls:
-    """The methods of :class:`ThreadCalls`, in an event loop."""
+    """The methods of :class:`ThreadCalls` for an ``AsyncEventStore``. None blocks the loop."""
 
     def __init__(self) -> None:
         self._turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
@@ -86,7 +101,8 @@ class TaskCalls:
         await asyncio.sleep(delay_s)
 
     async def in_turn(self, stream: bytes, run: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        lock, is_held = self._turns.get(stream), False
+        lock = self._turns.get(stream)
+        is_held = False
         try:
             if lock is None:
                 # No other command has this lock or waits for it, so no timer is needed.

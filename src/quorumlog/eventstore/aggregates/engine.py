@@ -1,4 +1,21 @@
-"""Loads, decides and appends, for threads and for asyncio."""
+"""Runs the commands of aggregates, for ``Aggregates.execute`` and its twin for asyncio.
+
+A *command* calls the program's ``decide`` function with the state of a stream, and appends the
+events that it returns. The usual way has three steps:
+
+1. Read the present state (``states.py``).
+2. Decide, and try the fold on the new events.
+3. Append them on the condition that the stream still has the version of step 1. After a conflict,
+   wait a moment, and begin again.
+
+If this store has made the last change of the stream, a command skips step 1. It *presumes* that the
+state in memory is the present one, and lets the log check that with the append. Only a successful
+append confirms a presumed state. After any other outcome, also an error of ``decide``, the command
+takes the usual way (decision 0048).
+
+With a *command id*, the ids of the events are derived from it. The log recognizes known ids, so a
+command that the program repeats appends nothing.
+"""
 
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -36,6 +53,10 @@ from quorumlog.types import ABSENT, MAX_VERSION, Expectation, KeySpan, KeyState,
 
 _FIRST_DELAY_S: Final = 0.002
 _MAX_DELAY_S: Final = 0.2
+"""The limit of the random pause after a conflict, which doubles from ``_FIRST_DELAY_S``."""
+
+_UUID_VERSION_AND_VARIANT_MASK: Final = 0xF << 76 | 0x3 << 62
+_UUID_VERSION_8_AND_VARIANT: Final = 0x8 << 76 | 0x2 << 62
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,14 +97,22 @@ class Command:
         if types._is_event(decided):
             return [(self.stream, decided)]
         if isinstance(decided, (list, tuple, Iterator)):
-            return [(self.stream, each) for each in decided]
-        return [] if decided is None else [(self.stream, callables.ran("a decision", decided))]
+            return [(self.stream, event) for event in decided]
+        if decided is None:
+            return []
+        # This refuses a coroutine, for example. Encoding refuses other objects that are no events.
+        return [(self.stream, callables.ran("a decision", decided))]
 
     def event_id(self, number: int) -> bytes:
-        """A UUID of version 8 (RFC 9562). Stored events depend on this formula."""
+        """Return the id of this command's event with ``number``, which counts from 0.
+
+        It is a UUID of version 8 (RFC 9562). The formula must never change, or a repeated command
+        would not find the events that an earlier release has stored.
+        """
+        # The length keeps stream "ab" with id "c" apart from stream "a" with id "bc".
         text = f"{number} {len(self.stream)} {self.stream}{self.id}"
         bits = int.from_bytes(sha256(text.encode()).digest()[:16])
-        return (bits & ~(0xF << 76 | 0x3 << 62) | 0x8 << 76 | 0x2 << 62).to_bytes(16)
+        return (bits & ~_UUID_VERSION_AND_VARIANT_MASK | _UUID_VERSION_8_AND_VARIANT).to_bytes(16)
 
 
 @dataclass(slots=True)
@@ -91,11 +120,12 @@ class _Decision:
     """What a command has decided on one state.
 
     Attributes:
-        base: that state.
+        base: the snapshot with that state. None: the stream was empty.
         records: the new events. Empty if there are none, or if there is an ``error``.
         state: the state after them, as far as it is known before they have positions.
         error: what the decision, the encoding of its events or the fold has raised.
-        has_chosen_ids: an event has an id that was not made during the decision.
+        has_chosen_ids: an event has an id that was not made during the decision. The program
+            has chosen it, so the log may have it from an earlier call.
     """
 
     base: Snapshot | None
@@ -106,11 +136,9 @@ class _Decision:
 
 
 class Engine(Generic[S]):
-    """Runs commands. Decision 0048 has the reasons.
+    """The implementation of ``load`` and ``execute`` for one class of states and its fold.
 
-    If this store has made the last change of a stream, a command presumes that the state in memory
-    is the present one, and lets the log check that with the append. Only a successful append
-    confirms a presumed state. Any other outcome counts for nothing until a read has confirmed it.
+    In its methods, ``key`` is the name of the stream as the key of records.
     """
 
     def __init__(
@@ -131,8 +159,9 @@ class Engine(Generic[S]):
         return self._aggregate(await self._states.current(stream_key(stream)))
 
     async def execute(self, key: bytes, command: Command) -> Aggregate[S]:
-        """``key`` is that of the command's stream."""
-        cached, presumed = self._states.cached(key), None
+        """Run ``command``: first on a presumed state if there is one, and then after a read."""
+        cached = self._states.cached(key)
+        presumed = None
         # A wrong presumption takes an attempt, and one must remain for the present state.
         if cached is not None and self._max_attempts > 1:
             span = await self._states.presumed_span(key, cached)
@@ -146,7 +175,10 @@ class Engine(Generic[S]):
     async def _append_presumed(
         self, key: bytes, command: Command, decision: _Decision, span: KeySpan
     ) -> Aggregate[S] | None:
-        """None: nothing was appended, and the state has to be read."""
+        """Append the events of ``decision`` if ``span`` confirms the state on which it was made.
+
+        Returns None if nothing was appended. Then the caller has to read the state.
+        """
         # A log checks ids before conditions. If the program has chosen them, an outdated decision
         # could pass for a repetition. With the id of a command, every decision is a repetition.
         if not decision.records or (decision.has_chosen_ids and command.id is None):
@@ -160,20 +192,29 @@ class Engine(Generic[S]):
     async def _execute_after_reading(
         self, key: bytes, command: Command, cached: Snapshot | None, presumed: _Decision | None
     ) -> Aggregate[S]:
-        """``presumed`` is the decision on ``cached``, if there was one."""
+        """Read, decide and append, until there is no conflict or no attempt is left.
+
+        Args:
+            cached: the snapshot that was in memory when the command began.
+            presumed: the decision on ``cached``, if one was made. It is used again if the read
+                shows that the state was right, so that ``decide`` does not run twice.
+        """
         base = await self._states.current(key)
         is_unchanged = cached is not None and base is not None and base.state is cached.state
         # With other writers, a presumed state would mostly be wrong, and only cost a request.
         is_only_writer = cached is None or is_unchanged
         if presumed is not None and is_unchanged:
-            decision, attempts = replace(presumed, base=base), 1
+            decision = replace(presumed, base=base)
+            attempts = 1
         else:
-            decision, attempts = self._decide(command, base), 1 if presumed is None else 2
+            decision = self._decide(command, base)
+            attempts = 1 if presumed is None else 2
         conflicts = 0
         while decision.records:
             try:
                 receipt = await self._append(key, decision.records, _version_of(decision.base))
             except RecordIdReused:
+                # An earlier call with this command id may have decided on other events.
                 if repeated := await self._repeated(key, command):
                     return repeated
                 raise
@@ -189,7 +230,8 @@ class Engine(Generic[S]):
             delay_s = delay_after(conflicts, _FIRST_DELAY_S, _MAX_DELAY_S)
             await self._calls.sleep(SystemRandom().uniform(0, delay_s))
             decision = self._decide(command, await self._states.current(key))
-            attempts, is_only_writer = attempts + 1, False
+            attempts += 1
+            is_only_writer = False
         # The command may fail, or do nothing, only because the state has its events already.
         if repeated := await self._repeated(key, command):
             return repeated
@@ -198,8 +240,12 @@ class Engine(Generic[S]):
         return self._aggregate(decision.base)
 
     def _decide(self, command: Command, base: Snapshot | None) -> _Decision:
-        """The new events are folded before they are appended, because a stored event that the fold
-        refuses would block its stream for ever."""
+        """Call ``decide`` on a copy of ``base``. An error is returned as a part of the decision,
+        because it counts only if ``base`` is the present state.
+
+        The new events are folded before they are appended, because a stored event that the fold
+        refuses would block its stream for ever.
+        """
         types, states = self._store._types, self._states
         began_ms = time.time_ns() // 1_000_000
         try:
@@ -208,7 +254,10 @@ class Engine(Generic[S]):
             if not records:
                 return _Decision(base, records)
             if command.id is not None:
-                records = [_with_id(each, command.event_id(n)) for n, each in enumerate(records)]
+                records = [
+                    _with_id(record, command.event_id(number))
+                    for number, record in enumerate(records)
+                ]
             now_ms = time.time_ns() // 1_000_000
             version = 0 if base is None else base.last.version + 1
             trials = stored_records(records, NO_POSITION, version, now_ms)
@@ -216,8 +265,8 @@ class Engine(Generic[S]):
         except Exception as error:
             return _Decision(base, [], error=error)
         decision = _Decision(base, records, state)
-        for each in trials:
-            if not is_made_between(each.headers[RECORD_ID], began_ms, now_ms):
+        for trial in trials:
+            if not is_made_between(trial.headers[RECORD_ID], began_ms, now_ms):
                 decision.has_chosen_ids = True
         return decision
 
@@ -232,7 +281,8 @@ class Engine(Generic[S]):
     ) -> Aggregate[S]:
         """The result of a command whose events the log has accepted."""
         appended = AppendedEvents(*receipt.appended)
-        # Otherwise a duplicate is from an attempt of this call whose response was lost.
+        # With fresh random ids, a duplicate can only be from an attempt of this call whose response
+        # was lost.
         may_be_repeated = command.id is not None or decision.has_chosen_ids
         if appended.is_duplicate and may_be_repeated:
             return await self._result_of_duplicate(key, command, appended)
@@ -268,11 +318,16 @@ class Engine(Generic[S]):
         return await self._calls.result(self._store._append(records, {key: expected}))
 
     async def _repeated(self, key: bytes, command: Command) -> Aggregate[S] | None:
-        """The result, if an earlier command with this id has appended events."""
+        """Return the result for a repeated command, or None if no command with this id has
+        appended.
+
+        The log has no call that looks up an id. But an append checks ids before conditions. So this
+        sends a probe with the id of the first event, and a condition that is never met.
+        """
         if command.id is None:
             return None
         log = self._store._log
-        # A log checks ids before conditions. This condition is never met.
+
         probe = RecordData(b"", key, {RECORD_ID: command.event_id(0)})
         try:
             position: int = (await self._append(key, [probe], MAX_VERSION)).appended.offset
@@ -280,15 +335,18 @@ class Engine(Generic[S]):
             return None
         except RecordIdReused as error:
             position = error.offset
-        first = await self._calls.result(log.version_at(key, position))
-        records, end = log.read_key(key, first), first + 1
+        # The further events of that command follow the first, and have the next derived ids.
+        first_version = await self._calls.result(log.version_at(key, position))
+        end_version = first_version + 1
+        records = log.read_key(key, first_version)
         while page := await self._calls.page(records):
-            for each in page:
-                if Anchor.of(each).id == command.event_id(each.version - first):
-                    end = each.version + 1
-            if end <= page[-1].version:
-                break
-        appended = AppendedEvents(position, tuple(range(first, end)), is_duplicate=True)
+            for record in page:
+                if Anchor.of(record).id == command.event_id(record.version - first_version):
+                    end_version = record.version + 1
+            if end_version <= page[-1].version:
+                break  # the page ends with an event of another command
+        versions = tuple(range(first_version, end_version))
+        appended = AppendedEvents(position, versions, is_duplicate=True)
         return self._aggregate(await self._states.current(key), appended)
 
     def _aggregate(

@@ -1,4 +1,9 @@
-"""The snapshots of a store in a directory: a directory for each stream, a file for each class."""
+"""Stores the snapshots of aggregates in files, for an embedded event store with a directory.
+
+A snapshot is the encoded state of a stream, which saves folding its events again. Its file is
+``DIRECTORY/<hash of the stream>/<name>``, where the name identifies the class and the fold. A hash
+names the folder, because the name of a stream can be too long for a file, or have any character.
+"""
 
 import asyncio
 import os
@@ -11,9 +16,10 @@ from quorumlog.eventstore import encryption
 
 
 class SnapshotFiles:
-    """Implements ``SnapshotStore`` (:mod:`quorumlog.eventstore.ports`).
+    """The ``SnapshotStore`` (:mod:`quorumlog.eventstore.ports`) in a directory.
 
-    Files are overwritten and not flushed. The checksum of a snapshot shows if it is incomplete.
+    Files are overwritten and not flushed, because a lost snapshot only costs time. The checksum of
+    a snapshot shows if it is incomplete.
     """
 
     def __init__(self, directory: str, secret: bytes) -> None:
@@ -23,26 +29,26 @@ class SnapshotFiles:
 
     def get(self, stream: bytes, name: str) -> bytes | None:
         with suppress(FileNotFoundError):
-            return encryption.unsealed(self._secret, (self._of(stream) / name).read_bytes())
+            return encryption.unsealed(self._secret, (self._folder_of(stream) / name).read_bytes())
         return None
 
     def put(self, stream: bytes, name: str, data: bytes) -> None:
-        for directory in (self._directory, self._of(stream)):
+        for directory in (self._directory, self._folder_of(stream)):
             directory.mkdir(exist_ok=True)
-        path = self._of(stream) / name
+        path = self._folder_of(stream) / name
         with open(path, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
             file.write(encryption.sealed(self._secret, data))
 
     def drop(self, stream: bytes) -> None:
         with suppress(FileNotFoundError):
-            shutil.rmtree(self._of(stream))
+            shutil.rmtree(self._folder_of(stream))
 
-    def _of(self, stream: bytes) -> Path:
+    def _folder_of(self, stream: bytes) -> Path:
         return self._directory / sha256(stream).hexdigest()[:32]
 
 
 class AsyncSnapshotFiles:
-    """Implements ``AsyncSnapshotStore`` (:mod:`quorumlog.eventstore.ports`)."""
+    """The ``AsyncSnapshotStore`` that calls a :class:`SnapshotFiles` in a thread."""
 
     def __init__(self, files: SnapshotFiles) -> None:
         self._files = files

@@ -1,8 +1,13 @@
-"""A hash of the code and the classes that a state depends on.
+"""Computes a hash of the code and the classes that the state of an aggregate depends on.
 
-It follows classes to their bases, fields and methods, and functions to the constants, functions and
-classes that they name. Installed libraries count only by these names. File names, line numbers and
-comments do not count.
+A stored snapshot is a state that some version of the program has folded from events. If the program
+changes, the same events may give another state. So each snapshot has this *fingerprint*, and one
+with another fingerprint is ignored. A needless change costs one replay of the events, but a missed
+change gives a wrong state. So in doubt, a value counts.
+
+The hash follows classes to their bases, fields and methods, and functions to their bytecode and the
+constants, functions and classes that they name. It does so only in the program's *own* modules.
+Installed libraries count only by their names. File names, line numbers and comments do not count.
 """
 
 import sys
@@ -34,6 +39,7 @@ _ATTRIBUTES: Final = (
     (staticmethod | classmethod, ("__func__",)),
     (Enum, ("_name_", "_value_")),
 )
+"""The attributes that count, for wrappers of the standard library and for members of enums."""
 
 _OF_LIBRARIES: Final = {
     "NewType": ("__supertype__",),
@@ -47,7 +53,13 @@ _OF_LIBRARIES: Final = {
 
 
 class Fingerprint(NamedTuple):
-    """``classes`` are those of the program that ``digest`` covers, by :func:`name_of`."""
+    """The result of :func:`fingerprint`.
+
+    Attributes:
+        digest: the hash.
+        classes: the program's own classes that it covers, by :func:`name_of`. Only these may occur
+            in a stored state.
+    """
 
     digest: bytes
     classes: Mapping[str, type]
@@ -60,24 +72,31 @@ def name_of(value: Any) -> str:
 
 
 def fingerprint(roots: Iterable[object]) -> Fingerprint:
-    """The packages of ``roots`` belong to the program, also if they are installed."""
+    """Hash ``roots`` and all that they refer to, breadth first, with one line of text per value.
+
+    The packages of ``roots`` belong to the program, also if they are installed.
+    """
     waiting = list(roots)
-    walk = _Walk({name_of(each).partition(":")[0].partition(".")[0] for each in waiting})
+    modules = [name_of(root).partition(":")[0] for root in waiting]
+    walk = _Walk({module.partition(".")[0] for module in modules})
+    # The same bytecode can have another meaning in another version of Python.
     lines = [str(sys.implementation.cache_tag)]
-    # Holds the values, so that their ids are not used again.
+    # The number of each visited value by its id, which ends cycles. The value is kept too, so that
+    # its id is not used again.
     seen: dict[int, tuple[int, object]] = {}
     for value in waiting:
         kind = type(value)
         if kind in _COMMON_CONSTANTS or (kind not in _COMMON_OTHERS and _is_constant(kind)):
             text = repr(value)
         elif id(value) in seen:
-            text = f"#{seen[id(value)][0]}"
+            number, _ = seen[id(value)]
+            text = f"#{number}"
         else:
             # Whether equal constants are one object depends on how the module was loaded.
             if kind not in (tuple, frozenset, CodeType):
                 seen[id(value)] = len(seen), value
             parts = cast(tuple[object, ...], value) if kind is tuple else [*walk.parts(value)]
-            waiting += parts
+            waiting += parts  # this loop visits them later
             text = f"{kind.__name__}[{len(parts)}]"
         lines.append(text)
     return Fingerprint(sha256("\n".join(lines).encode()).digest(), walk.classes)
@@ -88,6 +107,12 @@ def _is_constant(kind: type) -> bool:
 
 
 class _Walk:
+    """The rules that split a value into the parts which count for the fingerprint.
+
+    Attributes:
+        classes: the program's own classes that it has met so far.
+    """
+
     def __init__(self, packages: set[str]) -> None:
         self.classes: dict[str, type] = {}
         self._packages = packages
@@ -107,10 +132,12 @@ class _Walk:
         if issubclass(kind, dict | MappingProxyType):
             return list(value.items())
         if issubclass(kind, set | frozenset):
+            # The order of a set differs between processes.
             return sorted(value, key=repr)
         return (kind, *(value if issubclass(kind, list | tuple) else self._of_object(value, kind)))
 
     def _of_object(self, value: Any, kind: type) -> Iterable[object]:
+        """Return the parts of an instance. Most objects of libraries have none that count."""
         for known, names in _ATTRIBUTES:
             if issubclass(kind, known):
                 return [getattr(value, name) for name in names]
@@ -133,6 +160,7 @@ class _Walk:
         self.classes.setdefault(name_of(cls), cls)
         yield cls.__bases__
         yield _field_types(cls)
+        # The fields of pydantic and attrs, and the members of an enum.
         for name in ("model_fields", "__private_attributes__", "__attrs_attrs__", "__members__"):
             yield getattr(cls, name, None)
         for name, member in sorted(vars(cls).items()):
@@ -157,6 +185,8 @@ class _Walk:
         if not is_own:
             return
         yield function.__code__
+        # The code has only the names of the globals that it uses. For `module.NAME`, it has both
+        # names apart, so each name is also looked up in the own modules that the code mentions.
         names = sorted(_names_in(function.__code__))
         scopes = [function.__globals__]
         for scope in scopes:
@@ -172,6 +202,7 @@ class _Walk:
         return self._own[module]
 
     def _is_of_program(self, module: str) -> bool:
+        """Whether ``module`` is in a package of the roots, or is a file that is not installed."""
         package = module.partition(".")[0]
         if package == "quorumlog" or package in sys.stdlib_module_names:
             return False
@@ -180,23 +211,27 @@ class _Walk:
 
 
 def _field_types(cls: type) -> dict[str, object]:
-    """Each annotation on its own, because some name what only type checkers import."""
-    found: dict[str, object] = {}
+    """Return the annotations of ``cls``, with those in quotes resolved if possible.
+
+    Each is resolved on its own, because some name what only type checkers import.
+    """
+    hints: dict[str, object] = {}
     with suppress(NameError):
-        found.update(get_annotations(cls))
+        hints.update(get_annotations(cls))
     scope = getattr(sys.modules.get(cls.__module__), "__dict__", {})
-    for name, hint in found.items():
+    for name, hint in hints.items():
         if type(hint) is type:
             continue  # it has nothing to resolve
         with suppress(NameError, AttributeError, TypeError):
             holder = type("Field", (), {"__annotations__": {name: hint}})
-            found[name] = get_type_hints(holder, scope, {}, include_extras=True)[name]
-    return found
+            hints[name] = get_type_hints(holder, scope, {}, include_extras=True)[name]
+    return hints
 
 
 def _names_in(code: CodeType) -> set[str]:
+    """Return the names of globals and attributes in ``code`` and in its nested functions."""
     names = set(code.co_names)
-    for each in code.co_consts:
-        if type(each) is CodeType:
-            names |= _names_in(each)
+    for constant in code.co_consts:
+        if type(constant) is CodeType:
+            names |= _names_in(constant)
     return names

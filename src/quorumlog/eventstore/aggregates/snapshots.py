@@ -1,4 +1,8 @@
-"""A state together with the events that it was made of, and its bytes.
+"""Snapshots of aggregates, in memory and as bytes.
+
+A snapshot is the state of a stream after some event. It also says which records and which keys of
+subjects the state was made of. With these, ``states.py`` checks before each use that the snapshot
+is still true: events can be deleted, erased, or replaced by a restore.
 
 A stored snapshot is the CRC-32 of the rest in 4 bytes, and a list in MessagePack:
 
@@ -26,13 +30,23 @@ from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.types import KeySpan, VersionedRecord
 
 _FORMAT: Final = 1
+_CRC_BYTES: Final = 4
+_VERSION_LIMIT: Final = 1 << 62
+"""No stream has such a version. A read from a far greater one would raise an error."""
 
 
 class FrozenState:
-    """Hands out copies of a state, so that no program can change it. Never leaves the process."""
+    """A state that only hands out copies, so that the program cannot change a snapshot.
+
+    It is kept as a pickle, which never leaves the process.
+
+    Attributes:
+        size_bytes: the size of the pickle. 0: the state cannot be pickled.
+    """
 
     def __init__(self, state: object) -> None:
-        self._pickled, self._state = b"", None
+        self._pickled = b""
+        self._state = None
         try:
             self._pickled = pickle.dumps(state, pickle.HIGHEST_PROTOCOL)
         except (pickle.PicklingError, AttributeError, TypeError):
@@ -50,7 +64,9 @@ class FrozenState:
 
 
 class Anchor(NamedTuple):
-    """Identifies a record. After a restore, another record can have its version and position."""
+    """The identity of a record. Its version and position are not enough, because after a restore
+    another record can have both.
+    """
 
     version: int
     position: int
@@ -67,9 +83,10 @@ class Snapshot(NamedTuple):
     """The state after the records of a stream from version ``first`` to ``last``.
 
     Attributes:
-        keys: those of its encrypted events, and whether each one existed.
+        keys: the subject keys of its encrypted events, and whether each key existed when its
+            events were folded. If not, the fold got them as erased.
         unsaved: the number of records since the stored snapshot.
-        oldest_position: that of the oldest record of the stream, which is ``first`` or the
+        oldest_position: the position of the oldest record of the stream, which is ``first`` or the
             deletion before it. It is not stored: the check of a stored snapshot finds it.
         span: set if this process has appended ``last``, and expects no other writer. It is the
             condition under which the snapshot is still the state of the stream.
@@ -85,15 +102,21 @@ class Snapshot(NamedTuple):
 
 
 def secrets_of(subjects: Subjects, keys: Mapping[UsedKey, bool]) -> bytes | None:
-    """The secrets of the existing ``keys``. None: a key was forgotten or restored. Blocks."""
-    found = subjects.secrets(keys) if keys else {}
-    if any((key in found) != existed for key, existed in keys.items()):
+    """Return the joined secrets of the existing ``keys``, which encrypt a snapshot. Blocks.
+
+    Returns None if a key was forgotten or restored since, so that the snapshot is outdated.
+    """
+    secrets = subjects.secrets(keys) if keys else {}
+    if any((key in secrets) != existed for key, existed in keys.items()):
         return None
-    return b"".join(found[key] for key in sorted(found))
+    return b"".join(secrets[key] for key in sorted(secrets))
 
 
 class SnapshotCodec:
-    """Its methods block."""
+    """The converter between snapshots of one aggregate and their stored bytes.
+
+    Its methods block, because they read the keys of subjects.
+    """
 
     def __init__(self, code: Sequence[object], subjects: Subjects) -> None:
         """``code`` has everything besides the events that a state depends on."""
@@ -105,7 +128,7 @@ class SnapshotCodec:
         self._subjects = subjects
 
     def encode(self, snapshot: Snapshot) -> bytes | None:
-        """None: it is outdated."""
+        """Return the bytes to store, or None if a subject key has changed since the fold."""
         import msgpack
 
         secrets = secrets_of(self._subjects, snapshot.keys)
@@ -115,19 +138,20 @@ class SnapshotCodec:
         keys = [(*key, existed) for key, existed in snapshot.keys.items()]
         fields = _FORMAT, self._digest, snapshot.first, snapshot.last, keys
         body: bytes = msgpack.packb((*fields, encryption.sealed(secrets, state)))
-        return crc32(body).to_bytes(4) + body
+        return crc32(body).to_bytes(_CRC_BYTES) + body
 
     def decode(self, data: bytes) -> Snapshot | None:
-        """None: it is damaged or outdated."""
+        """Return the snapshot, or None if it is damaged, or is of other code or other keys."""
         import msgpack
 
-        if data[:4] != crc32(data[4:]).to_bytes(4):
+        body = data[_CRC_BYTES:]
+        if data[:_CRC_BYTES] != crc32(body).to_bytes(_CRC_BYTES):
             return None
         try:
-            number, digest, first, last, listed, sealed = msgpack.unpackb(data[4:])
+            format_number, digest, first, last, listed, sealed = msgpack.unpackb(body)
             anchor = Anchor(*last)
-            is_version = type(anchor.version) is int and 0 <= anchor.version < 1 << 62
-            if (number, digest) != (_FORMAT, self._digest) or not is_version:
+            is_version = type(anchor.version) is int and 0 <= anchor.version < _VERSION_LIMIT
+            if (format_number, digest) != (_FORMAT, self._digest) or not is_version:
                 return None
             keys = {UsedKey(subject, key_id): existed for subject, key_id, existed in listed}
             if (secrets := secrets_of(self._subjects, keys)) is None:

@@ -1,10 +1,15 @@
-"""Converts a state to data for MessagePack and back, with its types and private attributes.
+"""Converts the state of an aggregate to data for MessagePack and back, for stored snapshots.
 
-None, bool, float, str, bytes and small ints stay as they are. Every other value is a list: the name
-of its class, and then its parts. An object that occurs again is a list with only its number.
+A state must come back exactly, with its types, private attributes and shared objects. None, bool,
+float, str, bytes and small ints stay as they are. Every other value is a list: the name of its
+class, and then its parts. These values are numbered in the order in which they are complete. An
+object that occurs again is a list with only its number::
+
+    items = [7]
+    Cart(new=items, all=items)  ->  ["shop:Cart", "new", ["list", 7], "all", [0]]
 
 Unlike pickle, reading imports nothing and creates only known classes. So the permission to write
-snapshots is not one to run code.
+snapshots is not a permission to run code.
 """
 
 from collections import Counter, OrderedDict, defaultdict, deque
@@ -14,7 +19,7 @@ from decimal import Decimal
 from enum import Enum
 from itertools import chain
 from types import NoneType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -24,7 +29,20 @@ from quorumlog.eventstore.aggregates.fingerprint import name_of
 _PLAIN: Final = (NoneType, bool, float, str, bytes)
 
 
+class _Form(NamedTuple):
+    """The two functions with which a class of the standard library is stored.
+
+    Attributes:
+        split: returns the parts of a value.
+        join: gets these parts as its arguments, and returns the value.
+    """
+
+    split: Callable[[Any], Iterable[Any]]
+    join: Callable[..., Any]
+
+
 def _flat(value: Mapping[Any, Any]) -> Iterable[Any]:
+    """Return key, value, key, value and so on. :func:`_dict` is the reverse."""
     return chain.from_iterable(value.items())
 
 
@@ -39,41 +57,44 @@ def _zone_of(value: time) -> tzinfo | None:
     return value.tzinfo if is_standard else timezone(offset or timedelta())
 
 
-_BUILT_IN: Final[dict[type, tuple[Callable[[Any], Iterable[Any]], Callable[..., Any]]]] = {
-    list: (iter, lambda *items: list(items)),
-    tuple: (iter, lambda *items: items),
-    set: (iter, lambda *items: set(items)),
-    frozenset: (iter, lambda *items: frozenset(items)),
-    deque: (lambda value: (list(value), value.maxlen), deque),
-    dict: (_flat, _dict),
-    Counter: (lambda value: [dict(value)], Counter),
-    OrderedDict: (lambda value: [dict(value)], OrderedDict),
-    defaultdict: (lambda value: (value.default_factory, dict(value)), defaultdict),
-    int: (lambda value: [hex(value)], lambda text: int(text, 16)),
-    Decimal: (lambda value: [str(value)], Decimal),
-    UUID: (lambda value: [value.hex], UUID),
-    date: (lambda value: [value.toordinal()], date.fromordinal),
-    time: (
+_BUILT_IN: Final[dict[type, _Form]] = {
+    list: _Form(iter, lambda *items: list(items)),
+    tuple: _Form(iter, lambda *items: items),
+    set: _Form(iter, lambda *items: set(items)),
+    frozenset: _Form(iter, lambda *items: frozenset(items)),
+    deque: _Form(lambda value: (list(value), value.maxlen), deque),
+    dict: _Form(_flat, _dict),
+    Counter: _Form(lambda value: [dict(value)], Counter),
+    OrderedDict: _Form(lambda value: [dict(value)], OrderedDict),
+    defaultdict: _Form(lambda value: (value.default_factory, dict(value)), defaultdict),
+    int: _Form(lambda value: [hex(value)], lambda text: int(text, 16)),
+    Decimal: _Form(lambda value: [str(value)], Decimal),
+    UUID: _Form(lambda value: [value.hex], UUID),
+    date: _Form(lambda value: [value.toordinal()], date.fromordinal),
+    time: _Form(
         lambda value: (value.replace(tzinfo=None).isoformat(), _zone_of(value), value.fold),
         lambda text, zone, fold: time.fromisoformat(text).replace(tzinfo=zone, fold=fold),
     ),
-    datetime: (lambda value: (value.date(), value.timetz()), datetime.combine),
-    timedelta: (lambda value: (value.days, value.seconds, value.microseconds), timedelta),
-    timezone: (lambda value: value.__getinitargs__(), timezone),
-    ZoneInfo: (lambda value: [value.key], ZoneInfo),
+    datetime: _Form(lambda value: (value.date(), value.timetz()), datetime.combine),
+    timedelta: _Form(lambda value: (value.days, value.seconds, value.microseconds), timedelta),
+    timezone: _Form(lambda value: value.__getinitargs__(), timezone),
+    ZoneInfo: _Form(lambda value: [value.key], ZoneInfo),
 }
-"""For each class: the function that returns the parts of a value, and the one that joins them."""
 
 
 class StateCodec:
+    """The converter for the states of one aggregate. It knows the classes that they may contain."""
+
     def __init__(self, classes: Mapping[str, type]) -> None:
         """``classes`` are those of the program that a state may contain, by name."""
-        self._classes = {each.__name__: each for each in (*_PLAIN, *_BUILT_IN, type)} | {**classes}
+        self._classes = {cls.__name__: cls for cls in (*_PLAIN, *_BUILT_IN, type)} | {**classes}
         self._names = {cls: name for name, cls in self._classes.items()}
 
     def to_plain(self, state: object) -> object:
-        """Raises ConfigError for an unknown class, and RecursionError for a cycle."""
-        # Holds the values, so that their ids are not used again.
+        """Return the data for MessagePack. Raises ConfigError for an unknown class, and
+        RecursionError for a cycle."""
+        # The number of each converted value by its id. The value is kept too, so that its id is not
+        # used again.
         seen: dict[int, tuple[int, object]] = {}
 
         def convert(value: Any) -> object:
@@ -81,7 +102,8 @@ class StateCodec:
             if cls in _PLAIN or (cls is int and value.bit_length() < 64):
                 return value
             if id(value) in seen:
-                return [seen[id(value)][0]]
+                number, _ = seen[id(value)]
+                return [number]
             plain = [self._name(cls), *map(convert, self._parts(cls, value))]
             seen[id(value)] = len(seen), value
             return plain
@@ -89,15 +111,16 @@ class StateCodec:
         return convert(state)
 
     def from_plain(self, plain: object) -> Any:
-        """Raises any exception if ``to_plain`` has not returned ``plain``."""
+        """Return the state. Data that is not from ``to_plain`` can raise any exception."""
         made: list[object] = []
 
         def convert(item: Any) -> Any:
             if type(item) is not list:
                 return item
-            if type(item[0]) is int:
-                return made[item[0]]
-            made.append(self._joined(self._classes[item[0]], [*map(convert, item[1:])]))
+            name_or_number = item[0]
+            if type(name_or_number) is int:
+                return made[name_or_number]
+            made.append(self._joined(self._classes[name_or_number], [*map(convert, item[1:])]))
             return made[-1]
 
         return convert(plain)
@@ -109,7 +132,7 @@ class StateCodec:
 
     def _parts(self, cls: type, value: Any) -> Iterable[object]:
         if cls in _BUILT_IN:
-            return _BUILT_IN[cls][0](value)
+            return _BUILT_IN[cls].split(value)
         if cls is type:
             return [self._name(value)]
         if issubclass(cls, Enum):
@@ -120,19 +143,21 @@ class StateCodec:
             object.__new__(cls)
         except TypeError:
             raise _unsupported(cls) from None  # it has contents besides its attributes
-        found = object.__getstate__(value)
-        attributes, slots = found if isinstance(found, tuple) else (found, None)
+        # This returns a pair if the instance has slots, and otherwise only its `__dict__`.
+        state = object.__getstate__(value)
+        attributes, slots = state if isinstance(state, tuple) else (state, None)
         return _flat({**(attributes or {}), **(slots or {})})
 
     def _joined(self, cls: type, parts: list[Any]) -> object:
         if cls in _BUILT_IN:
-            return _BUILT_IN[cls][1](*parts)
+            return _BUILT_IN[cls].join(*parts)
         if cls is type:
             return self._classes[parts[0]]
         if issubclass(cls, Enum):
             return cls(parts[0])
         if issubclass(cls, tuple):
             return tuple.__new__(cls, parts)
+        # Neither `__init__` nor `__setattr__` of the class runs, so frozen classes work too.
         instance: object = object.__new__(cls)
         for name, value in _dict(*parts).items():
             object.__setattr__(instance, name, value)

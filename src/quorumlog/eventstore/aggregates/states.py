@@ -1,4 +1,18 @@
-"""Finds the states of streams: from snapshots, and by folding events."""
+"""Finds the present state of a stream, for the commands and loads of ``engine.py``.
+
+The *state* is what the program's *fold* function makes of all events of the stream. A *snapshot* is
+the state after some record. ``States.current`` takes the first of these ways that works:
+
+1. Continue the snapshot in memory with the later events.
+2. Continue the stored snapshot, which is in a file or a topic.
+3. Fold all events.
+
+The result is kept in memory, and is stored after every ``snapshot_every`` records.
+
+A snapshot is valid only if the stream still begins with its first record, still has its last
+record, and if the same subject keys exist. Each use checks this. So deletions, restores and
+erasures need not find the snapshots, and the result is always that of folding all events.
+"""
 
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
@@ -57,10 +71,10 @@ class Store(Protocol):
 
 
 class States(Generic[S]):
-    """The states of all streams for one class and fold. None is the state of an empty stream.
+    """The finder of states for one class and fold, for all streams of a store.
 
-    A snapshot is valid only if the stream still has its first and its last record, and if the same
-    subject keys exist. So the result is always that of folding all events.
+    In its methods, ``key`` is the name of a stream as the key of records. A snapshot of None means
+    that the stream has no events.
     """
 
     def __init__(
@@ -81,18 +95,25 @@ class States(Generic[S]):
         self._cls = cls
         self._fold = fold
         self._kind = cls, fold, checks.number("version", version)
+        """Aggregates with an equal value share their snapshots in memory."""
         self._stored = None if snapshot_every is None else store._snapshots
-        self._every = checks.number(
+        self._snapshot_every = checks.number(
             "snapshot_every", 1 if snapshot_every is None else snapshot_every
         )
         self._name = sha256(f"{name_of(cls)} {name_of(fold)}".encode()).hexdigest()[:16]
+        """The name of the stored snapshots. It stays when the code changes, so that a new snapshot
+        replaces the outdated one."""
 
     def cached(self, key: bytes) -> Snapshot | None:
         """The snapshot in memory, if there is one. It may be outdated."""
         return self._cache.get((key, self._kind))
 
     async def presumed_span(self, key: bytes, cached: Snapshot) -> KeySpan | None:
-        """The condition under which ``cached`` is the present state. None: it is probably not."""
+        """Return the condition with which an append can confirm that ``cached`` is the present
+        state.
+
+        Returns None if it probably is not. The log cannot check subject keys, so this does.
+        """
         if cached.span is not self._cache.span_of(key):
             return None
         if cached.keys and not await self._has_same_keys(cached):
@@ -131,7 +152,8 @@ class States(Generic[S]):
             try:
                 result = self._fold(state, event)
             except Exception as error:
-                error.add_note(f"while folding {event!r}{', which is erased' * event.is_erased}")
+                remark = ", which is erased" if event.is_erased else ""
+                error.add_note(f"while folding {event!r}{remark}")
                 raise
             if result is None:
                 continue
@@ -154,7 +176,7 @@ class States(Generic[S]):
         """
         log = self._store._log
         if self._stored is not None:
-            count = min(self._every, _MAX_TAIL_RECORDS)
+            count = min(self._snapshot_every, _MAX_TAIL_RECORDS)
             tail = await self._calls.result(log._tail(key, count))
             if tail.is_whole and len(tail.records) < count:
                 return await self._advanced(None, tail.records)
@@ -174,12 +196,15 @@ class States(Generic[S]):
         """
         log = self._store._log
         oldest = await self._calls.result(log._oldest(key))
+        # If the oldest record is the deletion of the stream, its events begin one version later.
         if oldest is None or oldest.version + oldest.is_tombstone != base.first:
             return None
         if base.keys and not await self._has_same_keys(base):
             return None
+        # The page begins with the last record of the snapshot, to check that it is the same one.
         if tail and tail[0].version <= base.last.version <= tail[-1].version:
-            page, rest = [each for each in tail if each.version >= base.last.version], None
+            page = [record for record in tail if record.version >= base.last.version]
+            rest = None
         else:
             rest = log.read_key(key, base.last.version)
             page = await self._calls.page(rest)
@@ -191,6 +216,7 @@ class States(Generic[S]):
         return await self._advanced(base, page[1:], rest)
 
     async def _has_same_keys(self, snapshot: Snapshot) -> bool:
+        """Whether no subject key of ``snapshot`` was forgotten or restored since its fold."""
         secrets = await self._calls.blocking(secrets_of, self._store._subjects, snapshot.keys)
         return secrets is not None
 
@@ -201,32 +227,47 @@ class States(Generic[S]):
         rest: object = None,
         incarnation: int = 0,
     ) -> Snapshot | None:
-        """Fold ``page`` into ``base``, and then the records of ``rest``, which is from
-        ``read_key``. With the ``incarnation`` of a receipt, the result has a span."""
+        """Fold further records into ``base``. Returns None if the last one deletes the stream.
+
+        Args:
+            page: the next records.
+            rest: the iterator of ``read_key`` with the records after ``page``, if there are any.
+            incarnation: from the receipt, if ``page`` was just appended. Then the result has a
+                span.
+        """
         if not page:
             return base
-        state, last = self.copy_of(base), page[0]
+        state = self.copy_of(base)
+        last = page[0]
         if base is None:
-            first, oldest_position = last.version, int(last.offset)
-            keys, unsaved = {}, 0
+            first = last.version
+            oldest_position = int(last.offset)
+            keys = {}
+            unsaved = 0
             next_version: int | None = first
         else:
-            first, oldest_position = base.first, base.oldest_position
-            keys, unsaved = dict(base.keys), base.unsaved
+            first = base.first
+            oldest_position = base.oldest_position
+            keys = dict(base.keys)
+            unsaved = base.unsaved
             next_version = base.last.version + 1
         while page:
             chosen: list[VersionedRecord] = []
             for last in page:
                 if last.version != next_version:
                     # The stream begins again: after a deletion, or a truncation during this read.
-                    state, keys, chosen = self.copy_of(None), {}, []
-                    first, oldest_position = last.version, last.offset
+                    state = self.copy_of(None)
+                    keys = {}
+                    chosen = []
+                    first = last.version
+                    oldest_position = last.offset
+                # A record without a value deletes the stream, so no version continues it.
                 next_version = None if last.value is None else last.version + 1
                 if is_event(last):
                     chosen.append(last)
             if used := used_keys(chosen):
                 events = await self._calls.result(self._store._events_of(chosen))
-                encrypted = (each for each in events if each.subject is not None)
+                encrypted = (event for event in events if event.subject is not None)
                 for used_key, event in zip(used, encrypted, strict=True):
                     keys.setdefault(used_key, not event.is_erased)
             else:
@@ -244,6 +285,7 @@ class States(Generic[S]):
 
     @cached_property
     def _codec(self) -> SnapshotCodec:
+        """The codec of stored snapshots. It is made late, because it hashes the program's code."""
         code = *self._kind, *self._store._types._definitions()
         return SnapshotCodec(code, self._store._subjects)
 
@@ -256,11 +298,18 @@ class States(Generic[S]):
         return None
 
     async def _keep(self, key: bytes, snapshot: Snapshot | None) -> Snapshot | None:
-        """Keep it in memory, store it if that is due, and return it."""
-        stored, cache = self._stored, self._cache
-        if snapshot is None or snapshot.unsaved < self._every or stored is None or cache.is_paused:
+        """Keep ``snapshot`` in memory, store it if that is due, and return it."""
+        stored = self._stored
+        cache = self._cache
+        if (
+            snapshot is None
+            or snapshot.unsaved < self._snapshot_every
+            or stored is None
+            or cache.is_paused
+        ):
             cache.put((key, self._kind), snapshot)
             return snapshot
+        # The count begins again also if storing fails. Otherwise every command would try it.
         snapshot = snapshot._replace(unsaved=0)
         cache.put((key, self._kind), snapshot)
         with cache.tolerating("snapshot_not_stored"):
@@ -270,6 +319,7 @@ class States(Generic[S]):
 
 
 def _check_class(cls: object) -> None:
+    """Raise an error unless ``cls()`` can make the state of an empty stream."""
     if not isinstance(cls, type):
         raise InvalidArgument(f"cls must be the class of the state, not a {type(cls).__name__}")
     try:
