@@ -1,4 +1,10 @@
-"""Arguments of the public methods: wrong types and values raise ``InvalidArgument``."""
+"""Checks the arguments of the client's public methods, and raises ``InvalidArgument``.
+
+Without it, a wrong type would fail deep inside protobuf, or in a background task. The decorator
+:func:`checks_arguments` wraps each public method of a class, and chooses the check of a parameter
+by its annotation (``_CHECKS``). A check also converts, for example the numbers of numpy to those of
+Python. So every parameter of type ``float`` counts as a duration in seconds.
+"""
 
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -142,6 +148,7 @@ def checks_arguments(kind: Class) -> Class:
 
 
 def _checked(method: Callable[..., Any]) -> Callable[..., Any]:
+    """Return ``method`` with checks of its arguments, or itself if none of them has a check."""
     signature = inspect.signature(method)
     by_name: dict[str, Check] = {}
     for name, parameter in signature.parameters.items():
@@ -165,9 +172,9 @@ def _checked(method: Callable[..., Any]) -> Callable[..., Any]:
     def check(arguments: tuple[Any, ...], named: dict[str, Any]) -> list[Any]:
         """Return the positional arguments to use, and replace those in ``named``."""
         checked = list(arguments)
-        for place, name in enumerate(positional[: len(arguments)]):
+        for index, name in enumerate(positional[: len(arguments)]):
             if name in by_name:
-                checked[place] = by_name[name](name, arguments[place])
+                checked[index] = by_name[name](name, arguments[index])
         if rest in by_name:
             checked[len(positional) :] = by_name[rest](rest, arguments[len(positional) :])
         for name, value in named.items():

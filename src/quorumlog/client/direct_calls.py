@@ -1,6 +1,10 @@
 """Unary calls for which the calling thread writes to a socket and reads the response itself.
 
-They have a connection of their own, so an exception of a signal handler can damage nothing but
+A blocking client normally hands each call to an event loop in another thread. For a ``file:``
+directory, a *direct call* saves these two switches between threads. If it cannot be made, the
+caller (``local_transport.py``) uses the event loop's connection instead.
+
+Direct calls have their own connection, so an exception of a signal handler can damage nothing but
 that connection, which is then replaced (decision 0079).
 """
 
@@ -58,7 +62,9 @@ class DirectCalls:
             return connection.exchange(number, request, _Patience(timeout_s, self._wake))
         except _OutOfTime:
             return OutcomeUnknown(f"{self._describe_node()} has not responded")
-        except QuorumlogError as error:  # those of the node are returned
+        except QuorumlogError as error:
+            # The errors of the node are returned, so a signal handler has raised this one. It must
+            # not be taken for the outcome of the call.
             raise Interruption(error) from None
         finally:
             if not connection.is_idle:
@@ -94,7 +100,7 @@ class DirectCalls:
 
 
 class _OutOfTime(Exception):
-    """Not a ``TimeoutError``, which a signal handler of the program may raise as well."""
+    """The end of a call's time. It is no ``TimeoutError``, which a signal handler may raise too."""
 
 
 class _Patience:

@@ -1,4 +1,18 @@
-"""Implements the calls of ``AsyncClient`` for topics with a key index."""
+"""Implements the calls of ``AsyncClient`` for topics with a key index, also for event stores.
+
+In such a topic, the records of a key have *versions*, and an append can have conditions on them.
+All records of a key are in one partition, which these calls find from the key.
+
+An append may be sent several times, for example when a leader fails. Two things keep its result
+true:
+
+- One record gets a *record id*. The leader recognizes the id, and does not append it twice.
+- A *doubt* (``protocol/doubt.py``) remembers that an earlier attempt may have taken effect, or
+  still may. Then a refusal of a later attempt proves nothing, and the call raises
+  ``OutcomeUnknown``.
+
+Reads come in pages, whose number of items adapts to the sizes of the items.
+"""
 
 import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
@@ -70,7 +84,8 @@ _MAX_DOUBTS: Final = 10_000
 _FIRST_PAGE: Final = 100
 """Records or keys in the first page of a read. Their sizes decide on the next pages."""
 _FITTING_PAGE: Final = 3
-"""This number fits into a message, whatever their sizes are."""
+"""This number of items fits into a message, whatever their sizes are."""
+_MAX_PAGE_GROWTH: Final = 4
 
 
 class RecordPage(NamedTuple):
@@ -87,14 +102,16 @@ class RecordPage(NamedTuple):
 
 
 class KeyedCalls:
+    """The appends, reads and listings by key of one client."""
+
     def __init__(self, leader_calls: LeaderCalls, routes: Routes, request_timeout_s: float) -> None:
         self._leader_calls = leader_calls
         self._routes = routes
         self._request_timeout_s = request_timeout_s
         self._appends = SharedWrites(self._append_all, MAX_GROUPED_APPENDS)
         self._doubts: dict[tuple[str, int, TopicId, bytes], Doubt] = {}
-        """Of the appends that ended without a result, by partition and record id. The program may
-        repeat them."""
+        """The doubts of appends that ended without a result, by topic, partition, topic id and
+        record id. If the program repeats such an append, the new call continues with its doubt."""
         self._partition: int | None = None
 
     def in_partition(self, partition: int) -> "KeyedCalls":
@@ -148,6 +165,7 @@ class KeyedCalls:
     async def _send(
         self, request: pb.AppendKeyedRequest, record_id: bytes, partition: int, topic_id: TopicId
     ) -> pb.AppendKeyedResponse:
+        """Send an append to ``partition``, and keep its doubt if the outcome stays unknown."""
         request.partition = partition
         place = request.topic, partition, topic_id, record_id
         if place in self._doubts:
@@ -159,7 +177,9 @@ class KeyedCalls:
         except Unavailable as error:
             # No attempt has had an effect, or the doubt would have replaced this error.
             if any(each.HasField("span") for each in request.conditions):
-                raise  # as the read would, whose place this append takes in a command
+                # The command of an aggregate sends this append instead of a read, so it gets the
+                # error that the read would raise.
+                raise
             # For other appends, programs expect this type when no leader answers in time.
             raise OutcomeUnknown(
                 f"the records may or may not have been appended: {error}"
@@ -181,8 +201,13 @@ class KeyedCalls:
         *,
         has_id: bool,
     ) -> pb.AppendKeyedResponse:
-        """Return a response that is true of all attempts. Without an id, the leader cannot find
-        the records of an earlier one."""
+        """Send ``request``, and return a response that is true of all its attempts.
+
+        Args:
+            target: the topic, the partition and the id of the topic.
+            has_id: a record has an id. Without one, the leader cannot find the records of an
+                earlier attempt, and the append shares no call with others.
+        """
         size_bytes = request.ByteSize() if has_id else None
         try:
             response = await self._appends.send(target, request, doubt, size_bytes)
@@ -202,6 +227,10 @@ class KeyedCalls:
         requests: Sequence[pb.AppendKeyedRequest],
         doubt: Doubt,
     ) -> Sequence[pb.AppendKeyedResponse | None]:
+        """Send appends for one partition in one call, and return their responses in order.
+
+        None means that the node has not answered that append, which then has to be sent alone.
+        """
         topic, partition, topic_id = target
 
         def call(method: str, request: Message, kind: type[MessageT]) -> Awaitable[MessageT]:
@@ -266,7 +295,8 @@ class KeyedCalls:
             return RecordPage(records, None)
         next_version = records[-1].version + (-1 if reverse else 1)
         # It grows in steps, because the next records may be far larger.
-        next_count = min(_next_count(len(records), response.ByteSize()), 4 * request.max_records)
+        fitting_count = _next_count(len(records), response.ByteSize())
+        next_count = min(fitting_count, _MAX_PAGE_GROWTH * request.max_records)
         return RecordPage(records, next_version if next_version >= 0 else None, next_count)
 
     async def records(
@@ -382,21 +412,28 @@ class KeyedCalls:
         topic_id: str | None,
         call: Callable[[int, TopicId], Awaitable[T]],
     ) -> T:
-        """Make ``call`` with the partition of ``keys``, and the id of the topic in which it is
-        theirs. In a topic that was created again, they may belong to another one."""
+        """Make ``call`` with the partition of ``keys``, and the id of the topic that it was
+        computed for.
+
+        The node checks that id. A topic that was created again can have another number of
+        partitions, so the keys may belong to another partition there.
+        """
         if self._partition is not None:
             return await call(self._partition, parse_topic_id(topic_id))
 
         def work(layout: TopicLayout) -> Awaitable[T]:
             return call(_partition_of(topic, layout, keys), layout.id)
 
-        expected_id, layout = parse_topic_id(topic_id), await self._layout(topic)
+        expected_id = parse_topic_id(topic_id)
+        layout = await self._layout(topic)
         if expected_id in (ANY_TOPIC, layout.id):
             try:
                 return await work(layout)
             except TopicRecreated:
                 if expected_id:
                     raise
+        # The known layout is of another topic with this name, so ask the cluster for the present
+        # one.
         return await self._leader_calls.in_one_topic(
             topic, expected_id, self._request_timeout_s, work
         )

@@ -1,4 +1,13 @@
-"""What a client remembers of the data in its directory, so that it refuses any other data there.
+"""Lets a ``file:`` client notice that the data in its directory was moved, deleted or replaced.
+
+The *store* is that data. A client reconnects by path. Without a check, it could continue on other
+data or on an older copy, where its offsets, versions and locks mean something else. So it remembers
+three things at its first connection, and compares them before each later one:
+
+- the id of the store, which tells it from other data;
+- the inode of its folder of logs, which tells it from a copy;
+- its newest *run*, the record of one start of a node (``protocol/runs.py``), which tells it from
+  older files that were copied back into the same folder.
 
 The client reads the files itself, so this works with the node of any release (decision 0077).
 """
@@ -21,11 +30,12 @@ _ONLY_HOLD: Final = getattr(os, "O_PATH", os.O_RDONLY)
 
 
 class _Seen(NamedTuple):
-    """
+    """What a client has seen of its store.
+
     Attributes:
         store_id: the id in ``node.json``, which copies have too.
         inode: the device and the inode of the folder of the logs, which no copy has.
-        run: the newest one. None: only nodes that keep no runs have had the directory.
+        run: the newest run. None: only nodes that keep no runs have had the directory.
     """
 
     store_id: str | None
@@ -34,6 +44,8 @@ class _Seen(NamedTuple):
 
 
 class _HasRun(Protocol):
+    """A part of a node in this process that knows the node's present run."""
+
     run: Run | None
 
 
@@ -133,6 +145,7 @@ class KnownStore:
         return inode_of(os.fstat(descriptor))
 
     def _is_in_place(self, seen: _Seen, runs: list[Run] | None) -> bool:
+        """Whether the directory, which lists these ``runs``, still has the store that was seen."""
         path = self.address.path
         try:
             logs = os.stat(f"{path}/{_LOGS_NAME}")
@@ -165,7 +178,7 @@ def what_happened(path: str, store_id: str | None) -> DirectoryChanged:
 
 
 def store_id_in(path: str) -> str | None:
-    """None: it cannot be read."""
+    """Return the id of the store in directory ``path``, or None if it cannot be read."""
     try:
         with open(f"{path}/{IDENTITY_NAME}", "rb") as file:
             return str(json.load(file)["node_id"])

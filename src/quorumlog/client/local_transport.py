@@ -1,4 +1,10 @@
-"""Implements the client's transport to a node in this process or on this machine."""
+"""The client's transport for ``memory:`` and ``file:``, where the node is on this machine.
+
+It replaces gRPC, and carries the same messages in frames (``net/local_calls.py``). A *link* is one
+connection to the node. All calls share it, and each frame has the number of its call. The connector
+opens a link at the first call, and a new one after the old one has ended. How a link reaches its
+node is up to the function ``attach``: through a Unix socket, or inside this process.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -20,11 +26,20 @@ from quorumlog.runtime.affinity import forks
 from quorumlog.runtime.calling_thread import enter_loop, is_in_loop
 
 _MAX_UNSENT_BYTES: Final = 128 * 1024 * 1024
+"""New calls are refused beyond this, so that a node that hangs cannot fill the client's memory."""
 _LEAVE_S: Final = 4.0
+"""How long ``close`` waits for the node to end the connection."""
 
 
 class ClientLink(Link):
-    """The calls of one connection. Until it is made, their frames wait here."""
+    """The client's end of one connection. Until that is made, the frames of calls wait here.
+
+    Attributes:
+        responses: the unary calls that wait, by their numbers. An error is set as a result.
+        streams: the open streams, by their numbers.
+        is_leaving: the client is closing, and waits for the node to end the connection.
+        has_sent: set by each frame. It starts the timer that resumes a suspended node.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -65,6 +80,7 @@ class ClientLink(Link):
                 self._fail(call, Unavailable("the stream has ended"))
 
     def expire(self, call: int) -> None:
+        """Fail a call whose time is over. If it was never sent, it certainly had no effect."""
         error: QuorumlogError = OutcomeUnknown(f"{self.describe_node()} has not responded")
         if self.transport is None:
             error = Unavailable(f"{self.describe_node()} is not ready")
@@ -85,7 +101,8 @@ class ClientLink(Link):
             self._fail(call, copy(error))
 
     def _fail(self, call: int, error: QuorumlogError) -> None:
-        if (response := self.responses.pop(call, None)) is not None and not response.done():
+        response = self.responses.pop(call, None)
+        if response is not None and not response.done():
             response.set_result(error)
         if (stream := self.streams.pop(call, None)) is not None:
             stream.fail(error)
@@ -133,7 +150,8 @@ class LocalConnector(AddressedConnector):
             outcome = self._direct.call(call, payload, timeout_s)
             if isinstance(outcome, bytes):
                 return response_type.FromString(outcome)
-            # Errors are handled there too, where no signal can interrupt that.
+            # The call has failed, or was not sent. Both continue in the event loop, where no signal
+            # can interrupt them.
             await enter_loop()
             if outcome is None and self._current().transport is not None:
                 self._direct.prepare()
@@ -146,7 +164,8 @@ class LocalConnector(AddressedConnector):
     async def _call_on_link(
         self, call: int, payload: bytes, timeout_s: float
     ) -> bytes | QuorumlogError:
-        link, loop = self._current(), asyncio.get_running_loop()
+        link = self._current()
+        loop = asyncio.get_running_loop()
         link.send(calls.UNARY, call, payload)
         response: asyncio.Future[bytes | QuorumlogError] = loop.create_future()
         link.responses[call] = response
@@ -162,7 +181,8 @@ class LocalConnector(AddressedConnector):
     def stream(
         self, method: str, response_type: type[MessageT], request: Message | None = None
     ) -> Stream[MessageT]:
-        link, call = self._current(), next(self._numbers)
+        link = self._current()
+        call = next(self._numbers)
         link.send(calls.OPEN, call, method.encode())
         if request is not None:
             link.send(calls.MESSAGE, call, request.SerializeToString())
@@ -200,6 +220,7 @@ class LocalConnector(AddressedConnector):
             await asyncio.wait(self._tasks)
 
     def _current(self) -> ClientLink:
+        """Return the link for a new call. Begin to connect a new one if there is none."""
         if self._attach is None:
             raise Unavailable("this connection is closed")
         link = self._link
@@ -224,6 +245,7 @@ class LocalConnector(AddressedConnector):
 
 
 async def _run(attach: _Attach, link: ClientLink) -> None:
+    """Run ``attach`` for the life of ``link``. If it cannot connect, the calls get its error."""
     try:
         await attach(link)
     except QuorumlogError as error:
@@ -239,13 +261,19 @@ async def _run(attach: _Attach, link: ClientLink) -> None:
 
 
 def _cancel_soon(task: "asyncio.Task[None]", forks_at_start: int) -> None:
-    """The garbage collector calls this in any thread, also in the child of a fork."""
+    """Cancel the task of a link whose client was dropped.
+
+    The garbage collector calls this in any thread, also in the child of a fork, which must leave
+    the parent's event loop alone.
+    """
     if forks() == forks_at_start:
         with suppress(RuntimeError):  # the event loop is closed
             task.get_loop().call_soon_threadsafe(task.cancel)
 
 
 class _Stream(Generic[MessageT]):
+    """One streaming call on a link. It implements ``Stream`` (``transport.py``)."""
+
     def __init__(self, link: ClientLink, call: int, response_type: type[MessageT]) -> None:
         self._link = link
         self._call = call

@@ -20,6 +20,11 @@ from quorumlog.types import Start
 
 
 class PagedCalls:
+    """The calls of one client that return a single page, for the HTTP gateway.
+
+    A ``topic_id`` makes a call fail if the topic was deleted and created again between two pages.
+    """
+
     def __init__(self, client: AsyncClient, timeout_s: float) -> None:
         self._timeout_s = timeout_s
         self._client = client
@@ -31,12 +36,13 @@ class PagedCalls:
         self.records_of_key = client._keyed_calls.read
 
     async def identify(self, topic: str, topic_id: TopicId) -> TopicLayout:
+        """Return the id and the number of partitions of ``topic``, as the cluster has them now."""
         layout = await self._routing.leader_calls.identify(topic, self._timeout_s)
         self._routing.routes.check(topic, topic_id)
         return TopicLayout(topic_id or layout.id, layout.partitions)
 
     async def known_id(self, topic: str) -> TopicId:
-        """Asks the cluster only if the client does not know the topic yet."""
+        """Return the id of ``topic``. Asks the cluster only if the client does not know it yet."""
         return await self._routing.leader_calls.topic_id(topic, self._timeout_s)
 
     async def topics(self, *, usage: bool, deleted: bool) -> list[quorumlog_pb2.Topic]:
@@ -58,10 +64,12 @@ class PagedCalls:
         topic_id: TopicId,
         wanted: ReadFilter | None = None,
     ) -> Page:
+        """Return the batches from ``offset`` on that exist now, without waiting for new ones."""
         request = fetch_request(topic, partition, offset, max_bytes, 0, wanted)
         return await self._fetches.page(request, topic_id)
 
     def bind(self, table: AsyncTable[bytes], topic_id: TopicId) -> None:
+        """Let the calls of ``table`` fail unless its topic has this id."""
         cast(ClusterTable, table._port).bind(topic_id)
 
     async def locks(

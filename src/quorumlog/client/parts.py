@@ -1,6 +1,8 @@
-"""Wires the parts of a client.
+"""Wires the parts of a client: the objects behind its producers, consumers, tables and groups.
 
-Most programs use few of them. So a client imports and creates a part with its first use.
+``AsyncClient`` inherits from ``ClientParts``, and its public methods call these parts. Most
+programs use few of them, and imports take much of the time of a short program. So a property with
+``@part`` imports and creates its part at the first use.
 """
 
 import random
@@ -43,6 +45,8 @@ def part(make: Callable[[Any], T]) -> "cached_property[T]":
 
 
 class _Part(cached_property[T]):
+    """The descriptor of :func:`part`. The instance's attribute hides it after the first use."""
+
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         if instance is None:
             return self
@@ -152,6 +156,9 @@ class ClientParts(KeepsFormerNames, QuotaClient):
         )
 
     async def _close_parts(self) -> None:
+        """Close the parts that were created. Reading a property would create it, so this asks
+        ``vars``. Members of groups leave first, because they need the connections for that.
+        """
         if "_groups" in vars(self):
             await self._groups.close()
         if self._renewer is not None:
@@ -163,6 +170,7 @@ class ClientParts(KeepsFormerNames, QuotaClient):
         await self._nodes.close()
 
     async def _new_identity(self) -> "ProducerIdentity":
+        """Ask the cluster for a producer id, with which leaders recognize repeated batches."""
         from quorumlog.client.producing.accumulator import ProducerIdentity
 
         response = await self._nodes.call(

@@ -9,7 +9,10 @@ process. It reads JSON lines from its input, and writes to memory that both proc
   is what the client knows of its store
 - ``["runs", client]``: the event loop of the client has had a turn
 - ``["renew", slot, serial, client, table, topic id, lease, ttl_s]`` and ``["end", slot]``
-- a slot has two 64-bit integers: the serial, and when the last confirmed renewal was sent, in ms
+
+Each lease has a *slot* in the shared memory, with two 64-bit integers: its serial, and when its
+last confirmed renewal was sent, in ms. Slots are used again, so the *serial*, a number that is
+never repeated, shows which lease the time belongs to.
 """
 
 import asyncio
@@ -42,18 +45,29 @@ MANY_THREADS: Final = 16
 """A process with this number of threads gets a renewer, whatever they do: once they compute, it is
 too late to start one."""
 SLOTS: Final = 65_536
-MEMORY_BYTES: Final = SLOTS * 16
+_SLOT_BYTES: Final = 16
+MEMORY_BYTES: Final = SLOTS * _SLOT_BYTES
 MEMORY_DESCRIPTOR: Final = 3
+"""The descriptor of the shared memory in the renewer process."""
 
 _CHECK_S: Final = 0.25
+"""The interval at which a client with leases counts the threads, and reports that its loop runs."""
 _READY_S: Final = 5.0
+"""How long ``prepare`` waits at most for the process to know all leases."""
 _POLL_S: Final = 0.02
 _STARTS: Final = 3
+"""How often one client tries to start the process."""
 
 
 @dataclass(eq=False, slots=True)
 class Renewals:
-    """Implements :class:`~quorumlog.coordination.ports.ExternalRenewals`."""
+    """The renewals of one lease by the second process.
+
+    It implements :class:`~quorumlog.coordination.ports.ExternalRenewals`.
+
+    Attributes:
+        slot: the place of the lease in the shared memory. None: it was not given to the process.
+    """
 
     renewer: "Renewer"
     table: str
@@ -67,8 +81,10 @@ class Renewals:
         return (self.shared_ms() or 0) / 1000
 
     def shared_ms(self) -> int | None:
-        """None: the process does not know this lease."""
-        slot, process = self.slot, self.renewer.process
+        """Return when the process sent its last confirmed renewal, or 0 before the first.
+        None: the process does not know this lease."""
+        slot = self.slot
+        process = self.renewer.process
         if slot is None or process is None or process.memory[2 * slot] != self.serial:
             return None
         sent_ms = process.memory[2 * slot + 1]
@@ -80,8 +96,10 @@ class Renewals:
 
 
 class Renewer:
-    """Gives the leases of one client to the process, once they need it. The client continues to
-    renew them too."""
+    """The list of one client's leases, which it gives to the process once there are many threads.
+
+    The client continues to renew them too.
+    """
 
     def __init__(
         self, nodes: Nodes, tls: "Tls | None", token: str, store: "KnownStore | None" = None
@@ -92,7 +110,7 @@ class Renewer:
         self._credentials = tls and asdict(tls), token
         self._leases: dict[Renewals, None] = {}
         self._timer: asyncio.TimerHandle | None = None
-        self._starts = _STARTS
+        self._starts_left = _STARTS
 
     def add(self, table: str, topic_id: int, lease: int, ttl_s: float) -> Renewals:
         renewals = Renewals(self, table, topic_id, lease, ttl_s)
@@ -119,6 +137,8 @@ class Renewer:
             await asyncio.sleep(_POLL_S)
 
     def _check(self) -> None:
+        """Notice the end of the process, and start one if needed. Repeats while there
+        are leases."""
         self._timer = None
         if self.process is not None and not self.process.report(self):
             _log.warning("lease_renewer_failed", error="its process has ended")
@@ -129,9 +149,9 @@ class Renewer:
             self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self._check)
 
     def _start_for(self, threads: int) -> None:
-        if self.process is not None or threads < MANY_THREADS or not self._starts:
+        if self.process is not None or threads < MANY_THREADS or not self._starts_left:
             return
-        self._starts -= 1
+        self._starts_left -= 1
         servers = self._nodes.candidates() if self._store is None else self._store.to_json()
         try:
             self.process = _Process.join(self, servers, *self._credentials)
@@ -142,7 +162,7 @@ class Renewer:
             self.process.add(renewals)
 
     def close(self) -> None:
-        self._starts = 0
+        self._starts_left = 0
         if self._timer is not None:
             self._timer.cancel()
         process, self.process = self.process, None
@@ -153,16 +173,20 @@ class Renewer:
 
 
 class _Process:
-    """All clients of a program share one, as they share the GIL. It ends with the last of them."""
+    """The handle of the renewer process.
+
+    All clients of a program share one, as they share the GIL. It ends with the last of them.
+    """
 
     _lock: ClassVar = threading.RLock()
     _shared: ClassVar["_Process | None"] = None
     _serials: ClassVar = itertools.count(1)
-    """Of all processes: a lease keeps its slot and serial until the next process has it."""
+    """Serials count across all processes, because a lease keeps its old slot and serial until the
+    next process has it."""
 
     @classmethod
     def join(cls, client: Renewer, servers: object, tls: object, token: str) -> "_Process":
-        """Raises OSError."""
+        """Return the shared process, which is started if none runs. Raises OSError."""
         with cls._lock:
             if cls._shared is None or not cls._shared._is_running():
                 cls._shared = cls()
@@ -172,7 +196,9 @@ class _Process:
 
     @classmethod
     def forget(cls) -> None:
-        cls._lock, cls._shared = threading.RLock(), None
+        """In the child of a fork, drop the parent's process, and a lock that may be held."""
+        cls._lock = threading.RLock()
+        cls._shared = None
 
     def __init__(self) -> None:
         if sys.platform != "linux":
@@ -208,13 +234,14 @@ class _Process:
         self._clients: set[Renewer] = set()
         _log.info("lease_renewer_started", pid=self.pid)
 
-    def add(self, it: Renewals) -> None:
+    def add(self, renewals: Renewals) -> None:
+        """Let the process renew a lease. If no slot is free, only the client renews it."""
         with self._lock:
-            it.slot = self._free.pop() if self._free else None
-            if it.slot is not None:
-                it.serial = next(self._serials)
-                lease = it.table, it.topic_id, it.lease, it.ttl_s
-                self._send("renew", it.slot, it.serial, id(it.renewer), *lease)
+            renewals.slot = self._free.pop() if self._free else None
+            if renewals.slot is not None:
+                renewals.serial = next(self._serials)
+                lease = renewals.table, renewals.topic_id, renewals.lease, renewals.ttl_s
+                self._send("renew", renewals.slot, renewals.serial, id(renewals.renewer), *lease)
 
     def remove(self, renewals: Renewals) -> None:
         with self._lock:
@@ -224,6 +251,8 @@ class _Process:
                 self._send("end", slot)
 
     def _send(self, *line: object) -> None:
+        """Write a line without blocking. What does not fit into the pipe goes with the
+        next line."""
         self._unsent += json.dumps(line).encode() + b"\n"
         with suppress(OSError):  # the pipe is full, or the process has ended
             del self._unsent[: os.write(self._input, self._unsent)]

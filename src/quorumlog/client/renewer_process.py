@@ -1,8 +1,12 @@
-"""The process that :mod:`quorumlog.client.renewer` starts, which also describes its input.
+"""A helper process that renews the leases of its parent, whose threads compete for the GIL.
+
+:mod:`quorumlog.client.renewer` starts it, and describes its input: JSON lines that name clients and
+leases. For each lease it runs a task, which writes the time of each confirmed renewal to shared
+memory. There the parent sees that its lease is still valid.
 
 It renews a lease only while its parent uses the processor. An idle parent renews its leases itself,
-and one that has ended, is suspended or hangs must lose them. So must one whose event loop has
-stopped while other code runs: it could not release them any more.
+and a parent that has ended, is suspended or hangs must lose them. So must a parent whose event loop
+has stopped while other code runs, because it could not release them any more.
 """
 
 import asyncio
@@ -26,21 +30,31 @@ from quorumlog.net.tls.settings import Tls
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
 
-_BUSY: Final = 0.02
-"""The share of one processor. It is low, because the machine may be overloaded."""
-_SAMPLE: Final = 0.02
-"""A fraction of the time to live. A suspended parent keeps its lease this much longer at most."""
+_BUSY_SHARE: Final = 0.02
+"""The parent is busy if it uses this share of one processor. It is low, because the machine may be
+overloaded."""
+_SAMPLE_FRACTION: Final = 0.02
+"""The fraction of the time to live for which the parent's use of the processor is measured. A
+suspended parent keeps its lease this much longer at most."""
 _MAX_SAMPLE_S: Final = 0.2
-_IDLE: Final = 0.1
+_IDLE_FRACTION: Final = 0.1
 """The fraction of the time to live between two samples of an idle parent."""
-_PATIENCE: Final = 10
-"""Times the time to live. An event loop that is silent so long waits for more than the GIL."""
+_PATIENCE_TTLS: Final = 10
+"""An event loop that is silent for this multiple of the time to live is not just waiting for the
+GIL."""
 _LINE_BYTES: Final = 1024 * 1024
+_SERIAL, _SENT_MS = 0, 1
+"""The indexes of the two integers in the slot of a lease."""
 
 
 @dataclass(slots=True)
 class _Client:
-    """``ran_s`` is when the event loop of the parent's client last had a turn."""
+    """The counterpart of one client of the parent.
+
+    Attributes:
+        own: this process's client of the same cluster or directory.
+        ran_s: when the event loop of the parent's client last had a turn, in monotonic time.
+    """
 
     own: AsyncClient
     ran_s: float = 0.0
@@ -68,8 +82,8 @@ async def main(parent: int) -> None:
                     table = ClusterTable(clients[client].own._table_calls, name)
                     table.bind(TopicId(topic_id))
                     shared = memory[2 * slot : 2 * slot + 2]
-                    shared[1] = 0  # first, because it is the time of another lease
-                    shared[0] = serial
+                    shared[_SENT_MS] = 0  # first, because it is the time of another lease
+                    shared[_SERIAL] = serial
                     renewing[slot] = tasks.create_task(
                         _renew(clients[client], table, lease, ttl_s, shared, parent)
                     )
@@ -92,32 +106,37 @@ async def _renew(
     shared: "memoryview[int]",
     parent: int,
 ) -> None:
+    """Renew one lease whenever the parent is busy, until this task is cancelled."""
     while True:
-        has_stopped = time.monotonic() - client.ran_s > _PATIENCE * ttl_s
-        if has_stopped or not await _is_busy(parent, min(_SAMPLE * ttl_s, _MAX_SAMPLE_S)):
-            await asyncio.sleep(_IDLE * ttl_s)
+        has_stopped = time.monotonic() - client.ran_s > _PATIENCE_TTLS * ttl_s
+        if has_stopped or not await _is_busy(parent, min(_SAMPLE_FRACTION * ttl_s, _MAX_SAMPLE_S)):
+            await asyncio.sleep(_IDLE_FRACTION * ttl_s)
         else:
             sent_s = table.now_s()
             # The parent finds out by itself if the lease has ended.
             with suppress(QuorumlogError, TimeoutError):
                 async with asyncio.timeout(2 * RENEW_AFTER * ttl_s):
                     await table.write(pb.Command(renew=lease))
-                shared[1] = int(sent_s * 1000)
+                shared[_SENT_MS] = int(sent_s * 1000)
                 await asyncio.sleep(sent_s + RENEW_AFTER * ttl_s - table.now_s())
 
 
 async def _is_busy(process: int, sample_s: float) -> bool:
+    """Measure for ``sample_s`` whether ``process`` uses the processor."""
     clock = ~process << 3 | 2  # clock_getcpuclockid(3), which Python lacks
     try:
         used_s = time.clock_gettime(clock)
         await asyncio.sleep(sample_s)
-        return time.clock_gettime(clock) - used_s > _BUSY * sample_s
+        return time.clock_gettime(clock) - used_s > _BUSY_SHARE * sample_s
     except OSError:
         os._exit(0)  # the process has ended
 
 
 async def _exit_with(parent: int) -> None:
-    """The end of the input is not enough: a child of the parent may keep the pipe open."""
+    """Exit when the parent has ended.
+
+    The end of the input is not enough: a child of the parent may keep the pipe open.
+    """
     while os.getppid() == parent:  # noqa: ASYNC110  # there is no event for this
         await asyncio.sleep(1)
     os._exit(0)

@@ -1,4 +1,9 @@
-"""Lets concurrent writes share a call, and tells each of them what is unknown about that call."""
+"""Lets concurrent writes to one target share a call, without losing track of their outcomes.
+
+Appends by key and writes to tables use this. Each write has a *doubt* (``protocol/doubt.py``),
+which exists once an attempt may have taken effect without a response. A shared call has one doubt
+of its own. If that exists at the end, it is passed on to every write of the call.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
@@ -14,7 +19,10 @@ R = TypeVar("R")
 
 
 class SharedWrites(Generic[K, Q, R]):
-    """As :class:`CallGroups`. A write that is in doubt is always sent alone."""
+    """A sender that collects writes in :class:`CallGroups`. A write in doubt is always sent alone.
+
+    ``K`` is the target, such as a partition, ``Q`` is a request, and ``R`` is its response.
+    """
 
     def __init__(
         self,
@@ -29,11 +37,13 @@ class SharedWrites(Generic[K, Q, R]):
 
     async def send(self, target: K, request: Q, doubt: Doubt, size_bytes: int | None) -> R:
         """Send a write. Without ``size_bytes``, it shares no call."""
+        # A call that runs in the calling thread is alone. Waiting for other calls needs the loop.
         if not is_in_loop():
             if not (doubt.exists or self._in_flight):
                 return await self._groups.send_alone(target, (request, doubt))
             await enter_loop()
-        if self._in_flight and (done := self._in_flight.get(id(doubt))) is not None:
+        done = self._in_flight.get(id(doubt)) if self._in_flight else None
+        if done is not None:
             # The task that has sent this write before was cancelled, but its call continues.
             await done.wait()
         if size_bytes is None or doubt.exists:
@@ -51,7 +61,8 @@ class SharedWrites(Generic[K, Q, R]):
     async def _send_shared(
         self, target: K, requests: Sequence[Q], doubts: Sequence[Doubt]
     ) -> Sequence[R | None]:
-        common, done = Doubt(), asyncio.Event()
+        common = Doubt()
+        done = asyncio.Event()
         self._in_flight.update(dict.fromkeys(map(id, doubts), done))
         try:
             return await self._send(target, requests, common)

@@ -1,6 +1,9 @@
-"""The problems of a cluster: those that its nodes report, and those that follow from its status.
+"""Lists the problems of a cluster, for ``cluster_status``.
 
-The client finds the latter, so that it also shows them for nodes of earlier releases.
+A *problem* has a name, a severity, a message, and the action that an operator should take. Nodes
+report those that only they can see, such as a full disk. Others follow from the status itself, such
+as a node that is down. The client finds these with ``CONDITIONS``, so that it also shows them for
+nodes of earlier releases.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -13,12 +16,16 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.releases import release_of
 
 MAX_CLOSED: Final = 5
+"""This number of closed replicas get a problem each. The others are only counted."""
 
 _FIRST_WITH_REPORTS: Final = (0, 3)
+"""The first release whose nodes report their problems."""
 _RUNNING: Final = ("alive", "suspect")
 
 
 class _Finding(NamedTuple):
+    """One case of a condition: the fields of a ``ProblemInfo`` after its name and severity."""
+
     message: str
     action: str
     node: str = ""
@@ -29,11 +36,12 @@ def status_of(message: pb.ClusterStatus) -> ClusterInfo:
     """Return the status with its problems, the critical ones first."""
     info = cluster_info(message)
     found = [
-        ProblemInfo(name, severity, *each)
+        ProblemInfo(name, severity, *finding)
         for name, (severity, condition) in CONDITIONS.items()
-        for each in condition(info, message)
+        for finding in condition(info, message)
     ]
-    # If a majority of the clocks agree, the wrong one is known, and the pairs add nothing.
+    # Nodes report each pair of clocks that differ. If a majority of the clocks agree, the wrong one
+    # is known, and these reports add nothing.
     known = {each.name for each in found} & {"ClocksDisagree"}
     found += (
         ProblemInfo(
@@ -58,9 +66,11 @@ def _no_metadata_leader(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator
 
 def _without_leader(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
     if count := info.partitions_without_leader:
+        # The status names only the first partitions. The dots remain if there are more.
         named = ", ".join([*status.leaderless, "..."][:count])
+        which = f": {named}" if status.leaderless else ""
         yield _Finding(
-            f"{_partitions_have(count)} no leader{f': {named}' if status.leaderless else ''}",
+            f"{_partitions_have(count)} no leader{which}",
             "Start a majority of the replicas. `quorumlog topic describe` shows their nodes.",
         )
 
@@ -88,11 +98,13 @@ def _under_replicated(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_
 
 
 def _node_down(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
-    for machine in info.nodes:
-        if any(each.state in _RUNNING for each in machine.workers):
-            yield from _workers_down(machine, status)
+    """Find the nodes that are down or silent. Of a node with some running workers, only its silent
+    workers are named."""
+    for node in info.nodes:
+        if any(worker.state in _RUNNING for worker in node.workers):
+            yield from _workers_down(node, status)
     for node in _without_report(info, status):
-        if any(each.state in _RUNNING for each in node.workers):
+        if any(worker.state in _RUNNING for worker in node.workers):
             continue
         if node.state not in _RUNNING:
             state = f"has {node.state}" if node.state in ("failed", "left") else "is not in gossip"
@@ -111,19 +123,20 @@ def _node_down(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding
             )
 
 
-def _workers_down(machine: NodeInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
-    for each in machine.workers:
-        if each.id not in status.reporting_nodes:
-            remove = f" If its directory is lost, run `quorumlog cluster remove {each.id}`."
-            yield _Finding(
-                f"worker {each.name} does not respond",
-                "Its node starts it again: see the log of the node for the reason."
-                + remove * (each.id != machine.id),
-                machine.id,
-            )
+def _workers_down(node: NodeInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
+    for worker in node.workers:
+        if worker.id not in status.reporting_nodes:
+            action = "Its node starts it again: see the log of the node for the reason."
+            # Worker 0 has the id of the node, so that command would remove the whole node.
+            if worker.id != node.id:
+                action += f" If its directory is lost, run `quorumlog cluster remove {worker.id}`."
+            yield _Finding(f"worker {worker.name} does not respond", action, node.id)
 
 
 def _unknown(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
+    """Find what the status cannot show, so that an empty list is not taken for a
+    healthy cluster."""
+    # If the node that answers is too old, it has not asked any node for its problems.
     has_asked = bool(status.reporting_nodes)
     for node in _without_report(info, status):
         is_old = _is_old(node) if has_asked else node.id == info.node_id
@@ -198,4 +211,5 @@ CONDITIONS: Final[
     "ClocksDisagree": ("warning", _clocks_disagree),
     "ProblemsUnknown": ("warning", _unknown),
 }
-"""As in ``node/metrics/conditions.py``. Each gets the status in both forms."""
+"""The severity of each problem, and the function that finds its cases. That gets the status as a
+``ClusterInfo`` and as the message. ``node/metrics/conditions.py`` has those that nodes report."""

@@ -1,4 +1,4 @@
-"""Parses where to begin to read, as users type it."""
+"""Parses the place at which a read begins, from text such as the argument of a command."""
 
 from datetime import tzinfo
 from typing import Final
@@ -14,7 +14,7 @@ def start_of(text: str, zone: tzinfo | None = None) -> Start:
     """Parse ``earliest``, ``latest``, an offset, or an ISO 8601 time. Raises InvalidArgument.
 
     Args:
-        zone: that of a time without one. None: local time.
+        zone: the time zone for times that have none. None: the local time zone.
     """
     if text == "earliest":
         return "earliest"

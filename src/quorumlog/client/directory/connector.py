@@ -1,4 +1,16 @@
-"""Connects to the process that serves a directory, and starts one if there is none.
+"""Connects a ``file:`` client to the node that serves its directory, and starts one if needed.
+
+That node is a process of its own. It locks the directory, and all programs reach it through a Unix
+socket. A client connects at its first call, and again after each end of the connection:
+
+1. If a node runs, dial it, and wait for its *greeting*, which says that it is ready.
+2. Otherwise start one. Clients take a *turn* for this, a lock that keeps many programs from
+   starting a process each. A client that may only read starts a private node, and needs no turn.
+3. If neither gave a connection, because the node was just starting or ending, begin again.
+
+A node inherits the *surroundings* of the program that starts it: its release, packages, limits and
+priority. The greeting names them. A client with better surroundings *takes over*: it starts a
+successor that replaces the node.
 
 Nothing that a client holds can keep other clients from the directory, so it may be killed or
 suspended at any moment (decision 0043).
@@ -30,19 +42,27 @@ _POLL_S: Final = 0.01
 _PATIENT_POLLS: Final = 30
 """After these, a client starts a process although another client has begun to start one."""
 _WAKE_S: Final = 0.5
+"""While calls wait, the node gets SIGCONT at this interval, in case it was suspended."""
 _STARTS: Final = 3
+"""A client gives up after this number of starts that gave it no connection."""
+_READ_BYTES: Final = 65_536
 
 _log = get_logger(__name__)
 
 
 class _Greeting(NamedTuple):
-    """What a node says when it is ready. Those of release 0.3 and of readers name no terms."""
+    """What a node says when it is ready.
+
+    Attributes:
+        terms: its surroundings, and what a successor would need. None: it cannot be taken over,
+            because it is of release 0.3, or is the private node of a reader.
+    """
 
     terms: Terms | None
 
 
 def directory_connector(address: DirectoryAddress, back_up: BackUp | None = None) -> LocalConnector:
-    """Nothing is opened before the first call."""
+    """Return the connector of a new client. Nothing is opened before the first call."""
     return connector_of(KnownStore(address), back_up)
 
 
@@ -50,6 +70,7 @@ def connector_of(store: KnownStore, back_up: BackUp | None = None) -> LocalConne
     """Return a connector that refuses any other store, once one has been seen."""
 
     def reopen() -> LocalConnector:
+        """Return the connector for the child of a fork."""
         store.note_progress()  # of the parent, whose connection this process does not have
         return connector_of(store, back_up)
 
@@ -64,6 +85,8 @@ def connector_of(store: KnownStore, back_up: BackUp | None = None) -> LocalConne
 
 
 class _Directory:
+    """One client's way to the node of its directory. It makes all connections of that client."""
+
     def __init__(self, store: KnownStore) -> None:
         self._store = store
         self._path = store.address.path
@@ -74,6 +97,7 @@ class _Directory:
         return DirectCalls(self._connect, partial(node_process.wake, self._path), self._describe)
 
     async def attach(self, link: ClientLink) -> None:
+        """Connect ``link`` to the node, and return when that connection has ended."""
         link.describe_node = self._describe
         waking = asyncio.create_task(self._keep_awake(link))
         try:
@@ -113,13 +137,15 @@ class _Directory:
             else:
                 polls += 1
                 with ExitStack() as turn:
+                    # The client with the turn may be suspended, so the others do not wait for ever.
                     is_next = not writes or self._take_turn(turn) or polls > _PATIENT_POLLS
+                    # The previous holder of the turn may have started a node since the check above.
                     if is_next and not (writes and shared.is_served(self._path)):
                         starts += 1
                         connection = await self._start(turn)
             if connection is not None:
                 with ExitStack() as undo:
-                    undo.enter_context(connection)
+                    undo.enter_context(connection)  # it is closed if the node has other data
                     self._store.connected()
                     undo.pop_all()
                 return connection
@@ -127,16 +153,23 @@ class _Directory:
             self._store.check()
 
     async def _join(self, *, writes: bool) -> socket.socket | None:
-        """Connect to the node that runs, or replace it if this program can start a better one."""
+        """Connect to the node that runs, or replace it if this program can start a better one.
+
+        Returns None if there is no connection yet, so that the caller tries again.
+        """
         dismiss_early_process()
         connection = node_process.dial(self._path, shared.socket_name(writes=writes))
-        if connection is None or (greeting := await _greeting_on(connection)) is None:
+        if connection is None:
+            return None
+        greeting = await _greeting_on(connection)
+        if greeting is None:
             return None
         self._reap()
         terms = greeting.terms
         if terms is None or not self._take_overs_left:
             return connection
-        own, running = terms.relevant(Surroundings.here()), terms.relevant(terms.surroundings)
+        own = terms.relevant(Surroundings.here())
+        running = terms.relevant(terms.surroundings)
         if running.can_stand_in_for(own):
             return connection
         if not (node_process.can_start() and terms.are_met()):
@@ -147,17 +180,25 @@ class _Directory:
                 if self._take_turn(turn):
                     with connection:
                         return await self._take_over(turn, connection)
+        # This client would prefer a node of its own. The running node ends when only such writers
+        # remain, and then one of them starts the next.
         with suppress(ConnectionError):  # the link notices that too
             connection.send(calls.frame(calls.PREFER))
         return connection
 
     def _reap(self) -> None:
+        """Keep the processes of the node from becoming zombies, if this program has
+        adopted them."""
         if (serving := shared.signature(self._path)) is not None:
             node_process.reap(serving.process_group)
 
     async def _take_over(self, turn: ExitStack, predecessor: socket.socket) -> socket.socket | None:
-        """A worse node is better than none, and endless attempts would disturb the other clients.
-        So they end after an error, and after several processes that have not got the directory."""
+        """Start a successor of the node, and return a connection to it, or None.
+
+        A worse node is better than none, and endless attempts would disturb the other clients. So
+        the attempts end after an error, and after several processes that have not got the
+        directory.
+        """
         try:
             connection = await self._start(turn, predecessor)
         except QuorumlogError as error:
@@ -176,7 +217,11 @@ class _Directory:
             ) from error
 
     def _take_turn(self, turn: ExitStack) -> bool:
-        """This only saves work. Of several processes that are started, one gets the directory."""
+        """Try to take the lock for starting a node, which ``turn`` then holds.
+
+        Returns False only if another client has it. The lock only saves work: of several processes
+        that are started, one gets the directory. So other errors do not prevent a start.
+        """
         try:
             # With the dot, no file is created in the place of a directory that has just gone.
             turn.callback(lock_file(f"{self._path}/.").release)
@@ -196,6 +241,7 @@ class _Directory:
         process = NewProcess(self._path, self._store.mode, predecessor=predecessor)
         with closing(process), ExitStack() as undo:
             undo.enter_context(process.connection)
+            # The process ends when it has tried to lock the directory, and leaves the node behind.
             while not process.has_ended():  # noqa: ASYNC110  # no descriptor shows that
                 await asyncio.sleep(_POLL_S)
             process.check()
@@ -207,8 +253,11 @@ class _Directory:
         return process.connection
 
     async def _keep_awake(self, link: ClientLink) -> None:
-        """An idle client has no timer. Otherwise a server that forks without Python's hooks could
-        do so while this thread holds the GIL."""
+        """Resume the node at intervals while calls wait for it, in case it was suspended.
+
+        An idle client has no timer. Otherwise a server that forks without Python's hooks could do
+        so while this thread holds the GIL.
+        """
         while True:
             await link.has_sent.wait()
             await asyncio.sleep(_WAKE_S)
@@ -218,19 +267,19 @@ class _Directory:
                 link.has_sent.clear()
 
     def _describe(self) -> str:
-        found = shared.signature(self._path)
-        return f"the process that serves {self._path}" + (
-            f" (pid {found.process})" if found else ""
-        )
+        serving = shared.signature(self._path)
+        pid = f" (pid {serving.process})" if serving else ""
+        return f"the process that serves {self._path}{pid}"
 
 
 async def _greeting_on(connection: socket.socket) -> _Greeting | None:
-    """None: the connection has ended, and is closed. Raises the error with which the node has
-    failed."""
-    decoder, loop = calls.FrameDecoder(), asyncio.get_running_loop()
+    """Wait for the greeting of a node, and return it. Raises the error with which the node has
+    failed. Returns None if the connection has ended. Without a greeting, it is closed."""
+    decoder = calls.FrameDecoder()
+    loop = asyncio.get_running_loop()
     with ExitStack() as undo, suppress(ConnectionError):
         undo.enter_context(connection)
-        while data := await loop.sock_recv(connection, 65_536):
+        while data := await loop.sock_recv(connection, _READ_BYTES):
             payloads = {kind: payload for kind, _, payload in decoder.feed(data)}
             if calls.ERROR in payloads:
                 raise calls.decode_error(payloads[calls.ERROR])

@@ -1,8 +1,15 @@
-"""Lets the process of a directory import the node while the program imports the client.
+"""Shortens the first call to a ``file:`` directory, by starting its process early.
 
-That process touches nothing until the first call tells it to go on, and it ends by itself if no
-call follows soon. It is no child of the program, which may wait for children of its own. If
-anything about it is amiss, the client starts a process as usual, which also reports the errors.
+A directory is served by a node in a process of its own, and most of a start is spent on imports. So
+``connect`` lets that process import the node while the program imports the client:
+
+1. :func:`early_start` starts the process before these imports, if no node runs.
+2. The process touches nothing, and waits. It ends by itself if no call follows soon.
+3. At the first call, :func:`use_early_process` tells it to lock the directory. If another node runs
+   by then, :func:`dismiss_early_process` ends it.
+
+The process detaches itself, because the program may wait for children of its own. If anything about
+it is amiss, the client starts a process as usual, which also reports the errors.
 """
 
 import fcntl
@@ -31,6 +38,8 @@ class _Waiting(NamedTuple):
     Attributes:
         turn: keeps other programs from starting such a process, until it is closed.
         socket_file: the status of ``connection``, which tells it from a file with the same number.
+        program: the id of the process that has started it. The child of a fork must not use it.
+        surroundings: the user, limits and priority that it has inherited.
     """
 
     connection: socket.socket
@@ -65,14 +74,19 @@ def early_start(address: DirectoryAddress) -> Iterator[None]:
             while not process.has_ended() and time.monotonic() < deadline_s:
                 time.sleep(_POLL_S)  # `waitpid` has no time limit
             undo.pop_all()
-        connection, here = process.connection, Surroundings.here()
+        connection = process.connection
+        here = Surroundings.here()
         status = os.fstat(connection.fileno())
         _waiting.append(_Waiting(connection, turn.pop_all(), status, address, os.getpid(), here))
 
 
 def _is_worthwhile(address: DirectoryAddress) -> bool:
-    """Not in the first process of a container, which would have to collect the exit status. Nor for
-    a user other than the owner, because the process would have to change its user first."""
+    """Whether an early start is possible, and saves time.
+
+    It saves nothing if the client is imported already, or if a node runs. The first process of a
+    container would have to collect the exit status. For a user other than the owner, the process
+    would have to change its user first.
+    """
     if "quorumlog.client.client" in sys.modules or address.mode == "ro" or os.getpid() == 1:
         return False
     owner = os.stat(f"{address.path}/{shared.IDENTITY_NAME}").st_uid
@@ -80,7 +94,10 @@ def _is_worthwhile(address: DirectoryAddress) -> bool:
 
 
 def _take_turn(path: str, turn: ExitStack) -> None:
-    """Of programs that start together, only one needs a process. Raises BlockingIOError."""
+    """Take a lock, which ``turn`` then holds, or raise BlockingIOError.
+
+    Of programs that start together, only one needs an early process.
+    """
     descriptor = os.open(f"{path}/{shared.IDENTITY_NAME}", os.O_RDONLY)
     turn.callback(os.close, descriptor)
     fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -102,15 +119,18 @@ def use_early_process(address: DirectoryAddress) -> socket.socket | None:
 
 
 def dismiss_early_process() -> None:
-    """Another node serves the directory."""
+    """End the waiting process, if there is one, because another node serves the directory."""
     if (waiting := _take_waiting()) is not None:
         waiting.turn.close()
         waiting.connection.close()
 
 
 def _take_waiting() -> _Waiting | None:
-    """None also if the program has closed all descriptors, as a daemon does. Their numbers may be
-    those of its own files now."""
+    """Remove the waiting process from ``_waiting``, and return it, or None if there is none.
+
+    The result is also None if the program has closed all descriptors, as a daemon does. Their
+    numbers may be those of its own files now, so they must not be used or closed.
+    """
     try:
         waiting = _waiting.pop()
     except IndexError:

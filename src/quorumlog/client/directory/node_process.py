@@ -1,4 +1,17 @@
-"""Starts, dials and leaves the process that serves a directory (decision 0043).
+"""The system calls with which a client starts, dials and leaves the node of a ``file:`` directory.
+
+``connector.py`` and ``early_start.py`` decide when. The node is no child of the program, so that it
+can serve other programs when this one has ended (decision 0043)::
+
+    program --spawns--> first process    tries to lock the directory, and ends
+                          `--forks--> keeper --forks--> node
+
+The program passes one end of a socket pair to the first process. That becomes its connection to the
+node.
+
+Importing this module installs two hooks. After a fork, the child gives up the connections of its
+parent. At the end of the program, it waits for each node that has no other client, so that the
+directory can be moved or deleted at once.
 
 Nothing here needs an event loop, or imports the rest of the client.
 """
@@ -23,18 +36,22 @@ from quorumlog.runtime.program_end import at_program_end
 from quorumlog.runtime.system import file_in_memory
 
 _MODULE: Final = "quorumlog.local.process"
-_MAX_SOCKET_PATH: Final = 100
+_MAX_SOCKET_PATH_BYTES: Final = 100
 _LAST_OUTPUT_BYTES: Final = 65_536
-_MAX_REASON: Final = 500
+_MAX_REASON_CHARACTERS: Final = 500
+_READ_BYTES: Final = 65_536
+_STDIN, _STDOUT, _STDERR = 0, 1, 2
 _EXIT_S: Final = 10.0
 """How long the end of a program waits for its directories to come to rest."""
 _EXIT_POLL_S: Final = 0.002
 
 _sockets: Final[WeakKeyDictionary[socket.socket, int]] = WeakKeyDictionary()
-"""The process that has created each. uWSGI forks without Python's hooks."""
+"""The connections to nodes, each with the id of the process that has created it. uWSGI forks
+without Python's hooks, and its children must not end the connections of their parent."""
 _used_directories: Final[dict[str, int]] = {}
-"""The process that has used each."""
+"""The paths of directories, each with the id of the process that has used it."""
 _reaped_groups: Final[set[int]] = set()
+"""The process groups for which a thread of :func:`reap` waits."""
 
 
 def can_start() -> bool:
@@ -50,9 +67,10 @@ class NewProcess:
     """A process that tries to lock a directory. It ends when it has, and leaves a node behind.
 
     Args:
-        mode: as in the address.
+        mode: ``ro``, ``rw`` or ``rwc``, as in the address.
         predecessor: a connection to the node that the new one replaces.
-        is_early: as ``client/directory/early_start.py`` describes. It ends before it has the lock.
+        is_early: end at once, and leave a process behind that takes the lock when the client tells
+            it to (``early_start.py``).
 
     Attributes:
         connection: to that node. It ends without a greeting if another process has the lock.
@@ -86,7 +104,7 @@ class NewProcess:
             self._output = undo.enter_context(file_in_memory("quorumlog-start"))
             self.connection, other = (_own(each, path) for each in socket.socketpair())
             undo.enter_context(self.connection)
-            passed = {0: other.fileno(), 2: self._output.fileno()}
+            passed = {_STDIN: other.fileno(), _STDERR: self._output.fileno()}
             if predecessor is not None:
                 passed[shared.PREDECESSOR_DESCRIPTOR] = predecessor.fileno()
             with other:
@@ -100,7 +118,7 @@ class NewProcess:
             undo.pop_all()
 
     def has_ended(self) -> bool:
-        """This does not wait. A process that is suspended is resumed."""
+        """Return whether the process has ended, without waiting. Resume it if it is suspended."""
         if self._exit_code is None:
             try:
                 ended, status = os.waitpid(self._pid, os.WNOHANG)
@@ -123,16 +141,17 @@ class NewProcess:
                 f"this program cannot start the process that serves {self._path}, because its "
                 "installation of quorumlog was removed: restart the program"
             )
+        # The last line of a traceback names the error.
         reason = self._read_output().strip().rpartition("\n")[2]
         if self._exit_code > 0:
             ending = f"exit code {self._exit_code}"
         elif reason or -self._exit_code not in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             ending = f"signal {-self._exit_code}"
         else:
-            return
+            return  # a signal from outside has stopped it, so it is started again too
         raise UnusableDirectory(
             f"the process that serves {self._path} has ended at its start with {ending}"
-            + (f": {reason[:_MAX_REASON]}" if reason else "")
+            + (f": {reason[:_MAX_REASON_CHARACTERS]}" if reason else "")
         )
 
     def check_for_crash(self) -> None:
@@ -147,6 +166,7 @@ class NewProcess:
             )
 
     def _read_output(self) -> str:
+        """Return the end of what the process and its node have written to standard error."""
         size_bytes = os.fstat(self._output.fileno()).st_size
         start = max(size_bytes - _LAST_OUTPUT_BYTES, 0)
         return os.pread(self._output.fileno(), _LAST_OUTPUT_BYTES, start).decode(errors="replace")
@@ -162,7 +182,11 @@ class NewProcess:
 
 
 def _spawn(command: list[str], passed: dict[int, int]) -> int:
-    """``passed`` has the descriptors of this process by their numbers in the new one."""
+    """Start ``command``, and return its process id.
+
+    Args:
+        passed: descriptors of this process, by the numbers that they get in the new one.
+    """
     actions: list[tuple[object, ...]] = []
     with ExitStack() as copies:
         for number, descriptor in passed.items():
@@ -170,7 +194,7 @@ def _spawn(command: list[str], passed: dict[int, int]) -> int:
             copy = fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, max(passed) + 1)
             copies.callback(os.close, copy)
             actions.append((os.POSIX_SPAWN_DUP2, copy, number))
-        actions.append((os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_RDWR, 0))
+        actions.append((os.POSIX_SPAWN_OPEN, _STDOUT, os.devnull, os.O_RDWR, 0))
         surroundings = {shared.SURROUNDINGS_VARIABLE: Surroundings.here().encode()}
         environment = module_environment() | surroundings
         # Not `subprocess`, which waits for a pipe that the fork of another thread may inherit.
@@ -178,8 +202,11 @@ def _spawn(command: list[str], passed: dict[int, int]) -> int:
 
 
 def reap(group: int) -> None:
-    """Collect the exit statuses of the serving processes in ``group``, if this process has adopted
-    them. The first process of a container adopts all orphans, and they would stay as zombies."""
+    """Collect the exit statuses of the process group ``group``, if this process has adopted it.
+
+    The first process of a container adopts all orphans, and they would stay as zombies. A thread
+    waits for those that still run.
+    """
     if group in _reaped_groups:
         return
     try:
@@ -221,9 +248,12 @@ def wake(path: str) -> None:
 
 @contextmanager
 def _short_path(directory: str, name: str) -> Iterator[str]:
-    """The address of a socket has little more than 100 bytes."""
+    """Yield a path to the socket ``name`` that is short enough for ``connect``.
+
+    The address of a socket has little more than 100 bytes, so a long directory needs another name.
+    """
     with ExitStack() as stack:
-        if len(os.fsencode(f"{directory}/{name}")) <= _MAX_SOCKET_PATH:
+        if len(os.fsencode(f"{directory}/{name}")) <= _MAX_SOCKET_PATH_BYTES:
             short = directory
         elif os.path.isdir("/proc/self/fd"):
             descriptor = os.open(directory, os.O_RDONLY)
@@ -238,14 +268,18 @@ def _short_path(directory: str, name: str) -> Iterator[str]:
 
 
 def _own(connection: socket.socket, path: str) -> socket.socket:
+    """Make ``connection`` non-blocking, and register it for the hooks of forks and of the end."""
     connection.setblocking(False)
     _sockets[connection] = _used_directories[path] = os.getpid()
     return connection
 
 
 def _disown_after_fork() -> None:
-    """Otherwise the calls of a parent that is killed would last as long as its child. The numbers
-    stay in use, because the objects of the parent may still close them."""
+    """In the child of a fork, replace the connections of the parent with ``/dev/null``.
+
+    Otherwise the calls of a parent that is killed would last as long as its child. The descriptors
+    are not closed, because the inherited socket objects may still close these numbers.
+    """
     with suppress(OSError), open(os.devnull, "rb") as nothing:
         for connection in _sockets:
             if connection.fileno() >= 0:
@@ -284,7 +318,7 @@ def _visit(path: str, deadline_s: float) -> bool:
         connection.settimeout(max(deadline_s - time.monotonic(), _EXIT_POLL_S))
         if connection.recv(1):
             connection.sendall(calls.frame(calls.LEAVE))
-            while connection.recv(65_536):
+            while connection.recv(_READ_BYTES):
                 pass
             return True
     return False

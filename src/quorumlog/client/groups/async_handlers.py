@@ -1,4 +1,8 @@
-"""Calls an ``async def`` handler, also one that a decorator has made a plain function."""
+"""Calls the ``async def`` handler of a queue, also if a decorator has made it a plain function.
+
+``Queue.work`` accepts a job when its handler has returned. If a wrapper only returned a coroutine
+or a future, the job would be accepted before its work is done. So this awaits these too.
+"""
 
 import asyncio
 import inspect
@@ -35,9 +39,12 @@ def awaiting(handler: Callable[[Any], object]) -> Iterator[Callable[[Any], Await
 
 
 class _Decorated:
-    """A decorator either returns an awaitable, or runs the coroutine itself, as with
-    ``asyncio.run``. Only a call tells which. It is made in a thread, where the second kind works,
-    until the handler has returned an awaitable."""
+    """A handler whose plain wrapper hides an ``async def`` function.
+
+    The wrapper either returns an awaitable, or runs the coroutine itself, as with ``asyncio.run``.
+    Only a call tells which. So calls are made in a thread, where the second kind works, until the
+    handler has returned an awaitable. From then on they are made in the event loop.
+    """
 
     def __init__(self, handler: Callable[[Any], object], threads: HandlerThreads) -> None:
         self._handler = handler

@@ -1,4 +1,8 @@
-"""The threads in which a queue consumer calls plain functions."""
+"""The threads in which a queue consumer calls handlers that are plain functions.
+
+The event loop that renews the consumer's lease must never wait for a handler, so it passes each job
+to these threads.
+"""
 
 import asyncio
 import atexit
@@ -15,13 +19,17 @@ from quorumlog.runtime.logger import get_logger
 _log = get_logger(__name__)
 
 _Result = tuple[object, BaseException | None]
-"""With the error as a value, because the futures of asyncio cannot pass on StopIteration."""
+"""What a handler has returned, and what it has raised. The error is a value here, because the
+futures of asyncio cannot pass on StopIteration."""
 
 
 class HandlerThreads:
-    """Unlike a ``ThreadPoolExecutor``, this starts no thread in the event loop. A start waits for
-    the GIL several times, and 40 of them can block the loop for longer than a lease lasts. Each
-    thread starts the next one instead."""
+    """A pool of up to ``limit`` threads, which grows while all of them are busy.
+
+    Unlike a ``ThreadPoolExecutor``, it starts no further thread in the event loop. A start waits
+    for the GIL several times, and 40 of them can block the loop for longer than a lease lasts.
+    Instead, the thread that takes a call starts the next thread, if it was the last idle one.
+    """
 
     def __init__(self, limit: int) -> None:
         self._unstarted = limit
@@ -50,13 +58,17 @@ class HandlerThreads:
         self._calls.put(None)
 
     def _finish(self) -> None:
-        """A program waits for its running handlers at its exit. Threads that are no daemons would
-        also make it wait for ever for idle ones, if a daemon has called ``work``."""
+        """At the exit of the program, wait for the handlers that still run.
+
+        The threads are daemons. Otherwise the program would also wait for ever for idle ones, if a
+        daemon thread has called ``work``.
+        """
         self.close()
         while running := [each for each in self._threads.copy() if each.is_alive()]:
             running[0].join()
 
     def _start(self) -> None:
+        """Start a thread, unless one is idle or the limit is reached."""
         with self._counting:
             if self._idle or not self._unstarted:
                 return
@@ -70,7 +82,7 @@ class HandlerThreads:
         while (call := self._calls.get()) is not None:
             self._run(*call)
             del call  # the job may be large
-        self._calls.put(None)
+        self._calls.put(None)  # the sign to end, for the next thread
         self._threads.discard(threading.current_thread())
         if not self._threads:
             atexit.unregister(self._finish)
@@ -92,7 +104,9 @@ class HandlerThreads:
         except BaseException as error:
             result = None, error
         if affinity.forks() != forks_before:
-            affinity.exit_child(result[1])
+            # The handler has forked, and this is the child. It must not serve further calls.
+            _, raised = result
+            affinity.exit_child(raised)
         with self._counting:
             self._idle += 1
         called.set_result(result)

@@ -1,4 +1,20 @@
-"""Runs a handler for the jobs of a queue: concurrently, with retries, until it is stopped."""
+"""Runs a handler for the jobs of a queue consumer: the loop behind ``queue.work``.
+
+A *job* is a record that a queue has delivered. The runner has ``concurrency`` tasks. Each takes a
+job, calls the handler, and settles the job with an *outcome*:
+
+====================================  ========================================================
+the handler                           the job is
+====================================  ========================================================
+returns                               accepted
+raises ``Reject``, or cannot decode   rejected: it becomes a dead letter
+raises another error, or is too slow  released: it is delivered again after a growing delay
+is cut off at the end of the work     given back: this attempt does not count
+====================================  ========================================================
+
+The work ends in three steps: idle tasks are cancelled, running handlers get ``grace_s`` to finish,
+and those that remain are *cut off* by a cancellation.
+"""
 
 import asyncio
 import random
@@ -32,7 +48,7 @@ HANDLER: Final = "the handler"
 
 @dataclass(frozen=True, slots=True)
 class WorkOptions:
-    """``Queue.work`` describes them.
+    """The arguments of ``Queue.work``, which describes them.
 
     Attributes:
         survives: ``sys.exit`` and other errors that are no ``Exception`` do not end the work.
@@ -57,9 +73,11 @@ class WorkOptions:
 
 
 class JobRunner(Generic[J]):
-    """Each job begins with the context variables with which the runner was created. A task whose
-    handler has changed one, or has cancelled the task, is replaced. A new task for each job would
-    double the cost of a job.
+    """The tasks that run the jobs of one call of ``work``.
+
+    Each job begins with the context variables with which the runner was created. A new task for
+    each job would double the cost of a job. So a task serves many, and is replaced only if a
+    handler has changed a variable, or has cancelled the task.
 
     A handler does not wait for the outcome of its previous job to be replicated.
     """
@@ -73,7 +91,14 @@ class JobRunner(Generic[J]):
         rng: random.Random,
         durations: Histogram | None,
     ) -> None:
-        """``check`` raises ConfigError for the result of a handler that has not run."""
+        """Prepare the work, which ``run`` begins.
+
+        Args:
+            get: waits for the next job.
+            check: gets the result of a handler. It raises ConfigError if that shows that the
+                handler has not run, as a generator does.
+            durations: the metric for the time that the handler takes.
+        """
         self._durations = durations
         self._get = get
         self._handler = handler
@@ -98,7 +123,7 @@ class JobRunner(Generic[J]):
         self._loop = asyncio.get_running_loop()
         for _ in range(self._options.concurrency):
             self._start()
-        ends = [asyncio.create_task(each.wait()) for each in (stop, self._failed)]
+        ends = [asyncio.create_task(event.wait()) for event in (stop, self._failed)]
         try:
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
             self._is_stopping = True
@@ -134,6 +159,7 @@ class JobRunner(Generic[J]):
         self._failed.set()
 
     async def _serve(self, context: Context) -> None:
+        """Run one job after the other. If the task ends before the work does, start another one."""
         task = cast("asyncio.Task[Any]", asyncio.current_task())
         variables = list(context.items())
         try:
@@ -146,9 +172,10 @@ class JobRunner(Generic[J]):
                 if not job.is_settled:
                     job._settle_soon(outcome)
                 self._tasks[task] = None
+                # The next job must not inherit a cancellation or a variable from this handler.
                 if task.cancelling() or len(context) != len(variables):
                     break
-                if variables and any(context[each] is not value for each, value in variables):
+                if variables and any(context[name] is not value for name, value in variables):
                     break
         except asyncio.CancelledError:
             pass
@@ -159,7 +186,11 @@ class JobRunner(Generic[J]):
             self._start()
 
     async def _outcome_of(self, job: J) -> Outcome:
-        limit_s, timeout, forks = self._options.timeout_s, None, affinity.forks()
+        """Call the handler, and return what becomes of ``job``."""
+        limit_s = self._options.timeout_s
+        timeout = None
+        # If the handler forks, the child returns here too. It must exit, and not take further jobs.
+        forks = affinity.forks()
         try:
             with hooks.tracer.process(job):
                 if limit_s is None:
@@ -184,7 +215,9 @@ class JobRunner(Generic[J]):
         return ACCEPTED
 
     def _after_error(self, job: J, raised: BaseException, is_late: bool) -> Outcome:
-        options, error = self._options, raised
+        """Log the error of a handler, and return the outcome. ``is_late``: its time was over."""
+        options = self._options
+        error = raised
         while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
             error = error.exceptions[0]  # as from a task group
         if isinstance(error, Reject):
@@ -197,6 +230,8 @@ class JobRunner(Generic[J]):
             self._fail(raised)
         if self._is_cutting_off:
             return GIVEN_BACK
+        # Another attempt cannot decode this value either. An error about another record is
+        # ordinary.
         if isinstance(error, UndecodableValue) and error.record is job.record:
             return rejected(str(error))
         reason = _with_message(error)
@@ -218,10 +253,13 @@ def _with_message(error: BaseException) -> str:
 
 
 def _without_records(error: BaseException) -> str:
-    """As ``error_text``, but with a missing key that is a literal of the code that asked for it,
-    and so no part of a record."""
-    if type(error) is KeyError and len(error.args) == 1 and type(key := error.args[0]) is str:
+    """Describe ``error`` for the log, without a message that could quote a record.
+
+    A ``KeyError`` keeps its key if that is a literal of the code, and so no part of a record.
+    """
+    if type(error) is KeyError and len(error.args) == 1 and type(error.args[0]) is str:
+        key = error.args[0]
         for frame, _ in traceback.walk_tb(error.__traceback__):
-            if any(type(each) is str and each == key for each in frame.f_code.co_consts):
+            if any(type(literal) is str and literal == key for literal in frame.f_code.co_consts):
                 return _with_message(error)
     return error_text(error)

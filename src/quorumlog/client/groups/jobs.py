@@ -1,4 +1,9 @@
-"""A record that a queue has delivered."""
+"""Jobs: the records that a queue has delivered to this consumer.
+
+The program *settles* each job once, with an outcome: accept, release (deliver it again) or reject.
+A rejected record, or one without attempts left, becomes a *dead letter* in another topic. A
+*redrive* delivers dead letters again, and their jobs then show the original record.
+"""
 
 import asyncio
 from collections.abc import Mapping
@@ -19,8 +24,10 @@ from quorumlog.types import NO_HEADERS, Offset, V, with_event_time
 
 
 class Reject(Exception):
-    """A handler raises this to move its record to the dead letters without another attempt. The
-    message is the reason."""
+    """The exception with which a handler makes its record a dead letter, without another attempt.
+
+    The message is the reason.
+    """
 
 
 def original(record: ConsumedRecord) -> ConsumedRecord:

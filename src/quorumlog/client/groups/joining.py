@@ -1,4 +1,16 @@
-"""What group consumers and queue consumers do to become members."""
+"""What group consumers and queue consumers do to become members of their group.
+
+A group is a table (``protocol/group_keys.py``). :func:`join` takes three steps:
+
+1. Take a lease. When it ends, the member's keys disappear, and the group's leader reassigns its
+   work.
+2. Write the member's key, with its topics and its *seat*: the name under which it gets partitions.
+3. For each topic that the group does not read yet, store the member's ``start`` as the first
+   positions. One member *claims* this work, and the others wait for it.
+
+A *source* is a partition as the table names it. Its number tells a topic from an earlier one with
+the same name, and is greater for topics that were created later.
+"""
 
 import asyncio
 import os
@@ -45,15 +57,18 @@ _log = get_logger(__name__)
 MAX_NAME_CHARACTERS: Final = 100
 
 PARTITIONS_PER_WRITE: Final = 300
-"""A transaction has up to three changes for each."""
+"""The partitions in one transaction, which has up to three changes for each of them."""
 
 PARALLEL_CALLS: Final = 32
-"""Of calls for each partition. More would only delay the renewals of leases at the node."""
+"""How many partitions are asked for an offset at once. More calls would only delay the renewals of
+leases at the node."""
 
 RETRY_S: Final = 0.2
 """A member waits this long before it repeats a call or joins again."""
 
 _CLOSE_S: Final = 2.0
+"""How long a client that closes waits for its members to leave."""
+_MIN_TTL_MS: Final = 200
 _MAX_CLAIMS: Final = 2
 """A member waits for this number of others to store the first positions. If they all fail, it tries
 itself, and so learns why."""
@@ -106,6 +121,7 @@ class GroupServices:
         return await self.readers.leader_calls.identify(topic, self.tables.timeout_s)
 
     async def find(self, topic: str) -> TopicLayout | None:
+        """As :meth:`layout`, but return None if the topic does not exist."""
         try:
             return await self.layout(topic)
         except UnknownTopic:
@@ -119,7 +135,7 @@ class GroupServices:
             raise
 
     async def nearest_offset(self, place: TopicPartition, topic_id: TopicId, start: Start) -> int:
-        """An offset that the partition does not have gives its start or its end."""
+        """As :meth:`offset`, but an offset outside of the partition gives its start or its end."""
         try:
             return await self.offset(place, topic_id, start)
         except OffsetOutOfRange as error:
@@ -141,7 +157,7 @@ def checked_topics(topics: object) -> list[str]:
 
 
 def checked_ttl(ttl_s: float) -> float:
-    return arguments.ttl_ms(ttl_s, 200) / 1000
+    return arguments.ttl_ms(ttl_s, _MIN_TTL_MS) / 1000
 
 
 def sources_of(topic: str, layout: TopicLayout) -> list[Source]:
@@ -153,6 +169,7 @@ def position_key(source: Source) -> str:
 
 
 async def check_kind(services: GroupServices, group: str, other_table: str, other: str) -> None:
+    """Raise InvalidArgument if the name is in use for the other kind: a group or a queue."""
     if await services.find(other_table + group) is not None:
         raise InvalidArgument(f"group {group!r} is {other}: use another name")
 
@@ -203,7 +220,10 @@ async def announce(
 
 
 async def wake_assignor(table: AsyncTable[bytes], lease: AsyncLease) -> None:
-    """The group's leader reads the topics of members only after a key was created or deleted."""
+    """Make the group's leader read the topics of the members again.
+
+    It does so only after a key was created or deleted, and a change of topics only replaces one.
+    """
     key = f"{keys.CHANGED}{lease.id}"
     await table.put(key, b"", lease=lease)
     await table.delete(key)
@@ -219,7 +239,11 @@ async def store_starts(
 ) -> None:
     """Store the first positions in the topics that the group does not read yet."""
     later = set() if finder is None else await _later_topics(table, layouts, finder)
-    first_keys = {position_key(_first_source(*each)): each for each in layouts.items()}
+    # The position of partition 0 is stored last, so it shows that a topic has all positions.
+    first_keys = {
+        position_key(_first_source(topic, layout)): (topic, layout)
+        for topic, layout in layouts.items()
+    }
     stored = await table.get_many(first_keys) if first_keys else {}
     for key, (topic, layout) in first_keys.items():
         if key not in stored and await _claim_start(table, lease, topic, layout):
@@ -238,7 +262,11 @@ async def store_starts(
 async def _later_topics(
     table: AsyncTable[bytes], layouts: Mapping[str, TopicLayout], finder: TopicFinder
 ) -> set[str]:
-    """The topics that were created after the group first subscribed to their prefix."""
+    """Return the topics that were created after the group first subscribed to their prefix.
+
+    They are read from their first record, whatever ``start`` is. The first subscriber stores the
+    number of the newest topic that has the prefix.
+    """
     later: set[str] = set()
     for prefix in finder.prefixes:
         key = keys.PREFIX + prefix
@@ -267,10 +295,12 @@ async def _claim_start(
 
     That takes a call for each partition. So one member does it, while the others wait.
     """
-    source, waited_for = _first_source(topic, layout), set[int]()
-    position, claim = position_key(source), f"{keys.STARTING}{source}"
-    while position not in (found := await table.get_many([position, claim])):
-        if claim not in found:
+    source = _first_source(topic, layout)
+    position = position_key(source)
+    claim = f"{keys.STARTING}{source}"
+    waited_for: set[int] = set()  # the revisions of the claims of other members
+    while position not in (entries := await table.get_many([position, claim])):
+        if claim not in entries:
             transaction = table.transaction().if_absent(position).if_absent(claim)
             try:
                 await transaction.put(claim, b"", lease=lease).commit()
@@ -279,8 +309,9 @@ async def _claim_start(
             except LeaseEnded:
                 pass  # the claim only saves work, and the member will join again
             return True
-        waited_for.add(revision := found[claim].revision)
-        if len(waited_for) > _MAX_CLAIMS or found[claim].lease == lease.id:
+        revision = entries[claim].revision
+        waited_for.add(revision)
+        if len(waited_for) > _MAX_CLAIMS or entries[claim].lease == lease.id:
             return True
         try:
             await table.watch(key=claim, start_revision=revision + 1).poll(HOLD_S)
@@ -316,8 +347,11 @@ async def _hold_place(
 async def _store_start(
     services: GroupServices, table: AsyncTable[bytes], topic: str, layout: TopicLayout, start: Start
 ) -> None:
-    """Partitions without a position were added later, and are read from their first record. So the
-    position of partition 0 is stored last."""
+    """Store the offset of ``start`` as the position of each partition of ``topic``.
+
+    Once partition 0 has a position, a partition without one counts as added later, and is read from
+    its first record. So the position of partition 0 is stored last.
+    """
     sources = sources_of(topic, layout)
     offsets: list[int] = []
     for first in range(0, len(sources), PARALLEL_CALLS):

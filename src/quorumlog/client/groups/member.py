@@ -1,5 +1,19 @@
 """One member of a consumer group: its assignment, the readers of its partitions, and its commits.
 
+A group is a table (``protocol/group_keys.py``). A member holds a *lease* in it, and has a *seat*:
+the prefix of the keys with which the group's leader assigns partitions to it. The member watches
+these keys. A partition goes through these states::
+
+    assigned by the leader --> _offered --"assigned"--> _owned --"lost"--> _lost
+                                                          |
+    asked back by the leader -----------------------> _recalled --"revoked"--> committed, released
+
+The words in quotes are the *rebalances* that the program is told about. All partitions are lost
+when the lease ends or a commit fails. The member then joins again.
+
+A commit is a transaction on the condition that the lease and each assignment still exist. So a
+member that was paused cannot overwrite the positions of its successor.
+
 The consumers for asyncio and for threads are thin layers on this. They call :meth:`Member.step`
 between two records, and only then does the program see an assignment change.
 """
@@ -60,13 +74,15 @@ _STEP_S: Final = 0.05
 the program only computes."""
 _RENEWAL_S: Final = 0.01
 """``step`` waits this long while a renewal is due, which needs several turns of the event loop."""
+_RENEWAL_DUE_SHARE: Final = 0.7
+"""A renewal is due when less than this share of the lease's time is left."""
 _IDLE_S: Final = 3600.0
 _NOT_RENEWED: Final = "no renewal of its lease was confirmed"
 
 
 @dataclass(frozen=True, slots=True)
 class MemberOptions(Generic[V]):
-    """``AsyncClient.group_consumer`` describes them."""
+    """The arguments of ``AsyncClient.group_consumer``, which describes them."""
 
     start: Start
     auto_commit_s: float | None
@@ -92,8 +108,11 @@ class Rebalance(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class _Owned:
-    """
+    """A partition that is assigned to this member, with its three positions.
+
     Attributes:
+        source: the partition as the table names it, with a number that tells its topic from an
+            earlier one of the same name.
         key: the key that assigns the partition. ``epoch`` is its revision.
         served: the revision at which the group's position has last moved.
         committed: the position that the group has, or the first offset if it has none.
@@ -118,11 +137,16 @@ class _Owned:
     is_deleted: bool = False
 
     def skip_removed(self, offset: int) -> int:
+        """Return ``offset``, or a later one if the reader knows that compaction left no record
+        there.
+        """
         return offset if self.reader is None else self.reader.skip_removed(offset)
 
 
 class Member(Generic[V]):
-    """Runs in the event loop. A thread may iterate over ``current`` until ``step_at_s``.
+    """The state of one member of a consumer group.
+
+    It runs in the event loop. A thread may iterate over ``current`` until ``step_at_s``.
 
     Attributes:
         current: the batch whose records are being returned.
@@ -160,8 +184,11 @@ class Member(Generic[V]):
         self._owned: dict[TopicPartition, _Owned] = {}
         """In the order in which they get their turns."""
         self._recalled: dict[TopicPartition, None] = {}
+        """Those of ``_owned`` that have to be revoked."""
         self._lost: list[TopicPartition] = []
+        """Given up without a commit, and the program has not been told yet."""
         self._unprocessed: dict[_Owned, None] = {}
+        """The partitions whose ``processed`` may be behind their ``position``."""
         self._rebalance: Rebalance | None = None
         self._error: QuorumlogError | None = None
         self._wakeup = Wakeup()
@@ -177,6 +204,7 @@ class Member(Generic[V]):
     # -- membership ----------------------------------------------------------------------------
 
     async def open(self) -> None:
+        """Join the group, unless that was done. Raises Closed."""
         services = self._services
         services.readers.nodes.affinity.check_loop(asyncio.get_running_loop())
         if not (self._is_open or self._is_closed):
@@ -190,14 +218,16 @@ class Member(Generic[V]):
                     await self._join()
                     if self._finder.prefixes:
                         self._tasks.start(self._finder.watch(self._update, self._fail), self.group)
-                    self._is_open, services.members[self] = True, None
-                    if self._is_closed:
+                    self._is_open = True
+                    services.members[self] = None
+                    if self._is_closed:  # by another task, while this one was joining
                         await self.close()
         if self._is_closed:
             raise Closed("this consumer is closed")
 
     async def _join(self) -> None:
-        options, layouts = self.options, dict(self._layouts)
+        options = self.options
+        layouts = dict(self._layouts)
         lease, seat, revision = await joining.join(
             self._services,
             self.table,
@@ -208,7 +238,8 @@ class Member(Generic[V]):
             options.rejoin_ms,
             self._finder,
         )
-        self._lease, self._announced = lease, layouts
+        self._lease = lease
+        self._announced = layouts
         self._following = self._tasks.start(self._follow(lease, seat, revision), self.group)
         lease.on_loss(lambda: self.leave(_NOT_RENEWED, lease))
 
@@ -224,7 +255,8 @@ class Member(Generic[V]):
     def leave(self, reason: str, lease: AsyncLease | None = None) -> None:
         """Give up all partitions without a commit, and join again.
 
-        The end of the lease also refuses each commit that is still on its way.
+        The end of the lease also refuses each commit that is still on its way. With ``lease``,
+        nothing happens if that is the lease of an earlier membership.
         """
         if self._lease is None or lease not in (None, self._lease) or self._is_closed:
             return
@@ -258,6 +290,7 @@ class Member(Generic[V]):
                 self._fail(error)
 
     async def _apply(self, lease: AsyncLease, changes: Sequence[Change[bytes]]) -> None:
+        """Act on changes of the seat's keys, which assign partitions or ask for them back."""
         assigned: dict[Source, Change[bytes]] = {}
         recalled: list[TopicPartition] = []
         for change in changes:
@@ -269,14 +302,17 @@ class Member(Generic[V]):
                 continue
             if what == GIVES:
                 recalled.append(TopicPartition(source.topic, source.partition))
-            elif (owner := keys.decode(Owner, change.value)) and owner.token == lease.id:
+                continue
+            owner = keys.decode(Owner, change.value)
+            if owner and owner.token == lease.id:
                 assigned[source] = change
                 # An earlier request was for the previous member of the seat.
                 recalled = [each for each in recalled if each != (source.topic, source.partition)]
-        for some in _chunks(list(assigned)):
-            stored = await self.table.get_many(missing_positions.keys_of(some))
-            for source in some:
+        for chunk in _chunks(list(assigned)):
+            stored = await self.table.get_many(missing_positions.keys_of(chunk))
+            for source in chunk:
                 await self._offer(lease, source, assigned[source], stored)
+        # The program has never seen these partitions, so they are released without a rebalance.
         unseen = [self._offered.pop(each) for each in recalled if each in self._offered]
         self._recalled.update(dict.fromkeys(each for each in recalled if each in self._owned))
         if assigned or recalled:
@@ -286,6 +322,10 @@ class Member(Generic[V]):
     async def _offer(
         self, lease: AsyncLease, source: Source, change: Change[bytes], entries: Entries
     ) -> None:
+        """Find the position of a newly assigned partition, and add it to ``_offered``.
+
+        A partition of a topic that this member no longer reads is declined instead.
+        """
         place = TopicPartition(source.topic, source.partition)
         layout = self._layouts.get(source.topic)
         position = missing_positions.position_in(entries, source)
@@ -319,6 +359,8 @@ class Member(Generic[V]):
         self._notify()
 
     def _notify(self) -> None:
+        """Make the consumer call ``step`` before its next record, and wake a ``step``
+        that waits."""
         self.step_at_s = -inf
         self._wakeup.notify()
 
@@ -385,7 +427,10 @@ class Member(Generic[V]):
                     raise
 
     async def _announce(self, lease: AsyncLease) -> None:
-        options, table, layouts = self.options, self.table, dict(self._layouts)
+        """Tell the group's leader the present topics, and hand back the declined partitions."""
+        options = self.options
+        table = self.table
+        layouts = dict(self._layouts)
         if layouts != self._announced:
             self._announced = None
             await joining.announce(table, lease, layouts, options.instance, options.rejoin_ms)
@@ -429,7 +474,7 @@ class Member(Generic[V]):
         await self.open()
         if self.now_s() >= self.step_at_s:
             lease = self._lease
-            is_due = lease is not None and lease.remaining_s < 0.7 * lease.ttl_s
+            is_due = lease is not None and lease.remaining_s < _RENEWAL_DUE_SHARE * lease.ttl_s
             await asyncio.sleep(_RENEWAL_S if is_due else 0)
             # A valid lease has at least a quarter of its time left.
             self.step_at_s = self.now_s() + min(_STEP_S, self.options.ttl_s / 10)
@@ -443,6 +488,7 @@ class Member(Generic[V]):
         return ready if isinstance(ready, Rebalance) else None
 
     def _ready(self) -> Rebalance | BatchCursor[V] | None:
+        """Return what the program gets next, or None if it has to wait. Rebalances come first."""
         if self._is_closed:
             raise Closed("this consumer is closed")
         if self._error is not None:
@@ -453,6 +499,7 @@ class Member(Generic[V]):
             self.step_at_s = -inf
             return self._rebalance
         cursor = self._next_cursor()
+        # The search for a batch may have found a deleted topic, whose partitions are now revoked.
         return self._ready() if cursor is None and self._recalled else cursor
 
     def _next_rebalance(self) -> Rebalance | None:
@@ -486,6 +533,7 @@ class Member(Generic[V]):
                 await self._store(self._automatic(released), released)
 
     def _read(self, owned: _Owned) -> None:
+        """Start a reader at the position of ``owned``."""
         topic, partition = owned.place
         owned.reader = PartitionReader(
             topic,
@@ -500,6 +548,7 @@ class Member(Generic[V]):
         owned.reading = self._tasks.start(owned.reader.run(), f"consume-{topic}-{partition}")
 
     def _drop(self, places: Iterable[TopicPartition]) -> list[_Owned]:
+        """Stop reading these partitions, remove them from the assignment, and return them."""
         self._note_position()
         dropped = [self._owned.pop(place) for place in places]
         self.generation += any(map(_is_uncommitted, dropped))
@@ -518,7 +567,9 @@ class Member(Generic[V]):
             self.current = None
 
     def _next_cursor(self) -> BatchCursor[V] | None:
-        if (current := self.current) is not None and not current.is_finished:
+        """Make ``current`` a batch that has records left, and return it. None: there is none."""
+        current = self.current
+        if current is not None and not current.is_finished:
             owned = self._owned[TopicPartition(current.batch.topic, current.batch.partition)]
             if not owned.is_paused:
                 return current
@@ -535,7 +586,7 @@ class Member(Generic[V]):
             if reader is not None and reader.has_batch:
                 if not self._wakeup.head_start.admits(reader):
                     continue
-                self._owned[place] = self._owned.pop(place)
+                self._owned[place] = self._owned.pop(place)  # to the end of the turns
                 batch, start = reader.take()
                 taken = ConsumedBatch(*place, start, batch, None, self.options.codec)
                 self.current = BatchCursor(taken)
@@ -577,6 +628,7 @@ class Member(Generic[V]):
             if len(records) > before:
                 cursor.position = records[-1].offset + 1
             header = cursor.batch.batch.header
+            # An estimate: the share of these records in their batch.
             size_bytes += header.body_length * (len(records) - before) // header.record_count
         return records
 
@@ -600,12 +652,16 @@ class Member(Generic[V]):
     # -- positions -----------------------------------------------------------------------------
 
     def _note_position(self) -> None:
+        """Copy the progress of ``current`` to its partition. Returning a record does not
+        do that."""
         if (current := self.current) is not None:
             owned = self._owned[TopicPartition(current.batch.topic, current.batch.partition)]
             owned.position = current.next_offset
             self._unprocessed[owned] = None
 
     def mark_processed(self) -> None:
+        """Count all records that were returned as processed, so that automatic commits
+        cover them."""
         self._note_position()
         for owned in self._unprocessed:
             owned.processed = owned.position
@@ -701,18 +757,28 @@ class Member(Generic[V]):
         released: Sequence[_Owned],
         outputs: AsyncTransaction[bytes] | None,
     ) -> dict[TopicPartition, int] | QuorumlogError:
+        """Commit ``positions`` and ``outputs``, and release partitions. Returns the moved
+        positions.
+
+        This is a task of its own, whose caller may be cancelled. So it returns an error as a value.
+        """
         async with self._committing:
             if lease is not self._lease:
                 # The table may still have the lease. But an earlier commit may have failed, and
                 # these positions would skip its outputs.
                 return AssignmentLost(self.group)
-            moved = {each: at for each, at in positions.items() if at != each.committed}
+            moved = {
+                owned: position
+                for owned, position in positions.items()
+                if position != owned.committed
+            }
             leaving = dict.fromkeys(released)
             touched = [each for each in {**moved, **leaving} if not each.is_deleted]
             try:
-                for some in [touched] if outputs else _chunks(touched):
+                # Outputs must be atomic with all positions, so they need a single transaction.
+                for chunk in [touched] if outputs else _chunks(touched):
                     transaction = (outputs or self.table.transaction()).if_held(lease)
-                    for owned in some:
+                    for owned in chunk:
                         transaction.if_revision(owned.key, owned.epoch)
                         if owned in moved:
                             transaction.put(position_key(owned.source), b"%d" % moved[owned])
@@ -734,7 +800,10 @@ def _is_uncommitted(owned: _Owned) -> bool:
 
 
 async def _poll(watch: AsyncWatch[bytes], timeout_s: float) -> list[Change[bytes]]:
-    """While the table cannot be reached, only the lease decides whether the member stays."""
+    """Return the next changes of ``watch``, or none if the table cannot be reached.
+
+    That is no error here, because only the lease decides whether the member stays.
+    """
     try:
         return await watch.poll(timeout_s)
     except QuorumlogError as error:

@@ -1,12 +1,16 @@
 """Stores the first position of a partition that has none, in a topic that the group reads already.
 
-Native members store positions in all partitions of a topic before they read it. So a partition
-without one was added later, and is read from its first record.
+A member of a consumer group calls this when it is assigned such a partition. *Native* members, the
+clients of quorumlog, store positions in all partitions of a topic before they read it. So a
+partition without one was added later, and is read from its first record.
 
 Kafka's clients commit only where they have read records. So after them, such a partition may be
 full of old records that they have skipped. There the member's ``start`` applies. But it skips no
 record that was appended after their last commit in the topic, which also covers the partitions that
 are added from then on (decision 0067).
+
+A commit through Kafka's protocol also writes a *note* with its time (``protocol/commit_notes.py``).
+A position and a note with the same revision are from one commit.
 
 The position is stored at once, so that a later member of either kind continues there.
 """
@@ -46,8 +50,12 @@ def keys_of(sources: Sequence[Source]) -> list[str]:
 
 
 def position_in(entries: Entries, source: Source) -> int | None:
-    """Return None if the partition has no position, or one that only holds the place."""
-    position, stored_note = entries.get(position_key(source)), entries.get(note_key(source))
+    """Return the position of ``source``, or None if it has none.
+
+    A position whose note has no offset does not count. It only holds the place (``joining.py``).
+    """
+    position = entries.get(position_key(source))
+    stored_note = entries.get(note_key(source))
     if position is None:
         return None
     if stored_note is not None and stored_note.revision == position.revision:
@@ -95,6 +103,7 @@ class MissingPositions:
                 await self._store(source, entries)
 
     async def _store(self, source: Source, entries: Entries) -> None:
+        """Choose the first position of ``source`` by the rules of this module, and store it."""
         topic_prefix = f"{source.topic}/{source.number}/"
         notes = await self._table.list(keys.KAFKA_COMMIT + topic_prefix)
         if not notes:
@@ -123,7 +132,10 @@ class MissingPositions:
         await self._put([source], starts, entries)
 
     async def _put(self, sources: list[Source], starts: list[Start], entries: Entries) -> None:
-        """Raises ComparisonFailed if a position is no longer as in ``entries``."""
+        """Store the earliest offset of ``starts`` as the position of each of ``sources``.
+
+        Raises ComparisonFailed if a position is no longer as in ``entries``.
+        """
         offsets: list[int] = []
         for first in range(0, len(sources), PARALLEL_CALLS):
             some = sources[first : first + PARALLEL_CALLS]
@@ -137,7 +149,9 @@ class MissingPositions:
             await transaction.commit()
 
     async def _offset(self, source: Source, starts: list[Start]) -> int:
-        place, offsets = TopicPartition(source.topic, source.partition), []
+        """Return the earliest of the offsets that ``starts`` have in ``source``."""
+        place = TopicPartition(source.topic, source.partition)
+        offsets = []
         for start in starts:
             offsets.append(await self._services.nearest_offset(place, self._layout.id, start))
         return min(offsets)

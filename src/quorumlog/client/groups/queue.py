@@ -1,4 +1,10 @@
-"""A work queue, for asyncio."""
+"""A queue consumer for asyncio, which ``AsyncClient.queue`` returns.
+
+The members of a queue share the records of a topic one by one, and not by partitions. Each record
+is delivered as a *job* until a consumer accepts it. This class joins the group, hands the received
+records to the tasks that wait, and joins again after a lost lease. A ``Session`` talks to the
+cluster, and a ``JobRunner`` calls the handlers of ``work``.
+"""
 
 import asyncio
 from collections import deque
@@ -51,7 +57,7 @@ _TURN_S: Final = 0.005
 
 @dataclass(frozen=True, slots=True)
 class QueueOptions(Generic[V]):
-    """``AsyncClient.queue`` describes them."""
+    """The arguments of ``AsyncClient.queue``, which describes them."""
 
     start: Start
     settings: QueueSettings
@@ -60,8 +66,9 @@ class QueueOptions(Generic[V]):
 
 
 class Queue(KeepsFormerNames, Generic[V]):
-    """Gets records of a topic that no other queue consumer has. Use it in an ``async with``
-    statement. Any number of tasks can get jobs from it.
+    """A queue consumer, which gets records of a topic that no other consumer of its group has.
+
+    Use it in an ``async with`` statement. Any number of tasks can get jobs from it.
 
     While the cluster cannot be reached, the queue waits, and then joins the group again.
     """
@@ -121,7 +128,8 @@ class Queue(KeepsFormerNames, Generic[V]):
                 elif "." in topic + self.group and not await _works_on(services, topic, self.group):
                     await _check_no_namesake(services, topic, self.group)
                 await self._join()
-                self._is_open, services.members[self] = True, None
+                self._is_open = True
+                services.members[self] = None
         if self._is_closed:
             await self.close()
             raise Closed("this queue is closed")
@@ -153,6 +161,7 @@ class Queue(KeepsFormerNames, Generic[V]):
         )
 
     def _ended(self, error: QuorumlogError) -> None:
+        """Join again after the end of a session, or pass a lasting error on to the program."""
         self._session = None
         if joining.can_join_again(error):
             self._services.membership_lost(self.group, str(error))
@@ -173,7 +182,8 @@ class Queue(KeepsFormerNames, Generic[V]):
         and this attempt counts. Can be called again."""
         if self._services.readers.nodes.affinity.is_unusable:
             return
-        self._is_closed, self._error = True, Closed("this queue is closed")
+        self._is_closed = True
+        self._error = Closed("this queue is closed")
         self._services.members.pop(self, None)
         session, self._session = self._session, None
         self._wake()
@@ -241,6 +251,7 @@ class Queue(KeepsFormerNames, Generic[V]):
             self._waiting -= 1
 
     def _wake(self) -> None:
+        """Wake one waiting task for each received record, or all of them after an error."""
         count = 0 if self._session is None else len(self._session.received)
         while self._waiters and (count or self._error is not None):
             waiter = self._waiters.popleft()

@@ -1,4 +1,10 @@
-"""One membership in a queue: the records that it has received, and their outcomes."""
+"""One membership of a queue consumer: the records that it has received, and their outcomes.
+
+A session lasts as long as its lease, and ``Queue`` starts a new one after that. It has two tasks.
+One asks the queue's leader for records. Each such request has a *sequence* number, so that it can
+be repeated. The other task *settles* records: it sends their outcomes (accept, release, reject or
+give back), as many in one call as have gathered during the previous call.
+"""
 
 import asyncio
 from collections import deque
@@ -20,14 +26,14 @@ from quorumlog.protocol.table_limits import MAX_OPERATIONS
 from quorumlog.runtime.tasks import Tasks
 
 _RATE_S: Final = 0.2
-"""A member asks in advance for as many records as it has settled in this time. So slow handlers
-leave the records to other processes, and fast ones do not wait for the network."""
+"""A member asks in advance for half as many records as it has settled in this time. So slow
+handlers leave the records to other processes, and fast ones do not wait for the network."""
 _UNUSED_S: Final = 1.0
 """Records that no handler has begun after this time are given back."""
 
 
 class Outcome(NamedTuple):
-    """As in ``Settlement``."""
+    """What becomes of a job, with the fields of the message ``Settlement``."""
 
     outcome: "pb.Settlement.Outcome"
     delay_ms: int = 0
@@ -43,14 +49,16 @@ class Settlements:
 
     def __init__(self) -> None:
         self.offsets: dict[tuple[int, bool, int, Outcome], list[int]] = {}
+        """The offsets by partition, ``is_redriven``, sequence of their request, and outcome."""
         self.count = 0
         self.error: QuorumlogError | None = None
         self.done = asyncio.Event()
 
 
 class Session:
-    """Has one request for records and one with outcomes in flight. When its lease is lost it
-    ends, and the cluster delivers its records again.
+    """The exchange of one queue consumer with the queue's leader, under one lease.
+
+    When the lease is lost, the session ends, and the cluster delivers its records again.
 
     Attributes:
         received: the records that no handler has begun, each with the sequence of its request.
@@ -87,6 +95,7 @@ class Session:
         self._settled: deque[tuple[float, int]] = deque()
         """When the recent calls were sent, and the number of their outcomes."""
         self._ahead = 0
+        """The number of records to ask for in advance."""
         self._wants = asyncio.Event()
         self._has_unsent = asyncio.Event()
         self._tasks = Tasks()
@@ -118,14 +127,17 @@ class Session:
             except QuorumlogError as error:
                 return self._end(error)
             if response.is_delivered:
-                sequence, self._sequence = self._sequence, self._sequence + 1
+                sequence = self._sequence
+                self._sequence += 1
                 self.received.extend([(job, sequence) for job in response.jobs[:]])
                 asyncio.get_running_loop().call_later(_UNUSED_S, self._give_back, sequence)
                 self._on_records()
                 await asyncio.sleep(0)  # the handlers take their records first
 
     def _recently_settled(self) -> int:
-        settled, since_s = self._settled, self._port.now_s() - _RATE_S
+        """Update ``_ahead`` from the recent outcomes, and return it."""
+        settled = self._settled
+        since_s = self._port.now_s() - _RATE_S
         while settled and settled[0][0] < since_s:
             settled.popleft()
         if self._reads_ahead:
@@ -133,6 +145,7 @@ class Session:
         return self._ahead
 
     def _give_back(self, through_sequence: int) -> None:
+        """Give back the records of the requests up to this one that no handler has begun."""
         while self.received and self.received[0][1] <= through_sequence:
             self.settle(*self.received.popleft(), GIVEN_BACK)
 
@@ -175,6 +188,7 @@ class Session:
             try:
                 await self._call("Settle", request, pb.SettleResponse, doubt)
             except QuorumlogError as error:
+                # The outcomes were certainly not stored, so `_end` must not call them unknown.
                 if not doubt.exists:
                     self._unsent.appendleft(call)
                     self._sending = None
@@ -189,7 +203,9 @@ class Session:
     async def _call(
         self, method: str, request: Any, kind: type[MessageT], doubt: Doubt | None = None
     ) -> MessageT:
-        """Both calls can be repeated. So only the lease decides when the records are lost."""
+        """Repeat a call until it succeeds or fails for good. The leader recognizes repetitions, so
+        only the lease decides when the records are lost.
+        """
         while True:
             try:
                 return await self._port.call(method, request, kind, doubt)
@@ -223,7 +239,8 @@ class Session:
         self._receiving.cancel()
         try:
             self._give_back(self._sequence)
-            if (last := self._unsent[-1] if self._unsent else self._sending) is not None:
+            last = self._unsent[-1] if self._unsent else self._sending
+            if last is not None:
                 await last.done.wait()
             if self.error is None:
                 # Otherwise the records of a request in flight would count as failed attempts.

@@ -1,4 +1,8 @@
-"""Reads the table of a group for operators."""
+"""Reads the whole table of a consumer group or a queue, for the calls of ``groups/admin.py``.
+
+A group keeps its members, positions and assignments as keys of a table
+(``protocol/group_keys.py``). A ``Source`` is a partition as these keys name it.
+"""
 
 from collections.abc import Container, Iterator
 from typing import Final, Self
@@ -13,6 +17,10 @@ from quorumlog.protocol.group_progress import PartitionProgress
 
 _PAGE_KEYS: Final = 1000
 """A page takes some milliseconds. The JSON API does this work in the event loop of a node."""
+_MAX_NUMBER_BYTES: Final = 20
+"""No number has more digits. Other values can be large, and need not be parsed as one."""
+_NO_OFFSET: Final = 1 << 63
+"""Greater than all offsets, as the first value of a minimum."""
 
 
 class StoredGroup:
@@ -20,6 +28,12 @@ class StoredGroup:
 
     A queue can have millions of unfinished records, so they are only counted. The keys of a large
     table are from different moments. ``generation`` is read before the members.
+
+    Attributes:
+        redriven: a queue's positions in the dead letters that are delivered again.
+        owners: the lease of the member that has each partition.
+        generation: the revision of the key that each member writes when it joins.
+        deaths: the number of keys for records that are becoming dead letters.
     """
 
     def __init__(self) -> None:
@@ -50,10 +64,11 @@ class StoredGroup:
     def _add(self, entry: Entry[bytes]) -> None:
         """Keys come in their order, so the members are known before their records and seats."""
         head, slash, rest = entry.key.partition("/")
-        prefix, source, number = head + slash, Source.parse(rest), keys.number_of(entry.value[:20])
-        if prefix == keys.PENDING and (at := keys.parse_numbered(entry.key, keys.PENDING)):
-            self._progress_of(at[0]).add_chunk(at[1], entry.value, self._tokens)
-            self._chunks.setdefault(at[0], []).append(at[1])
+        prefix = head + slash
+        source = Source.parse(rest)
+        number = keys.number_of(entry.value[:_MAX_NUMBER_BYTES])
+        if prefix == keys.PENDING:
+            self._add_unfinished(entry)
         elif prefix == keys.POSITION and source is not None and number is not None:
             progress = self._progress_of(source)
             self.positions[source] = progress.position = number
@@ -69,10 +84,8 @@ class StoredGroup:
                 self.members.append(
                     GroupMember(entry.lease, instance, member.client, tuple(member.topics))
                 )
-        elif prefix == keys.SEAT and (seat := keys.parse_seat_key(entry.key)):
-            # The leader deletes the assignments of a member a moment after it has left.
-            if (owner := keys.decode(Owner, entry.value)) and owner.token in self._tokens:
-                self.owners[seat[2]] = owner.token
+        elif prefix == keys.SEAT:
+            self._add_assignment(entry)
         elif prefix == keys.SETTINGS:
             self.settings.add(rest)
         elif prefix == keys.DEAD:
@@ -84,9 +97,24 @@ class StoredGroup:
         elif entry.key == keys.GENERATION:
             self.generation = entry.revision
 
+    def _add_unfinished(self, entry: Entry[bytes]) -> None:
+        """Count one chunk of the records that a queue has delivered, and that are not finished."""
+        if parsed := keys.parse_numbered(entry.key, keys.PENDING):
+            source, chunk = parsed
+            self._progress_of(source).add_chunk(chunk, entry.value, self._tokens)
+            self._chunks.setdefault(source, []).append(chunk)
+
+    def _add_assignment(self, entry: Entry[bytes]) -> None:
+        if parsed := keys.parse_seat_key(entry.key):
+            _, _, source = parsed
+            owner = keys.decode(Owner, entry.value)
+            # The leader deletes the assignments of a member a moment after it has left.
+            if owner and owner.token in self._tokens:
+                self.owners[source] = owner.token
+
     def _progress_of(self, source: Source) -> PartitionProgress:
         if source not in self.progress:
-            self.progress[source] = PartitionProgress(oldest=1 << 63)
+            self.progress[source] = PartitionProgress(oldest=_NO_OFFSET)
         return self.progress[source]
 
     def unfinished_keys(self, source: Source) -> Iterator[str]:
