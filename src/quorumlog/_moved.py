@@ -1,4 +1,9 @@
-"""Keeps the import paths working that programs for earlier releases may use."""
+"""Keeps the import paths working that programs for earlier releases may use.
+
+``quorumlog/__init__.py`` puts a ``MovedModules`` into ``sys.meta_path``. An import of an old path,
+or of a module below it, then returns the module at the new path. When you move a module that a
+release has shown to users, add it to ``MOVED``.
+"""
 
 import sys
 from importlib import import_module
@@ -62,7 +67,7 @@ class MovedModules:
         return None
 
     def create_module(self, spec: ModuleSpec) -> None:
-        return None
+        return None  # Python creates an empty module
 
     def exec_module(self, module: ModuleType) -> None:
         if module.__name__ in STUBS:
@@ -70,4 +75,5 @@ class MovedModules:
             stubs = import_module("quorumlog.net.grpc_stubs").stubs_of(messages.DESCRIPTOR)
             vars(module).update(stubs)
             return
+        # Replace the empty module. An import returns what `sys.modules` has after this call.
         sys.modules[module.__name__] = import_module(vars(module)["__spec__"].origin)

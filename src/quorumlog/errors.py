@@ -54,7 +54,7 @@
     │   ├── DuplicateSequence      appended earlier, at an offset that is no longer known
     │   └── ProducerFenced         a newer epoch of this producer exists
     ├── StorageError
-    │   ├── Corrupt                data on disk is damaged: has the file and position
+    │   ├── Corrupt                data on disk is damaged: has the file and byte position
     │   │   ├── IncompleteLog      files of a log are missing or outdated
     │   │   └── ForeignLog         a replica has data that its node did not write
     │   ├── DiskFull               retryable when there is space
@@ -130,10 +130,14 @@ class QuorumlogError(Exception):
 
 
 class InvalidArgument(QuorumlogError, ValueError):
+    """The request can never succeed as it is. The message names the argument."""
+
     reason = "INVALID_ARGUMENT"
 
 
 class RecordTooLarge(InvalidArgument):
+    """A record has ``size_bytes``, which is more than ``limit_bytes``."""
+
     reason = "RECORD_TOO_LARGE"
 
     def __init__(self, size_bytes: int, limit_bytes: int) -> None:
@@ -166,10 +170,14 @@ class RecordIdReused(InvalidArgument):
 
 
 class InvalidBatch(InvalidArgument):
+    """The body of a batch has a wrong checksum, record count or encoding."""
+
     reason = "INVALID_BATCH"
 
 
 class ConfigError(InvalidArgument):
+    """A setting is unknown, or has an invalid value."""
+
     reason = "CONFIG_ERROR"
 
 
@@ -180,10 +188,14 @@ class CodecUnavailable(ConfigError):
 
 
 class NotFound(QuorumlogError, LookupError):
+    """What the request names does not exist."""
+
     reason = "NOT_FOUND"
 
 
 class UnknownTopic(NotFound):
+    """No topic has the name ``topic``."""
+
     reason = "UNKNOWN_TOPIC"
 
     def __init__(self, topic: str, *, is_restored: bool = False) -> None:
@@ -253,6 +265,8 @@ class ClusterRestored(TopicRecreated):
 
 
 class PartitionOutOfRange(NotFound):
+    """The topic has only ``partitions`` partitions, and ``partition`` is not among them."""
+
     reason = "PARTITION_OUT_OF_RANGE"
 
     def __init__(self, topic: str, partition: int, partitions: int) -> None:
@@ -273,6 +287,8 @@ class PartitionOutOfRange(NotFound):
 
 
 class UnknownGroup(NotFound):
+    """No consumer group or queue has the name ``group``."""
+
     reason = "UNKNOWN_GROUP"
 
     def __init__(self, group: str) -> None:
@@ -284,6 +300,8 @@ class UnknownGroup(NotFound):
 
 
 class TopicExists(QuorumlogError):
+    """A topic with the name ``topic`` exists already."""
+
     reason = "TOPIC_EXISTS"
 
     def __init__(self, topic: str) -> None:
@@ -394,6 +412,8 @@ class OffsetOutOfRange(QuorumlogError, LookupError):
 
 
 class IndexOutOfRange(QuorumlogError, LookupError):
+    """The log does not have the batch with this index, or no longer has it."""
+
     reason = "INDEX_OUT_OF_RANGE"
 
     def __init__(self, index: int, start: int, end: int) -> None:
@@ -407,6 +427,8 @@ class IndexOutOfRange(QuorumlogError, LookupError):
 
 
 class Unavailable(QuorumlogError):
+    """The request cannot be served now. It may succeed later, or at another node."""
+
     retryable = True
     reason = "UNAVAILABLE"
     is_tls_failure: bool = False
@@ -417,7 +439,7 @@ class Unavailable(QuorumlogError):
 
 
 class NotLeader(Unavailable):
-    """``leader`` is the ``host:port`` of the leader, or None if it is not known."""
+    """The node is not the leader. ``leader`` is the leader's ``host:port``, or None if unknown."""
 
     reason = "NOT_LEADER"
 
@@ -430,6 +452,8 @@ class NotLeader(Unavailable):
 
 
 class Overloaded(Unavailable):
+    """A limit of concurrent work or of memory is reached. The request may succeed later."""
+
     reason = "OVERLOADED"
 
 
@@ -510,7 +534,9 @@ class ConditionFailed(Conflict):
         checkpoint: FailedOffset | None = None,
         end: FailedOffset | None = None,
     ) -> None:
-        self.failed, self.checkpoint, self.end = tuple(failed), checkpoint, end
+        self.failed = tuple(failed)
+        self.checkpoint = checkpoint
+        self.end = end
         if checkpoint is not None:
             expected, actual = checkpoint
             what = f"the checkpoint is at {actual}, and was expected at {expected}"
@@ -606,11 +632,13 @@ class ComparisonFailed(Conflict):
         self.failed = tuple(failed)
         key, expected, actual = self.failed[0]
         found = "absent" if actual is None else f"at revision {actual}"
-        wanted = {"value": "with another value"}.get(str(expected), expected)
+        if expected == "value":
+            wanted = "with another value"
+        else:
+            wanted = expected if isinstance(expected, str) else f"at {expected}"
         super().__init__(
-            f"key {key!r} is {found}, and was expected "
-            f"{wanted if isinstance(wanted, str) else f'at {wanted}'}{_more(self.failed)}: read "
-            "the key again before trying again"
+            f"key {key!r} is {found}, and was expected {wanted}{_more(self.failed)}: read the key "
+            "again before trying again"
         )
 
     def details(self) -> dict[str, str]:
@@ -829,10 +857,14 @@ class StaleFencingToken(QuorumlogError):
 
 
 class SequenceError(QuorumlogError):
+    """The base class of errors in the numbers with which a producer marks its batches."""
+
     reason = "SEQUENCE_ERROR"
 
 
 class OutOfOrderSequence(SequenceError):
+    """A batch has left a gap in its producer's sequence. Send the missing batches first."""
+
     retryable = True
     reason = "OUT_OF_ORDER_SEQUENCE"
 
@@ -864,19 +896,28 @@ class ProducerForgotten(OutOfOrderSequence):
 
 
 class DuplicateSequence(SequenceError):
+    """The batch was appended earlier, at an offset that the leader no longer knows."""
+
     reason = "DUPLICATE_SEQUENCE"
 
 
 class ProducerFenced(SequenceError):
+    """A newer epoch of this producer exists, so this one may not append any more."""
+
     reason = "PRODUCER_FENCED"
 
 
 class StorageError(QuorumlogError):
+    """The base class of errors of files and of object storage."""
+
     reason = "STORAGE_ERROR"
 
 
 class Corrupt(StorageError):
-    """Written data, which may be acknowledged, is damaged or missing."""
+    """Written data, which may be acknowledged, is damaged or missing.
+
+    ``position`` is the byte position of the damage in ``file``.
+    """
 
     reason = "CORRUPT"
 
@@ -942,27 +983,39 @@ class ForeignLog(Corrupt):
 
 
 class DiskFull(StorageError):
+    """The disk has too little space. The call may succeed when there is space again."""
+
     retryable = True
     reason = "DISK_FULL"
 
 
 class LogFenced(StorageError):
+    """An fsync has failed, so this log accepts no further data."""
+
     reason = "LOG_FENCED"
 
 
 class LogLocked(StorageError):
+    """Another process has the directory open for writing."""
+
     reason = "LOG_LOCKED"
 
 
 class KeyMissing(StorageError):
+    """The key with which data was encrypted is not among the given keys."""
+
     reason = "KEY_MISSING"
 
 
 class WrongKey(StorageError):
+    """The key ring has another key under the name of the one that is needed."""
+
     reason = "WRONG_KEY"
 
 
 class UnusableDirectory(StorageError):
+    """A path is missing, is not writable, or is not a suitable directory."""
+
     reason = "UNUSABLE_DIRECTORY"
 
 
@@ -973,10 +1026,14 @@ class OwnedByNode(UnusableDirectory):
 
 
 class IdentityError(QuorumlogError):
+    """The base class of errors in which data or a node is not the one that was expected."""
+
     reason = "IDENTITY_ERROR"
 
 
 class WrongCluster(IdentityError):
+    """The data or the peer belongs to another cluster."""
+
     reason = "WRONG_CLUSTER"
 
 
@@ -987,6 +1044,8 @@ class DirectoryChanged(IdentityError):
 
 
 class DuplicateNode(IdentityError):
+    """Another live node has the id of this one."""
+
     reason = "DUPLICATE_NODE"
 
 
@@ -997,10 +1056,14 @@ class NodeRemoved(IdentityError):
 
 
 class AddressInUse(QuorumlogError):
+    """A port cannot be opened, because it is in use."""
+
     reason = "ADDRESS_IN_USE"
 
 
 class ProtocolError(QuorumlogError):
+    """A peer has sent invalid data."""
+
     reason = "PROTOCOL_ERROR"
 
 
@@ -1012,22 +1075,32 @@ class NodeTooOld(ProtocolError):
 
 
 class ForeignPeer(ProtocolError):
+    """A gossip peer has another label, or none of this node's keys."""
+
     reason = "FOREIGN_PEER"
 
 
 class ReplayedPacket(ProtocolError):
+    """A gossip packet was received before."""
+
     reason = "REPLAYED_PACKET"
 
 
 class OversizedMessage(ProtocolError):
+    """A message exceeds its limit."""
+
     reason = "OVERSIZED_MESSAGE"
 
 
 class IncompatibleMember(ProtocolError):
+    """A gossip member does not support the protocol versions of the others."""
+
     reason = "INCOMPATIBLE_MEMBER"
 
 
 class Closed(QuorumlogError):
+    """An object was used after ``close``, or before ``start``."""
+
     reason = "CLOSED"
 
 
@@ -1042,4 +1115,6 @@ class WrongContext(Closed, RuntimeError):
 
 
 class InvariantViolation(QuorumlogError):
+    """A rule of quorumlog itself was broken, which is a bug."""
+
     reason = "INVARIANT_VIOLATION"

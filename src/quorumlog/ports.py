@@ -18,7 +18,8 @@ T = TypeVar("T")
 
 
 class Clock(Protocol):
-    """``monotonic_s`` is used for all timers, and ``wall_ms`` only for the timestamps of records.
+    """The two clocks of a node: ``monotonic_s`` for all timers, and ``wall_ms`` only for the
+    timestamps of records.
 
     ``monotonic_s`` never decreases, and also advances while the machine is suspended. Leases depend
     on this.
@@ -82,6 +83,8 @@ class File(Protocol):
 
 
 class Lock(Protocol):
+    """A lock on a file or a directory, which :meth:`Disk.lock` has acquired."""
+
     def release(self) -> None: ...
 
 
@@ -185,6 +188,8 @@ class Executor(Protocol):
 
 
 class StoredObject(NamedTuple):
+    """An object in the list of a :class:`Bucket`."""
+
     name: str
     size_bytes: int
 
@@ -259,7 +264,8 @@ class PeerTransport(Protocol):
     """
 
     def send(self, peer: NodeId, group: RaftGroupId, payload: Buffer) -> None:
-        """Queue one message. It is dropped if the queue is full or the peer is not connected."""
+        """Queue one message for the Raft group ``group``. It is dropped if the queue is full or
+        the peer is not connected."""
         ...
 
     def on_message(self, handler: Callable[[NodeId, RaftGroupId, memoryview], None]) -> None:
@@ -268,6 +274,8 @@ class PeerTransport(Protocol):
 
 
 class MemberState(Enum):
+    """What gossip believes of a member. A suspect one has not answered, and may still do so."""
+
     ALIVE = "alive"
     SUSPECT = "suspect"
     FAILED = "failed"
@@ -288,7 +296,7 @@ class Member:
     - ``rack``: rack or zone; optional
     - ``bucket``: a random token of its process, if it has object storage
     - ``more``: a digest of the tags that do not fit (:mod:`quorumlog.node.joining.long_tags`)
-    - ``lacks``: set if the node has lost the list of its earlier groups
+    - ``lacks``: set if the node has lost the list of its earlier Raft groups
     """
 
     name: str

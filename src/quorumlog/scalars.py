@@ -1,6 +1,8 @@
 """Converts the numbers and times of users to those of Python, without importing numpy.
 
-pandas returns the numbers of numpy, and its ``Timestamp`` is a ``datetime``.
+pandas returns the numbers of numpy, and its ``Timestamp`` is a ``datetime``. The numbers of numpy
+fail checks such as ``isinstance(value, int)``, and can overflow. So public calls pass their
+arguments through :func:`argument`, and codecs pass data through :func:`builtin`.
 """
 
 import re
@@ -38,14 +40,14 @@ def builtin(value: Any) -> Any:
             return index(value)
         except TypeError:
             return value
-    if kind == "M":
+    if kind == "M":  # datetime64
         # With a unit below microseconds, `item` returns an int.
         rounded = value.astype("datetime64[us]") if type(value.item()) is int else value
         return rounded.item() if isinstance(rounded.item(), date) and rounded == value else value
-    if kind == "f":
+    if kind == "f":  # a float of any size
         # A longdouble may have more digits than a float.
         return float(value) if isnan(value) or float(value) == value else value
-    # Not timedelta64, whose `item` may be a number of nanoseconds.
+    # bool, int, unsigned int and str. Not timedelta64, whose `item` may be a number of nanoseconds.
     return value.item() if kind in "biuU" else value
 
 
@@ -173,8 +175,11 @@ def _numpy_kind(value: Any) -> str | None:
 
 
 def parse_iso(text: str) -> datetime:
-    """Raises ValueError. ``fromisoformat`` alone would read ``10.30`` as 10:00:00.3, and the offset
-    in ``2013-07-01+02:00`` as the time of day."""
+    """Parse a date or time in ISO 8601. Raises ValueError.
+
+    ``fromisoformat`` alone would read ``10.30`` as 10:00:00.3, and the offset in
+    ``2013-07-01+02:00`` as the time of day.
+    """
     if not _ISO.fullmatch(text):
         raise ValueError(text)
     return datetime.fromisoformat(text)

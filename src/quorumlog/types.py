@@ -1,4 +1,4 @@
-"""The basic types and limits. Separate types keep offsets, indexes and file positions apart."""
+"""The basic types and limits. Separate types keep offsets, Raft indexes and terms apart."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import field
@@ -119,6 +119,7 @@ def reduced_record(record: tuple[Any, ...], headers: Mapping[str, bytes]) -> tup
 
 
 def _record_of(kind: type[tuple[Any, ...]], fields: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Rebuild a record from its pickle, with read-only headers as its fourth field."""
     headers = MappingProxyType(fields[3]) if fields[3] else NO_HEADERS
     return tuple.__new__(kind, (*fields[:3], headers, *fields[4:]))
 

@@ -1,4 +1,10 @@
-"""``AsyncClient``, the client for programs with asyncio."""
+"""``AsyncClient``, the client for programs with asyncio.
+
+This class has the public signatures and their documentation. The work is done by its parts
+(``parts.py``), which the methods import at their first use, so that a short program starts fast.
+The calls for operators come from ``admin/``, and those for tables and locks from
+``AsyncCoordinator``. `make pages` generates the blocking ``Client`` from all of them.
+"""
 
 import asyncio
 import random
@@ -120,8 +126,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 raise InvalidArgument(
                     f"tls must be a quorumlog.Tls or None, not {type(tls).__name__}"
                 )
-        # Another process has neither the connector nor the clock of this one.
         place = connector.address if isinstance(connector, AddressedConnector) else ""
+        # The renewer of leases is another process. It can reach a cluster or a shared directory,
+        # but has neither a connector nor a clock of this process.
         store = None
         if isinstance(connector, AddressedConnector) and connector.reopen is not None:
             store = connector.store
@@ -396,7 +403,15 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         self, topic: str, key: bytes | str, *, topic_id: str | None = None
     ) -> VersionedRecord | None:
         """Return the newest record of ``key``, or None. Needs the topic setting ``key_index``."""
-        page = await self._keyed_calls.read(topic, as_bytes("key", key), None, True, 1, 0, topic_id)
+        page = await self._keyed_calls.read(
+            topic,
+            as_bytes("key", key),
+            version=None,
+            reverse=True,
+            max_records=1,
+            min_offset=0,
+            topic_id=topic_id,
+        )
         return page.records[0] if page.records else None
 
     def read_key(
@@ -659,7 +674,8 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         from quorumlog.client.groups.member import Member, MemberOptions
         from quorumlog.protocol.job_headers import delay_ms
 
-        start_message(start)
+        start_message(start)  # raises for an invalid start
+        # Only for its checks of the values.
         plain: ConsumerOptions[V] = ConsumerOptions(
             True, max_bytes, prefetch_bytes, retry_timeout_s
         )
@@ -703,7 +719,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         from quorumlog.protocol.group_keys import QueueSettings
         from quorumlog.protocol.pending_jobs import MAX_ATTEMPTS
 
-        start_message(start)
+        start_message(start)  # raises for an invalid start
         settings = QueueSettings(
             checks.number("max_attempts", max_attempts, 1, MAX_ATTEMPTS), ordered
         )

@@ -56,7 +56,7 @@ threads of gRPC in a fork needs this."""
 
 
 class GrpcConnector:
-    """Opens gRPC connections. Each belongs to the event loop in which it is created."""
+    """The ``Connector`` for gRPC. Each connection belongs to the event loop that creates it."""
 
     def __init__(
         self, tls: Tls | Certificates | None = None, metadata: Callable[[], Metadata] = tuple
@@ -71,6 +71,8 @@ class GrpcConnector:
 
 
 class GrpcConnection:
+    """The ``Connection`` to one node. It turns gRPC's errors into those of ``quorumlog.errors``."""
+
     def __init__(
         self,
         address: str,
@@ -89,6 +91,7 @@ class GrpcConnection:
     async def unary(
         self, method: str, request: Message, response_type: type[MessageT], timeout_s: float
     ) -> MessageT:
+        # An older node would ignore a field that it does not know, so its release is checked first.
         if method.startswith(CHECKED_SERVICES) and (need := need_of(request)) is not None:
             loop = asyncio.get_running_loop()
             deadline_s = loop.time() + timeout_s
@@ -139,7 +142,7 @@ class GrpcConnection:
         try:
             identity = await self.unary(PERMISSIONS_SERVICE + "WhoAmI", request, kind, timeout_s)
         except NodeTooOld:
-            return "0.1"
+            return "0.1"  # only that release lacks the call
         except OutcomeUnknown as error:
             unsent = Unavailable(f"{self._address} did not tell its release: {error}")
             unsent.is_definite = True
@@ -147,7 +150,7 @@ class GrpcConnection:
         except Unavailable as error:
             error.is_definite = True  # the request itself was not sent
             raise
-        return identity.release or "0.2"
+        return identity.release or "0.2"  # which has the call, but not the field
 
     async def _await_new_certificates(self, certificates: Certificates) -> None:
         """A connection keeps its certificate, so a new one should not begin with the old files."""

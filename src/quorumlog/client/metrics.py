@@ -80,11 +80,15 @@ _JOB_DURATION = CATALOG.histogram(
 
 
 class Buffering(Protocol):
+    """A producer, as far as a scrape reads it."""
+
     @property
     def buffered_bytes(self) -> int: ...
 
 
 class Reading(Protocol):
+    """The reader of a partition, as far as a scrape reads it."""
+
     @property
     def lag(self) -> int: ...
 

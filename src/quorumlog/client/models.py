@@ -1,4 +1,9 @@
-"""The values that the client's calls return, without protobuf."""
+"""The values that the client's calls return, without protobuf.
+
+The functions at the end make them from the messages of a node. A node of an earlier release leaves
+out the fields that it does not know, which then are None or empty here. Fields that were added
+after a release have defaults, so that programs can still construct these classes.
+"""
 
 from collections.abc import Mapping
 from dataclasses import field
@@ -456,7 +461,8 @@ def rates_info(message: pb.Rates) -> RatesInfo | None:
     if not message.interval_s:
         return None
     series = message.records_in, message.bytes_in, message.records_out, message.bytes_out
-    return RatesInfo(message.interval_s, *(tuple(round(it, 1) for it in each) for each in series))
+    rounded = [tuple(round(rate, 1) for rate in rates) for rates in series]
+    return RatesInfo(message.interval_s, *rounded)
 
 
 def _node_info(node: pb.Node) -> NodeInfo:
@@ -565,8 +571,15 @@ def cluster_settings(message: pb.ClusterSettings) -> ClusterSettings:
 
 def balance_info(message: pb.BalancePlan) -> BalanceInfo:
     moves = (
-        MoveInfo(it.topic, it.partition, (*it.replicas,), (*it.wanted,), it.reason, it.copied_bytes)
-        for it in message.moves
+        MoveInfo(
+            move.topic,
+            move.partition,
+            tuple(move.replicas),
+            tuple(move.wanted),
+            move.reason,
+            move.copied_bytes,
+        )
+        for move in message.moves
     )
     return BalanceInfo(tuple(moves), message.obstacle, message.pinned)
 

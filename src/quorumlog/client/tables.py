@@ -1,4 +1,10 @@
-"""The calls of a client to the tables of its cluster."""
+"""The calls of a client to the tables of its cluster.
+
+A table is a topic with one partition, whose leader serves its keys. Tables, locks and consumer
+groups (``quorumlog.coordination``) reach it through a ``ClusterTable``. A table is created by its
+first write or watch. Until then, reads return nothing. A *local* read may come from any replica,
+and so may be outdated.
+"""
 
 import asyncio
 import random
@@ -35,6 +41,8 @@ from quorumlog.runtime.tasks import Tasks
 T = TypeVar("T")
 
 _Target = tuple[str, TopicId]
+"""The name of a table, and its id if that is known. Calls that can be shared add a flag to it, so
+that only requests of one kind share a call."""
 
 _AVOID_S: Final = 10.0
 """A replica that has failed gets no local reads for this time."""
@@ -79,12 +87,14 @@ class TableCalls:
         """Call the leader, or any replica if the request is ``local``. ``wait_ms`` is that of the
         request."""
         table, topic_id = target
-        request.table, request.direct = table, True
+        request.table = table
+        request.direct = True
         if local:
             response = await self._from_any_replica(target, method, request, kind)
             if response is not None:
                 return response
-        held_s, repetition = wait_ms / 1000, None
+        held_s = wait_ms / 1000
+        repetition = None
         if held_s:
             # The caller gets a response without news, and waits with its next call.
             repetition = copy(request)
@@ -105,7 +115,9 @@ class TableCalls:
     async def _from_any_replica(
         self, target: _Target, method: str, request: Any, kind: type[MessageT]
     ) -> MessageT | None:
-        """None: no known replica has answered. Only the errors of the usual path are final."""
+        """Return the response of a follower, or None if none has answered, so that the caller asks
+        the leader. Only the leader's errors are final.
+        """
         table, request.topic_id = target
         replicas = self.routes.known_followers(table, 0)
         if not replicas:
@@ -133,7 +145,8 @@ class TableCalls:
     async def _get_all(
         self, target: tuple[str, TopicId, bool], keys: Sequence[str]
     ) -> Sequence[tuple[TopicId, pb.Entry | None]]:
-        local = target[2]
+        """Read ``keys`` in one call. An empty result makes ``CallGroups`` read each one alone."""
+        _, _, local = target
         request = pb.GetRequest(keys=keys, local=local)
         try:
             response = await self.call(target[:2], "Get", request, pb.GetResponse, local=local)
@@ -160,7 +173,7 @@ class TableCalls:
 
 
 class ClusterTable:
-    """Implements :class:`~quorumlog.coordination.ports.TablePort`.
+    """The :class:`~quorumlog.coordination.ports.TablePort` for one table of a cluster.
 
     The first response decides which table of this name it belongs to. An id from the client's cache
     might be that of a deleted table.
@@ -179,7 +192,8 @@ class ClusterTable:
     async def open(self, *, is_cached: bool = True) -> int:
         if self._topic_id:
             return self._topic_id
-        return (await self._creating(lambda: self.topic(self.name, is_cached=is_cached)))[0]
+        topic_id, _ = await self._creating(lambda: self.topic(self.name, is_cached=is_cached))
+        return topic_id
 
     async def get(self, key: str, local: bool) -> pb.Entry | None:
         target = self.name, self._topic_id, local
@@ -224,6 +238,7 @@ class ClusterTable:
             self._topic_id = self._topic_id or topic_id
             if not command.request_id:
                 doubt.resolve()  # a late renewal or revocation does not contradict this result
+            # An earlier attempt may still take effect, unless the leader has fenced it.
             elif doubt.exists and is_refusal(command, result):
                 if not doubt.is_fenced:
                     raise unconfirmed_refusal()
@@ -279,6 +294,7 @@ class ClusterTable:
         return response
 
     async def _read(self, method: str, request: Any, kind: type[MessageT]) -> MessageT:
+        """Make a call that reads. A table that was never created gives an empty response."""
         try:
             return await self.call(method, request, kind)
         except UnknownTopic:
@@ -287,6 +303,9 @@ class ClusterTable:
             return kind()
 
     async def _creating(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Make ``call``, and create the table if it is missing. A table that was deleted after its
+        first use here is not created again.
+        """
         try:
             return await call()
         except UnknownTopic:

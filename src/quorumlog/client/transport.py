@@ -78,6 +78,8 @@ class Connection(Protocol):
 
 
 class Connector(Protocol):
+    """The factory of a client's connections."""
+
     def connect(self, address: str) -> Connection:
         """Return a connection to ``host:port``. This does not connect yet, so it cannot fail."""
         ...

@@ -50,7 +50,7 @@ _TAGS: Final = f"{METADATA_PREFIX}tags"
 
 
 class QuorumlogDCBRecorder(DCBRecorder):
-    """Any thread may call all methods."""
+    """The recorder of the eventsourcing library for such events. Any thread may call it."""
 
     def __init__(self, log: EventLog, codec: str = "json") -> None:
         """``codec`` names how the data of events is encoded, for other readers of the log."""
@@ -77,6 +77,7 @@ class QuorumlogDCBRecorder(DCBRecorder):
                 except ConditionFailed:
                     # New events have tags of the query. They may still not match it.
                     continue
+        # The records of the last event's tags follow its own record.
         return versions[-1 - len(events[-1].tags)] + 1
 
     def read(
@@ -122,6 +123,7 @@ class QuorumlogDCBRecorder(DCBRecorder):
         """What holds as long as no new event matches the condition. Raises IntegrityError."""
         items = condition.fail_if_events_match.items
         expected: dict[bytes, int | KeyState] = {}
+        # An event must have all tags of an item to match it, so watching the first tag is enough.
         for key in {_key_of(item.tags[0]) if item.tags else _EVENTS for item in items} or {_EVENTS}:
             newest = self._log.newest(key)
             expected[key] = ABSENT if newest is None else newest.version
@@ -177,6 +179,8 @@ def _read_some(reader: RecordReader) -> Sequence[VersionedRecord]:
 
 
 class _Subscription(DCBSubscription[QuorumlogDCBRecorder]):
+    """A subscription to the events that match a query: the stored ones, and then new ones."""
+
     def __init__(
         self,
         recorder: QuorumlogDCBRecorder,

@@ -1,7 +1,8 @@
 """Moves the work of the library's finalizers to a thread that holds no locks.
 
-The library closes applications and stops subscriptions in ``__del__``. The garbage collector calls
-that at any point of any thread, also while the thread holds the lock that the work needs.
+The eventsourcing library closes applications and stops subscriptions in ``__del__``. The garbage
+collector calls that at any point of any thread, also while the thread holds the lock that the work
+needs.
 """
 
 import inspect
@@ -25,7 +26,7 @@ def is_in_finalizer() -> bool:
 
 
 class Cleaner:
-    """Runs functions in its own thread, one after the other."""
+    """A thread that runs functions for finalizers, one after the other."""
 
     def __init__(self) -> None:
         self.forget_all()

@@ -21,13 +21,15 @@ _FINALIZER_WAIT_S: Final = 5.0
 
 @dataclass(eq=False, slots=True)
 class SharedLog:
+    """An open log, and the number of applications that use it."""
+
     place: str
     log: EventLog
     users: int = 0
 
 
 class OpenLogs:
-    """Any thread may call all methods."""
+    """The open logs of this process, by their places. Any thread may call all methods."""
 
     def __init__(self) -> None:
         self.forget_all()

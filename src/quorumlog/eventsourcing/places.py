@@ -17,7 +17,8 @@ _NUMBERS: Final = itertools.count()
 
 
 class Place(NamedTuple):
-    """
+    """A directory, a cluster or a memory in which an application keeps its logs.
+
     Attributes:
         name: two places with the same name have the same logs.
         open: opens the log with this name. It is created if it does not exist. With a compaction,

@@ -1,6 +1,8 @@
-"""Stores the events and the tracking records of applications in logs.
+"""The recorders with which the eventsourcing library stores its data in logs.
 
-Any thread may call a recorder.
+In the library's terms, a *notification* is an event with its place among all events of an
+application, and a *tracking record* says which notification a follower has processed. Any thread
+may call a recorder.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -102,8 +104,10 @@ class QuorumlogAggregateRecorder(LogRecorder, AggregateRecorder):
             if not is_event(record):
                 continue
             version = version_of(record)
-            is_older, is_newer = gt is not None and version <= gt, lte is not None and version > lte
-            if is_older if newest_first else is_newer:
+            is_older = gt is not None and version <= gt
+            is_newer = lte is not None and version > lte
+            is_past_the_range = is_older if newest_first else is_newer
+            if is_past_the_range:
                 return
             if not (is_older or is_newer):
                 yield record
@@ -193,6 +197,8 @@ class QuorumlogApplicationRecorder(QuorumlogAggregateRecorder, ApplicationRecord
 
 
 class _Subscription(Subscription[ApplicationRecorder]):
+    """A subscription to the notifications after ``gt``: the stored ones, and then new ones."""
+
     def __init__(
         self, recorder: ApplicationRecorder, log: EventLog, gt: int | None, topics: Sequence[str]
     ) -> None:

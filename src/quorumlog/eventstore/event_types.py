@@ -1,4 +1,10 @@
-"""The types of events: their names, classes, codecs and versions."""
+"""The types of events: their names, classes, codecs and versions.
+
+Each stored event has the name of its type, the name of its codec, and its *schema*: the version
+that the type had at the append. A reader finds the class by that name. If the schema is older than
+the class, the data is decoded as *plain data*, such as a dict, and the registered upgrades bring it
+to the present version one step at a time.
+"""
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
@@ -174,7 +180,10 @@ class EventTypes(KeepsFormerNames):
         return register
 
     def _definitions(self) -> Iterator[object]:
-        """All that decides how events are decoded, whatever the order of registration was."""
+        """Yield all that decides how events are decoded, for the fingerprint of snapshots.
+
+        It is sorted, so the order of registration does not matter.
+        """
         for name, known in sorted(self._by_name.items()):
             yield from (name, known.version, known.cls)
         for step, upgrade in sorted(self._upgrades.items()):
@@ -246,7 +255,8 @@ class EventTypes(KeepsFormerNames):
 
     def _data_of(self, record: VersionedRecord) -> Any:
         """As :meth:`_decode`, for the decrypted record of an event."""
-        headers, decoders = record.headers, self._decoders
+        headers = record.headers
+        decoders = self._decoders
         kind = headers[TYPE], headers[CODEC], headers.get(SCHEMA, b"1")
         decoder = decoders.get(kind)
         if decoder is None:

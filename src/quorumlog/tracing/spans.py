@@ -1,4 +1,12 @@
-"""Implements the hooks with OpenTelemetry, by its semantic conventions for messaging spans."""
+"""Implements the hooks with OpenTelemetry, by its semantic conventions for messaging spans.
+
+The client calls the *hooks* (``hooks.py``), which do nothing until ``tracing.enable`` installs an
+``OtelTracer``. A span that sends records *stamps* them: it puts its context into their headers. The
+spans that receive and process the records link to that context.
+
+Each method works inside a guard that swallows exceptions. The ``return`` after the block is the
+result for that case.
+"""
 
 import traceback
 from collections.abc import Iterable, Mapping, Sequence
@@ -37,7 +45,7 @@ _STACKTRACE: Final = "exception.stacktrace"
 
 
 class _Guard:
-    """Surrounds each use of OpenTelemetry, because samplers and processors can raise exceptions.
+    """A context manager that keeps the exceptions of samplers and processors from the program.
 
     It logs only the first one: the cause is usually the same for each record.
     """
@@ -60,6 +68,8 @@ class _Guard:
 
 
 class OtelTracer(Tracer):
+    """The ``Tracer`` that begins spans of OpenTelemetry."""
+
     __slots__ = ("_guard", "_tracer")
 
     def __init__(self, tracer: trace.Tracer) -> None:
@@ -98,7 +108,9 @@ class OtelTracer(Tracer):
             attributes, headers = _described(records)
             if group is not None:
                 attributes[_GROUP] = group
-            links, parent = contexts_in(headers), None
+            links = contexts_in(headers)
+            parent = None
+            # The span of a single record continues the record's trace, unless a span is current.
             is_root = not trace.get_current_span().get_span_context().is_valid
             if links and is_root and _COUNT not in attributes:
                 parent = trace.set_span_in_context(trace.NonRecordingSpan(links[0]))
@@ -127,6 +139,8 @@ class OtelTracer(Tracer):
 
 
 class _OtelSpan(Span):
+    """A ``Span`` that wraps one of OpenTelemetry. In a ``with`` block, it is the current span."""
+
     __slots__ = ("_guard", "_span", "_token")
 
     def __init__(self, span: trace.Span, guard: _Guard) -> None:
@@ -193,6 +207,10 @@ class _OtelSpan(Span):
 
 
 class _OtelOutgoing(Outgoing):
+    """The records that are sent together later. Each has a context of its own, and the span that
+    sends them links to all of these.
+    """
+
     __slots__ = ("_headers", "_topics", "_tracer")
 
     def __init__(self, tracer: OtelTracer) -> None:
@@ -216,6 +234,7 @@ class _OtelOutgoing(Outgoing):
 
 
 def _merged(headers: Headers, own: Mapping[str, bytes]) -> Headers:
+    """Return ``headers`` with the context ``own``. A context that they have already is kept."""
     if headers is None:
         return own or None
     if isinstance(headers, Mapping) and not has_context(headers):

@@ -11,7 +11,8 @@ from quorumlog.client.models import RecordMetadata
 
 
 class Hooks:
-    """Where the test client steps in. These do nothing."""
+    """The points at which the test client (``testing.py``) observes a broker. Here they
+    do nothing."""
 
     async def before_use(self, client: AsyncClient, topic: str) -> None:
         """Is called before a subscriber or a producer is created."""
@@ -45,6 +46,8 @@ class Connection:
 
 @dataclass(kw_only=True)
 class QuorumlogConfig(BrokerConfig):
-    """A router has its own until it is included. Then it uses the connection of the broker."""
+    """The settings of a broker or a router. A router has its own until it is included. Then it uses
+    the connection of the broker.
+    """
 
     connection: Connection = field(default_factory=Connection)

@@ -1,7 +1,8 @@
 """Makes sure that a handler has run before its message is acknowledged.
 
 FastStream calls each function that is not ``async def`` in a thread, and takes its result for the
-response, even if that is a coroutine or a generator.
+response, even if that is a coroutine or a generator. The body of such a handler would never run,
+and its record would be lost. So the subscriber wraps each handler with :func:`checked`.
 """
 
 from collections.abc import Callable
@@ -17,6 +18,7 @@ from quorumlog.runtime import callables
 from quorumlog_faststream.sources import Delivery
 
 DELIVERY: Final[ContextVar[Delivery]] = ContextVar("delivery")
+"""The record that the present task is handling."""
 
 
 def checked(handler: Callable[..., Any]) -> Callable[..., Any]:
@@ -34,7 +36,8 @@ def checked(handler: Callable[..., Any]) -> Callable[..., Any]:
         except ConfigError as error:
             if (delivery := DELIVERY.get(None)) is not None:
                 # Otherwise the policy of the subscriber might skip the record.
-                delivery.refusal, delivery.is_settled = error, True
+                delivery.refusal = error
+                delivery.is_settled = True
             raise
         return result
 

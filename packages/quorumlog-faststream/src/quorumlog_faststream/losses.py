@@ -23,6 +23,10 @@ def check_nothing_is_lost(body: Any, value: bytes, content_type: str | None) -> 
 
 
 def _check(given: Any, written: Any, path: str) -> None:
+    """Compare the ``given`` value with the JSON that was ``written`` for it, part by part.
+
+    ``path`` names the part, for the error.
+    """
     if hasattr(given, "model_dump"):
         given = given.model_dump(by_alias=True)
     elif is_dataclass(given):
@@ -32,8 +36,8 @@ def _check(given: Any, written: Any, path: str) -> None:
             if str(key) in written:
                 _check(part, written[str(key)], f"{path}{field_name(key)}: ")
     elif isinstance(given, list | tuple) and isinstance(written, list):
-        for at, (part, found) in enumerate(zip(given, written, strict=False)):
-            _check(part, found, f"{path}{field_name(at)}: ")
+        for index, (part, written_part) in enumerate(zip(given, written, strict=False)):
+            _check(part, written_part, f"{path}{field_name(index)}: ")
     elif isinstance(given, float) and not isfinite(given) and written is None:
         raise _lost(path, f"{given} would be published as null: use a finite number, or None")
     elif hasattr(given, "get_secret_value") and written == _MASK:

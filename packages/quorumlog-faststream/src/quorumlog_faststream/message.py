@@ -1,4 +1,8 @@
-"""Records as messages of FastStream."""
+"""Records as messages of FastStream, with its ``ack``, ``nack`` and ``reject``.
+
+A message wraps a ``Delivery`` (``sources.py``), which carries these outcomes out in its queue or
+consumer. :func:`parse` and :func:`decode` are the default parser and decoder of a subscriber.
+"""
 
 import sys
 from typing import Any, Final
@@ -57,7 +61,8 @@ class QuorumlogMessage(StreamMessage[Delivery]):
             await self.raw_message.reject(_reason(reason))
 
     def _settles(self) -> bool:
-        # In the delivery, because each parser of a subscriber makes a message of its own.
+        """Mark the record as settled, and return whether this call was the first to do so."""
+        # The mark is in the delivery, because each parser of a subscriber makes its own message.
         was_settled, self.raw_message.is_settled = self.raw_message.is_settled, True
         return not was_settled
 

@@ -1,4 +1,9 @@
-"""Encodes the messages of FastStream, and appends them."""
+"""Encodes the messages of FastStream, and appends them as records.
+
+FastStream passes each publication through its middlewares as a *command*, and then gives it to the
+``QuorumlogProducer`` of the broker. That encodes the bodies, puts FastStream's content type,
+correlation id and reply topic into headers, and waits until the records are committed.
+"""
 
 import asyncio
 from collections.abc import Sequence
@@ -21,7 +26,7 @@ from quorumlog_faststream.config import QuorumlogConfig
 from quorumlog_faststream.losses import check_nothing_is_lost
 
 _MAX_PRODUCERS: Final = 1000
-"""Replies can go to any number of topics."""
+"""Replies can go to any number of topics, so the producer that was unused longest is closed."""
 
 
 class QuorumlogCommand(BatchPublishCommand):
@@ -102,7 +107,7 @@ class QuorumlogResponse(Response):
 
 
 class QuorumlogProducer:
-    """Implements FastStream's ``ProducerProto``, with one producer for each topic."""
+    """FastStream's ``ProducerProto`` for quorumlog. It keeps one producer for each recent topic."""
 
     def __init__(self, config: QuorumlogConfig) -> None:
         self.codec: CodecProto = config.broker_codec or DefaultCodec()
@@ -164,6 +169,7 @@ class QuorumlogProducer:
             if self._producers.get(cmd.destination) is producer:
                 await self._close(cmd.destination)
             raise
+        # The test client waits for the handlers of these records, so delayed ones are left out.
         await self._config.connection.hooks.published(
             [
                 metadata
@@ -202,6 +208,7 @@ def _response(body: Any) -> Response:
 def _record(
     cmd: QuorumlogCommand, item: Response, value: bytes, content_type: str | None
 ) -> RecordData:
+    """Return the record for one message. What ``item`` sets overrides what the command sets."""
     standard = {
         message.CONTENT_TYPE: content_type,
         message.CORRELATION_ID: item.correlation_id or cmd.correlation_id,

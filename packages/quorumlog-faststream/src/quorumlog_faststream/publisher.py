@@ -1,4 +1,8 @@
-"""Publishers: of a topic, and of replies."""
+"""Publishers: the objects that send messages to one topic, or to the reply topic of a message.
+
+They only fill in a command with their topic and defaults. FastStream passes it through the
+middlewares to the broker's producer (``producer.py``).
+"""
 
 from collections.abc import Iterable
 from datetime import datetime
@@ -18,7 +22,7 @@ from quorumlog_faststream.specification import PublisherDocument
 
 
 class QuorumlogPublisher(PublisherUsecase):
-    """Publishes to one topic. As a decorator, it publishes the results of a handler."""
+    """A publisher for one topic. As a decorator, it publishes the results of a handler."""
 
     def __init__(
         self,
@@ -64,7 +68,7 @@ class QuorumlogPublisher(PublisherUsecase):
             delay_s=delay_s,
             timestamp=timestamp,
         )
-        return cast(RecordMetadata, await self._send(command, False, ()))
+        return cast(RecordMetadata, await self._send(command, is_batch=False, middlewares=()))
 
     async def publish_batch(
         self,
@@ -84,11 +88,12 @@ class QuorumlogPublisher(PublisherUsecase):
             correlation_id=correlation_id,
             timestamp=timestamp,
         )
-        return cast(list[RecordMetadata], await self._send(command, True, ()))
+        return cast(list[RecordMetadata], await self._send(command, is_batch=True, middlewares=()))
 
     async def _publish(
         self, cmd: PublishCommand, *, _extra_middlewares: Iterable[PublisherMiddleware]
     ) -> None:
+        """Publish the result of a handler that this publisher decorates. FastStream calls this."""
         command = QuorumlogCommand.from_cmd(cmd, batch=self._is_batch)
         await self._send(command, self._is_batch, _extra_middlewares)
 
@@ -112,7 +117,7 @@ class QuorumlogPublisher(PublisherUsecase):
 
 
 class ReplyPublisher(FakePublisher):
-    """Publishes the result of a handler to the ``reply_to`` of its message."""
+    """The publisher that sends the result of a handler to the ``reply_to`` of its message."""
 
     def __init__(self, producer: ProducerProto[Any], topic: str) -> None:
         super().__init__(producer=producer)

@@ -1,4 +1,15 @@
-"""Where a subscriber gets its records, and what ack, nack and reject do there."""
+"""Where a subscriber gets its records, and what ack, nack and reject do there.
+
+A *source* hands out *deliveries*, each with one record. There are two kinds:
+
+==============  =========================  ====================================================
+outcome         ``QueueSource``            ``LogSource``: a consumer, with or without a group
+==============  =========================  ====================================================
+ack (accept)    the job is accepted        the position moves on
+nack (release)  it is delivered again      the consumer waits, and goes back to the record
+reject          it becomes a dead letter   the position moves on
+==============  =========================  ====================================================
+"""
 
 import asyncio
 from abc import ABC, abstractmethod
@@ -13,6 +24,8 @@ from quorumlog.client.groups.queue import Queue
 from quorumlog.client.groups.session import GIVEN_BACK
 
 MAX_RETRY_DELAY_S: Final = 300.0
+_MAX_DOUBLINGS: Final = 40
+"""Without a limit, the power would overflow after about a thousand attempts."""
 
 
 class Delivery(ABC):
@@ -29,7 +42,7 @@ class Delivery(ABC):
         self.attempt = attempt
         self.is_settled = False
         self.refusal: ConfigError | None = None
-        doubled_s = retry_delay_s * 2.0 ** min(attempt - 1, 40)
+        doubled_s = retry_delay_s * 2.0 ** min(attempt - 1, _MAX_DOUBLINGS)
         self.retry_delay_s = max(min(doubled_s, MAX_RETRY_DELAY_S), retry_delay_s)
 
     @abstractmethod
@@ -51,6 +64,8 @@ class Delivery(ABC):
 
 
 class Source(ABC):
+    """The queue or consumer from which one subscriber reads."""
+
     @abstractmethod
     async def open(self) -> None: ...
 
@@ -81,6 +96,8 @@ class QueueSource(Source):
 
 
 class _JobDelivery(Delivery):
+    """A job of a queue. The cluster stores its outcome, and counts its attempts."""
+
     def __init__(self, job: Job, retry_delay_s: float) -> None:
         super().__init__(job.record, job.attempt, retry_delay_s)
         self._job = job
@@ -123,7 +140,8 @@ class LogSource(Source):
         await self._consumer.open()
 
     async def get(self) -> Delivery:
-        if (last := self._last) is not None and last.again_at_s is not None:
+        last = self._last
+        if last is not None and last.again_at_s is not None:
             await asyncio.sleep(last.again_at_s - asyncio.get_running_loop().time())
             record = last.record
             # The next owner of a lost partition begins at or before this record.
@@ -153,6 +171,13 @@ class LogSource(Source):
 
 
 class _LogDelivery(Delivery):
+    """A record of a consumer. Its outcome is only noted here, and its source acts on it.
+
+    Attributes:
+        is_finished: the position may pass the record.
+        again_at_s: it was released, and is delivered again at this time of the event loop.
+    """
+
     def __init__(
         self, source: LogSource, record: ConsumedRecord, attempt: int, retry_delay_s: float
     ) -> None:

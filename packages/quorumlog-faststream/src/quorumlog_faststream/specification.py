@@ -1,4 +1,8 @@
-"""Subscribers and publishers in an AsyncAPI document."""
+"""Describes subscribers and publishers for the AsyncAPI document that FastStream generates.
+
+AsyncAPI calls a topic a *channel*. FastStream keeps the description of each subscriber and
+publisher apart from the object that runs, and both read their topic from it.
+"""
 
 from dataclasses import dataclass
 from typing import Any
@@ -16,15 +20,21 @@ from faststream.specification.schema import Message, Operation, PublisherSpec, S
 
 @dataclass(kw_only=True)
 class SubscriberChannel(SubscriberSpecificationConfig):
+    """The topic of a subscriber, with its title and description."""
+
     topic: str
 
 
 @dataclass(kw_only=True)
 class PublisherChannel(PublisherSpecificationConfig):
+    """The topic of a publisher, with its title, description and schema."""
+
     topic: str
 
 
 class SubscriberDocument(SubscriberSpecification[BrokerConfig, SubscriberChannel]):
+    """The part of the document for one subscriber."""
+
     @property
     def topic(self) -> str:
         """With the prefixes of the routers."""
@@ -40,6 +50,8 @@ class SubscriberDocument(SubscriberSpecification[BrokerConfig, SubscriberChannel
 
 
 class PublisherDocument(PublisherSpecification[BrokerConfig, PublisherChannel]):
+    """The part of the document for one publisher."""
+
     @property
     def topic(self) -> str:
         """With the prefixes of the routers."""

@@ -1,4 +1,14 @@
-"""The subscriber: gets records from its source, and passes them to the handlers."""
+"""The subscriber: gets records from its source, and passes them to the handlers.
+
+The *source* is a queue or a consumer (``sources.py``). A subscriber with handlers has three levels
+of tasks::
+
+    _run            one: opens the source again after an error
+      _work         the *loops*, `max_workers` of them: each takes one record after the other
+        _handle     one for each record: FastStream parses it, and calls the handler
+
+``stop`` cancels the idle loops at once, and the busy ones after FastStream's ``graceful_timeout``.
+"""
 
 import asyncio
 import logging
@@ -31,11 +41,12 @@ from quorumlog_faststream.specification import SubscriberDocument
 Start = Literal["earliest", "latest"] | datetime
 
 _REOPEN_S: Final = 1.0
+_DEFAULT_MAX_ATTEMPTS: Final = 5
 
 
 @dataclass(kw_only=True)
 class SubscriberOptions(SubscriberUsecaseConfig):
-    """``Registrator.subscriber`` describes them."""
+    """The arguments of ``broker.subscriber``, which describes them."""
 
     group: str | None
     queue: str | None
@@ -70,7 +81,7 @@ class SubscriberOptions(SubscriberUsecaseConfig):
 
 
 class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
-    """Reads one topic. Without a handler, use ``get_one`` or ``async for``."""
+    """A subscriber of one topic. Without a handler, use ``get_one`` or ``async for``."""
 
     def __init__(
         self,
@@ -86,7 +97,9 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
         self._task: asyncio.Task[None] | None = None
         self._loops: list[asyncio.Task[None]] = []
         self._busy: set[asyncio.Task[None]] = set()
+        """The loops that have a record."""
         self._handling: set[asyncio.Task[None]] = set()
+        """The tasks in which handlers run."""
         self._stopping = asyncio.Event()
         self._call_decorators = (handlers.checked,)
 
@@ -154,12 +167,14 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
         return source
 
     def _new_source(self) -> Source:
-        client, options = self._connection.client, self._options
+        client = self._connection.client
+        options = self._options
         if options.queue is not None:
+            max_attempts = options.max_attempts
             queue = client.queue(
                 self.topic,
                 options.queue,
-                max_attempts=5 if options.max_attempts is None else options.max_attempts,
+                max_attempts=_DEFAULT_MAX_ATTEMPTS if max_attempts is None else max_attempts,
                 ordered=options.ordered,
                 start=options.start or "earliest",
                 ttl_s=options.ttl_s,
@@ -168,6 +183,8 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
         if options.group is None:
             consumer = client.multi_topic_consumer([self.topic], start=options.start or "latest")
             return LogSource(consumer, options.retry_delay_s, commits_each=False)
+        # An automatic commit would cover each record once the next is taken. That is wrong if the
+        # program acknowledges by itself, and too late if the ack must come before the handler.
         commits_each = not self.calls or self.ack_policy in (AckPolicy.MANUAL, AckPolicy.ACK_FIRST)
         member = client.group_consumer(
             self.topic,
@@ -208,7 +225,9 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
         await self._open()
 
     async def _run_loops(self, loops: list[asyncio.Task[None]]) -> None:
-        """An error of the source reaches all loops, each when its handler has ended."""
+        """Wait for all ``loops``, and raise the first error. An error of the source reaches each
+        loop when its handler has ended.
+        """
         self._loops = loops
         outcomes = await asyncio.gather(*loops, return_exceptions=True)
         self._loops = []
@@ -237,6 +256,8 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
                 self._connection.hooks.handled(self.reader, delivery.record)
 
     async def _handle(self, delivery: Delivery) -> None:
+        """Let FastStream handle one record, and give the record an outcome if FastStream
+        has not."""
         if not self.running:
             return delivery.give_back()
         handlers.DELIVERY.set(delivery)
@@ -257,7 +278,9 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
                 await delivery.skip()
 
     async def process_message(self, msg: Delivery) -> Response:
-        """FastStream's own test clients raise what this method raises."""
+        """Also report a handler's error to the hooks, so that the test client can raise it, as
+        FastStream's own test clients do.
+        """
         try:
             return await super().process_message(msg)
         except Exception as error:

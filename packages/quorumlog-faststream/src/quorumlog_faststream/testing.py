@@ -22,6 +22,7 @@ _POLL_S: Final = 0.1
 _Due = tuple[object, str, int, int | None]
 """A reader, and the topic, partition and offset of a record."""
 _Place = tuple[str, int, int | None]
+"""The topic, partition and offset of a record."""
 
 
 class TestQuorumlogBroker(TestBroker[QuorumlogBroker, QuorumlogBroker], broker=QuorumlogBroker):
@@ -107,6 +108,13 @@ class TestQuorumlogBroker(TestBroker[QuorumlogBroker, QuorumlogBroker], broker=Q
 
 
 class _TestHooks(Hooks):
+    """The hooks that create topics, and make a test's ``publish`` wait for the handlers.
+
+    Each published record is *due* for every reader of its topic, until that reader has handled it.
+    An error of a handler is raised by the ``publish`` that has caused it, also through the records
+    that other handlers have published in between.
+    """
+
     def __init__(
         self, broker: QuorumlogBroker, partitions: int, wait_s: float | None, raise_errors: bool
     ) -> None:
@@ -177,6 +185,7 @@ class _TestHooks(Hooks):
         return {(each.reader, each.topic) for each in subscribers if each.is_handling}
 
     def _remaining(self) -> bool:
+        """Whether a record is still due. Subscribers that have stopped are not waited for."""
         readers = self._readers()
         self._due = {each for each in self._due - self._handled if each[:2] in readers}
         return bool(self._due)

@@ -18,7 +18,8 @@ _SURVEY_S: Final = 2.0
 
 @dataclass(frozen=True, slots=True)
 class QuotaInfo:
-    """
+    """The quota of one subject, and how much of it is used.
+
     Attributes:
         limits: by the names of the arguments of ``set_quota``. -1: no limit.
         used: by the same names. Rates and connections are those of the node that has the most.
@@ -51,7 +52,8 @@ class ConnectedClient:
 
 @dataclass(frozen=True, slots=True)
 class ClientsInfo:
-    """
+    """The connections of clients to all nodes.
+
     Attributes:
         clients: the oldest first.
         total: their number, with those beyond the limit of the call.
@@ -88,9 +90,16 @@ class QuotaClient(AdminClient):
             subject: ``principal:NAME``, ``prefix:TEXT`` for the topics, tables and groups whose
                 names begin with it, or ``principal:*`` for the default of each principal.
         """
-        values = stored_bytes, partitions, groups, write_bytes_s, read_bytes_s, requests_s
-        given = zip(LOWEST, (*values, connections), strict=True)
-        limits = {name: value for name, value in given if value is not None}
+        given = {
+            "stored_bytes": stored_bytes,
+            "partitions": partitions,
+            "groups": groups,
+            "write_bytes_s": write_bytes_s,
+            "read_bytes_s": read_bytes_s,
+            "requests_s": requests_s,
+            "connections": connections,
+        }
+        limits = {name: value for name, value in given.items() if value is not None}
         check_limits(subject, limits)
         request = pb.SetQuotaRequest(subject=subject, limits=limits)
         timeout_s = self._request_timeout_s
@@ -98,7 +107,8 @@ class QuotaClient(AdminClient):
 
     async def delete_quota(self, subject: str) -> None:
         """Delete a quota. Raises NotFound."""
-        request, timeout_s = pb.DeleteQuotaRequest(subject=subject), self._request_timeout_s
+        request = pb.DeleteQuotaRequest(subject=subject)
+        timeout_s = self._request_timeout_s
         with Doubt() as doubt:
             try:
                 method = QUOTAS_SERVICE + "DeleteQuota"
@@ -109,7 +119,7 @@ class QuotaClient(AdminClient):
 
     async def list_quotas(self) -> list[QuotaInfo]:
         """Return all quotas with their use, and up to 1000 principals that use the default."""
-        found = await self._nodes.call(
+        response = await self._nodes.call(
             QUOTAS_SERVICE + "ListQuotas",
             pb.ListQuotasRequest(),
             pb.ListQuotasResponse,
@@ -118,7 +128,7 @@ class QuotaClient(AdminClient):
         )
         return [
             QuotaInfo(each.subject, _ordered(each.limits), _ordered(each.used), each.is_default)
-            for each in found.quotas
+            for each in response.quotas
         ]
 
     async def list_clients(self, *, principal: str | None = None, limit: int = 1000) -> ClientsInfo:
@@ -131,7 +141,7 @@ class QuotaClient(AdminClient):
             limit: at most 10,000. With 0, this only counts, which needs ``describe`` on
                 ``cluster`` instead of ``manage``.
         """
-        found = await self._nodes.call(
+        response = await self._nodes.call(
             QUOTAS_SERVICE + "ListClients",
             pb.ListClientsRequest(limit=count_of(limit, "limit"), principal=principal),
             pb.ListClientsResponse,
@@ -139,12 +149,18 @@ class QuotaClient(AdminClient):
             held_s=_SURVEY_S,
         )
         clients = (
-            ConnectedClient(it.node, it.address, it.protocol, it.principal or None, it.since_ms)
-            for it in found.clients
+            ConnectedClient(
+                client.node,
+                client.address,
+                client.protocol,
+                client.principal or None,
+                client.since_ms,
+            )
+            for client in response.clients
         )
-        return ClientsInfo(tuple(clients), found.total, tuple(found.silent_nodes))
+        return ClientsInfo(tuple(clients), response.total, tuple(response.silent_nodes))
 
 
 def _ordered(values: Mapping[str, int]) -> dict[str, int]:
-    """Limits of later releases come last."""
+    """Return ``values`` in the order of ``set_quota``. Limits of later releases come last."""
     return {name: values[name] for name in (*LOWEST, *sorted(values)) if name in values}

@@ -10,7 +10,7 @@ from quorumlog.types import V
 
 
 class Handover(Generic[V]):
-    """Returns one batch after the other to a thread. It runs in the event loop.
+    """The event loop's side of a blocking consumer: it returns one batch after the other.
 
     An exception of a signal handler can end the thread's call at any time, even after the event
     loop has returned the batch. So the thread passes the last batch that it has received, and gets
@@ -20,9 +20,11 @@ class Handover(Generic[V]):
     def __init__(self, source: RecordSource[V]) -> None:
         self._source = source
         self._last: BatchCursor[V] | None = None
+        """The newest batch that was returned. The thread may not have got it."""
         self._received: BatchCursor[V] | None = None
         """The batch that the thread passed in its last call."""
         self._coming: asyncio.Task[ConsumedBatch[V] | None] | None = None
+        """The wait for the next batch, which outlasts a call that is interrupted."""
         self._thread: int | None = None
 
     async def after(
@@ -45,10 +47,10 @@ class Handover(Generic[V]):
             self._confirm(received)
             now_s = asyncio.get_running_loop().time()
             until_s = None if timeout_s is None else now_s + timeout_s
-            while (last := self._last) is None or last is received or last.is_discarded:
+            while self._last is None or self._last is received or self._last.is_discarded:
                 if not await self._receive(until_s):
                     return None
-            return last
+            return self._last
         finally:
             self._thread = None
 

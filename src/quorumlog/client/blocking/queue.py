@@ -1,4 +1,9 @@
-"""A work queue, for programs without asyncio."""
+"""A queue consumer for programs without asyncio, which ``Client.queue`` returns.
+
+The ``Queue`` itself runs in the client's background event loop, which also renews its lease. These
+classes pass the calls of threads to it. In ``work``, a ``JobRunner`` runs in that loop too, and
+calls the handlers in threads.
+"""
 
 import asyncio
 import threading
@@ -186,7 +191,10 @@ def work_in_threads(
     def handle(job: SyncJob[V]) -> Awaitable[object]:
         return threads.call(copy_context(), call, job)
 
-    inner, background, stopping = queue._queue, queue._background, asyncio.Event()
+    inner = queue._queue
+    background = queue._background
+    stopping = asyncio.Event()
+    # Handlers that compute would delay the renewals, so a second process must be ready for them.
     if (renewer := inner._services.tables.renewer) is not None:
         background.run(renewer.prepare(options.concurrency))
     runner = JobRunner(
@@ -199,6 +207,7 @@ def work_in_threads(
                 while not running.done() and not stop.wait(_STOP_CHECK_S):
                     pass
             finally:
+                # Also after Ctrl-C, the handlers get their time to finish.
                 background.call(stopping.set)
                 error = running.result()
         finally:

@@ -1,4 +1,9 @@
-"""Passes records from threads to the event loop of their producer, without waiting for it."""
+"""Passes records from threads to the event loop of their producer, without waiting for it.
+
+``SyncProducer.produce`` uses it. A switch to the event loop's thread for each record would cost far
+more than the record itself. So a thread encodes its record and leaves it in an *inbox*, and the
+event loop takes all that have gathered in one *visit*.
+"""
 
 import asyncio
 from collections import deque
@@ -20,6 +25,9 @@ from quorumlog.types import V
 MAX_WAITING_BYTES: Final = 128 * 1024
 """With more than this in the inbox, a thread waits for the event loop. So the loop gets the GIL."""
 
+_CALLBACK: Final = 3
+"""The index of the callback in an entry of the inbox."""
+
 
 @dataclass(slots=True)
 class _Visit:
@@ -29,8 +37,10 @@ class _Visit:
 
 
 class RecordInbox(Generic[V]):
-    """A thread encodes its record, and leaves it here. If it has to wait for anything, it runs the
-    general path in the event loop instead, which also raises the errors.
+    """The encoded records that threads have left for one producer.
+
+    If a record has to wait for anything, such as space in the buffer, its thread takes the general
+    path through the event loop instead, which also raises the errors.
 
     There is no lock: a signal handler that flushes the producer would hold it against the loop.
     """
@@ -41,7 +51,8 @@ class RecordInbox(Generic[V]):
         self._background: BackgroundLoop = proxy(background)
         self._check_process = producer._services.affinity.check_process
         self._records: deque[list[Any]] = deque()
-        """Each with its key, partition and callback. The thread that pops the callback has it."""
+        """Entries of record, key, partition and callback. During a close, a thread and the event
+        loop can both want an entry. ``pop`` is atomic, so the one that pops the callback has it."""
         self._waiting_bytes = 0
         self._visit = _Visit(is_due=False)
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -62,7 +73,8 @@ class RecordInbox(Generic[V]):
         timestamp: datetime | int | None,
     ) -> None:
         """Implement ``SyncProducer.produce``."""
-        producer, loop = self._producer, self._loop
+        producer = self._producer
+        loop = self._loop
         if loop is None or get_ident() == self._loop_thread:
             producing = self._produce(value, on_delivery, key, headers, partition, timestamp)
             return self._background.run(producing)
@@ -85,9 +97,9 @@ class RecordInbox(Generic[V]):
                 return None
             # The producer may have emptied the inbox for the last time before the record arrived.
             try:
-                entry.pop(3)
+                entry.pop(_CALLBACK)
             except IndexError:
-                return None
+                return None  # the event loop has taken the record
         return self._background.run(
             producer._add_waiting(content, key, headers, partition, timestamp, on_delivery)
         )
@@ -95,14 +107,16 @@ class RecordInbox(Generic[V]):
     def empty(self) -> None:
         """In the event loop: add the records to the batches of the producer."""
         self._waiting_bytes = 0
-        producer, take, add = self._producer, self._records.popleft, self._producer._add
+        producer = self._producer
+        take = self._records.popleft
+        add = producer._add
         # Only those that are here now, because threads may add records as fast as this takes them.
         for _ in range(len(self._records)):
             entry = take()
             try:
-                on_delivery = entry.pop(3)
+                on_delivery = entry.pop(_CALLBACK)
             except IndexError:
-                continue
+                continue  # its thread has taken it back
             record, key, partition = entry
             producer._buffered_bytes += len(record)
             add(record, key, partition, on_delivery)
@@ -116,6 +130,8 @@ class RecordInbox(Generic[V]):
         partition: int | None,
         timestamp: datetime | int | None,
     ) -> None:
+        """The general path. After its first record, the loop is known, and the inbox can
+        be used."""
         await self._producer.produce(
             value, on_delivery, key=key, headers=headers, partition=partition, timestamp=timestamp
         )

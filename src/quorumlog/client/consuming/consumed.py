@@ -86,7 +86,7 @@ class ConsumedBatch(Generic[V]):
 
 
 class _Records(map):  # type: ignore[type-arg]  # `map` takes no argument at run time
-    """Creates each record when it is asked for, without running Python code.
+    """An iterator that creates each record when it is asked for, without running Python code.
 
     A list of all records takes twice as long, because the garbage collector visits them. And no
     signal handler can run between taking a record and returning it.
@@ -111,9 +111,12 @@ class _Records(map):  # type: ignore[type-arg]  # `map` takes no argument at run
         if not times:
             records = cls(tuple.__new__, repeat(ConsumedRecord), fields)
         elif None in times:
+            # Only some records have an event time. This is rare, and takes the slow way.
             untimed = cls(tuple.__new__, repeat(ConsumedRecord), fields)
             return iter(list(map(with_event_time, untimed, times)))
         else:
+            # All records have an event time. It is an attribute outside of the tuple, so a second
+            # iterator over the same records sets it, just before each one is returned.
             created, same = tee(map(tuple.__new__, repeat(timed_class(ConsumedRecord)), fields))
             setting = map(setattr, same, repeat("event_time_ms"), times)
             records = cls(itemgetter(0), zip(created, setting, strict=True))
@@ -159,7 +162,7 @@ def has_records(batch: Batch, start: int, end: int | None = None) -> bool:
 
 
 class Decoded(Generic[V]):
-    """Decodes the values of records one by one, and can continue after one that fails."""
+    """An iterator that decodes the values of records, and can continue after one that fails."""
 
     __slots__ = ("_at", "_codec", "_records")
 
@@ -202,7 +205,10 @@ class Decoded(Generic[V]):
 
 
 class RecordCodec(Codec[V]):
-    """Makes a value of a whole record with its version, also of a tombstone."""
+    """A codec that makes a value of a whole record with its version, also of a tombstone.
+
+    Queues and consumer groups on an event store use it to hand out events.
+    """
 
     def __init__(
         self,
@@ -225,6 +231,8 @@ async def prepare_codec(codec: Codec[Any] | None) -> None:
 
 
 class DecodedRecords(Decoded[V]):
+    """A :class:`Decoded` for a :class:`RecordCodec`, which gets whole records with versions."""
+
     __slots__ = ("_value_of", "_versions")
 
     def __init__(

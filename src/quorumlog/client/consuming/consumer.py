@@ -1,5 +1,10 @@
-"""The consumer: returns each record of one or more partitions once, in order within its
-partition."""
+"""The consumer: returns each record of one or more partitions once, in order within its partition.
+
+Each partition has a ``PartitionReader``, which fetches batches in the background. The consumer
+takes a batch from each in turn, and keeps its *position*: the offset after the last record that the
+program has got. A *checkpoint* is a named set of positions that the cluster stores.
+``RecordSource`` has the iteration itself.
+"""
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
@@ -103,7 +108,7 @@ class ConsumerOptions(Generic[V]):
 
 @checks_arguments
 class Consumer(RecordSource[V]):
-    """Reads the partitions of one topic. ``AsyncClient.consumer`` creates it.
+    """A consumer of the partitions of one topic. ``AsyncClient.consumer`` creates it.
 
     Iterate over it for single records, or over :meth:`batches`, which is faster. Partitions take
     turns, batch by batch. A partition without a leader does not delay the others. Only one task can
@@ -156,9 +161,11 @@ class Consumer(RecordSource[V]):
         self._readers: dict[int, PartitionReader] = {}
         self._reading: dict[int, asyncio.Task[None]] = {}
         self._rotation: list[int] = []
+        """The partitions in the order of their next turns."""
         self._behind: set[int] = set()
         """The partitions that had records after the offsets that were found in them."""
         self._positions: dict[int, int] = {}
+        """By partition, without the progress in ``_current`` and ``_unfinished``."""
         self._ends: dict[int, int] = {}
         self._paused: frozenset[int] = frozenset()
         self._unfinished: dict[int, BatchCursor[V]] = {}
@@ -283,7 +290,10 @@ class Consumer(RecordSource[V]):
             if committed and self._partitions_option is None:
                 # A commit covers all existing partitions, so the others were added later. "latest"
                 # would skip the records that they received before this consumer was opened.
-                starts = {at: "earliest" if s == "latest" else s for at, s in starts.items()}
+                starts = {
+                    partition: "earliest" if start == "latest" else start
+                    for partition, start in starts.items()
+                }
             starts = {**starts, **committed}
         seeks = {at: start for at, start in self._seeks.items() if at in starts}
         starts = {**starts, **seeks}
@@ -394,7 +404,7 @@ class Consumer(RecordSource[V]):
             await self._open_at(partition, start)
             return
         self._check_open()
-        self.position(partition)
+        self.position(partition)  # raises for a partition that this consumer does not read
         self._move(partition, await self._find(partition, start))
         self._stream_starts.pop(partition, None)
         if not self._stream_starts:
@@ -448,7 +458,7 @@ class Consumer(RecordSource[V]):
             raise InvalidArgument("this consumer has no partitions yet: call `open` first")
         if partition is None:
             return set(self._readers)
-        self.position(partition)
+        self.position(partition)  # raises for a partition that this consumer does not read
         return {partition}
 
     def _is_paused(self, batch: ConsumedBatch[V]) -> bool:
@@ -460,6 +470,7 @@ class Consumer(RecordSource[V]):
         cursor.is_discarded = True
 
     def _unfinished_batch(self) -> ConsumedBatch[V] | None:
+        """Return the rest of a batch that was put back, if its partition is not paused."""
         for partition, cursor in list(self._unfinished.items()):
             start = self._positions[partition] = cursor.next_offset
             if start >= cursor.batch.next_offset:
@@ -482,6 +493,9 @@ class Consumer(RecordSource[V]):
         return dict(zip(self.partitions, ends, strict=True))
 
     async def _open_at(self, partition: int, start: Start) -> None:
+        """Implement ``seek`` before the consumer is open: open it with this start for
+        ``partition``.
+        """
         while self._opening is not None:
             # The running attempt began without this seek.
             await asyncio.wait([self._opening])

@@ -76,6 +76,8 @@ def fetch_request(
 
 
 class FetchCalls:
+    """The single reads of one client. Each goes to the leader of its partition."""
+
     def __init__(
         self, leader_calls: LeaderCalls, request_timeout_s: float, metrics: Recorder | None
     ) -> None:
@@ -153,7 +155,8 @@ class FetchCalls:
     ) -> int:
         """Return the high watermark when it is above ``offset``, after ``max_wait_s``, or after a
         change of the leader."""
-        held, at_once = (fetch_request(topic, partition, offset, 1, s) for s in (max_wait_s, 0))
+        held = fetch_request(topic, partition, offset, max_bytes=1, max_wait_s=max_wait_s)
+        at_once = fetch_request(topic, partition, offset, max_bytes=1, max_wait_s=0)
         held.omit_batches = at_once.omit_batches = True
         return (await self.page(held, topic_id, at_once)).high_watermark
 

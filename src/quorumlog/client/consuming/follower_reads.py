@@ -30,7 +30,9 @@ _CATCH_UP_DELAYS_S: Final = (0.05, 0.2)
 
 
 class FollowerReads:
-    """For one reader of one partition. It stays with a follower until that fails."""
+    """The choice of a replica for one reader of one partition. It stays with a follower until that
+    fails or falls behind.
+    """
 
     def __init__(
         self, services: ReaderServices, fetches: FetchCalls, topic_id: TopicId, end_offset: int
@@ -68,9 +70,13 @@ class FollowerReads:
         return self._follower
 
     async def suits(self, request: pb.FetchRequest) -> bool:
-        """For a reader that gets records without :meth:`page`, from the same node: whether it can
-        stay there. ``request`` has its offset."""
-        now_s, offset = _now_s(), request.start.offset
+        """Return whether a reader that gets its records from a stream can stay with its node.
+
+        It cannot if it reads from the leader while a follower is usable, or if its follower has
+        missed records. ``request`` has the reader's offset.
+        """
+        now_s = _now_s()
+        offset = request.start.offset
         if self._follower is None:
             return self._choose(request, []) is None
         if offset != self._confirmed or self._waiting_since_s is None:
@@ -80,7 +86,9 @@ class FollowerReads:
         return await self._missed_by(self._follower, request) is None
 
     async def _missed_by(self, follower: str, request: pb.FetchRequest) -> Page | None:
-        """Return what the leader has beyond the position, or None."""
+        """Ask the leader for records beyond the position. If it has any, avoid ``follower``, and
+        return them. Otherwise return None.
+        """
         page = await self._fetches.page(_with(request, max_wait_ms=0), self._topic_id)
         self._waiting_since_s = _now_s()
         if page.next_offset == request.start.offset:

@@ -1,4 +1,8 @@
-"""Decides which partition gets the first turn of a consumer that continues an earlier one."""
+"""Decides which partition gets the first turn of a consumer that continues an earlier one.
+
+Without it, the partition that is asked first, or whose leader is nearest, would come first in each
+run. A program that takes a few records and ends would never get to the others.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -12,10 +16,9 @@ HEAD_START_S: Final = 0.2
 
 
 class HeadStart:
-    """Without it, the partition that is asked first, or whose leader is nearest, would come first
-    in each run. A program that takes a few records and ends would never get to the others.
+    """A short time in which the consumer takes only the batch of one chosen reader.
 
-    It ends when the consumer takes its first batch.
+    It ends when the consumer takes its first batch, and does not begin again.
     """
 
     def __init__(self, on_timeout: Callable[[], None]) -> None:
@@ -25,7 +28,7 @@ class HeadStart:
         self._timer: asyncio.TimerHandle | None = None
 
     def offer(self, reader: PartitionReader, rank: float) -> None:
-        """The reader with the lowest rank is chosen."""
+        """Propose ``reader`` for the first turn. The reader with the lowest rank is chosen."""
         if rank < self._rank:
             self._stop_waiting()
             self._chosen, self._rank = reader, rank
@@ -42,9 +45,10 @@ class HeadStart:
         return True
 
     def end(self) -> None:
-        """Also call this when a reader is replaced or stopped."""
+        """End the head start. Also call this when a reader is replaced or stopped."""
         self._stop_waiting()
-        self._chosen, self._rank = None, -inf
+        self._chosen = None
+        self._rank = -inf  # no later offer is lower
 
     def _time_out(self) -> None:
         self._timer = None

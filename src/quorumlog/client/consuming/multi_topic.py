@@ -1,4 +1,9 @@
-"""A consumer of several topics."""
+"""A consumer of several topics, without a consumer group.
+
+It has one ``Consumer`` for each topic, and lets them take turns. A topic is either named in full,
+or selected by a prefix such as ``orders.*``. For prefixes, a ``TopicFinder`` searches at intervals,
+so topics come and go while the program reads.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -21,7 +26,7 @@ from quorumlog.types import Start, V
 
 @checks_arguments
 class MultiTopicConsumer(RecordSource[V]):
-    """Reads several topics. ``AsyncClient.multi_topic_consumer`` creates it.
+    """A consumer of several topics. ``AsyncClient.multi_topic_consumer`` creates it.
 
     Iterate over it for single records, or over :meth:`batches`, which is faster. Topics take turns,
     and so do their partitions. Records of different topics or partitions are in no particular
@@ -54,7 +59,9 @@ class MultiTopicConsumer(RecordSource[V]):
         self._consumers = {topic: self._consume(topic, start) for topic in finder.names}
         """It is replaced and never changed, because other threads read it."""
         self._rotation = list(self._consumers.values())
+        """The consumers in the order of their next turns."""
         self._adding: set[str] = set()
+        """The topics that a search has found, and whose consumers are being opened."""
         self._tasks = Tasks()
         self._opening: asyncio.Task[QuorumlogError | None] | None = None
         self._error: QuorumlogError | None = None
@@ -97,6 +104,8 @@ class MultiTopicConsumer(RecordSource[V]):
             raise Closed("this consumer is closed")
 
     async def _try_to_begin(self) -> QuorumlogError | None:
+        """Open the consumers of all topics. Returns an error as a value, for each caller
+        to raise."""
         try:
             for topic in await self._finder.find():
                 if topic not in self._consumers:
@@ -126,6 +135,7 @@ class MultiTopicConsumer(RecordSource[V]):
                 self._drop_or_raise(consumer, error)
 
     async def _update(self, found: Mapping[str, TopicLayout]) -> None:
+        """Act on the result of a search: end the topics that are gone, and add the new ones."""
         for topic, consumer in self._consumers.items():
             layout = found.get(topic)
             is_gone = layout is None or is_newer(layout.id, consumer._topic_id)
@@ -137,7 +147,10 @@ class MultiTopicConsumer(RecordSource[V]):
                 self._tasks.start(self._add_later(topic), f"add-{topic}")
 
     async def _add_later(self, topic: str) -> None:
-        """After a temporary error, the next search tries again."""
+        """Read a topic that has appeared after ``open``, from its first record.
+
+        After a temporary error, the next search tries again.
+        """
         consumer = self._consume(topic, "earliest")
         try:
             await consumer.open()
@@ -156,11 +169,17 @@ class MultiTopicConsumer(RecordSource[V]):
         self._wakeup.notify()
 
     def _drop_or_raise(self, consumer: Consumer[V], error: QuorumlogError) -> None:
-        """All batches of ``consumer`` must be confirmed: another topic may get its name."""
+        """Stop reading the topic of ``consumer`` if ``error`` only ends that topic. Otherwise raise
+        it.
+
+        All batches of ``consumer`` must be confirmed, because another topic may get its name.
+        """
         if not self._finder.drops(consumer.topic, error):
             raise error
         self._rotation = [each for each in self._rotation if each is not consumer]
-        self._consumers = {at: each for at, each in self._consumers.items() if each is not consumer}
+        self._consumers = {
+            topic: other for topic, other in self._consumers.items() if other is not consumer
+        }
         self._tasks.start(consumer.close(), f"close-{consumer.topic}", is_cleanup=True)
 
     def _fail(self, error: QuorumlogError) -> None:
@@ -259,10 +278,11 @@ class MultiTopicConsumer(RecordSource[V]):
         """Like :meth:`commit`, with the given next offsets by topic and partition instead of this
         consumer's position."""
         self._check_no_stream()
-        consumers, committed = self._consumers, {}
-        for topic, each in positions.items():
+        consumers = self._consumers  # topics may be dropped during the commits
+        committed = {}
+        for topic, offsets in positions.items():
             try:
-                committed[topic] = await consumers[topic]._commit_positions(each, rewind)
+                committed[topic] = await consumers[topic]._commit_positions(offsets, rewind)
             except PermissionDenied:
                 # If the topic can be read, the permission for the checkpoint is missing.
                 if not self._finder.matches(topic) or await self._finder.check(topic):

@@ -82,7 +82,9 @@ class ReaderOptions:
 
 
 class PartitionReader:
-    """One task calls :meth:`run`. The consumer takes batches with :meth:`take`.
+    """The reader of one partition for one consumer, with its buffer of batches.
+
+    One task calls :meth:`run`. The consumer takes batches with :meth:`take`.
 
     ``on_ready`` is called when there is a new batch, an error, or the end. ``on_partitions`` is
     called with each reported number of partitions of the topic.
@@ -225,7 +227,11 @@ class PartitionReader:
             raise error
 
     async def _stream_from(self, address: str) -> None:
-        """Read from one node until its stream ends. Sets ``ended`` at the end of the log."""
+        """Read from one node until its stream ends. Sets ``ended`` at the end of the log.
+
+        A reader that has caught up moves from its own stream to the node's ``Tail`` stream, which
+        all such readers of the client share (``tail.py``).
+        """
         connection = self._services.nodes.connection(address)
         stream = connection.stream(_METHOD, pb.FetchResponse, self._request())
         if await self._read_from(stream, address, until=self._suits_tail):

@@ -1,4 +1,9 @@
-"""The base class of consumers: returns single records or batches."""
+"""The base class of consumers without a group: turns their batches into what programs ask for.
+
+That can be single records, batches or Arrow record batches. A subclass provides the batches in two
+steps: *taking* a batch does not move the consumer's position, and *confirming* it does. So a call
+that is cancelled between the two loses no record.
+"""
 
 import asyncio
 from abc import abstractmethod
@@ -23,8 +28,9 @@ _TAKE_BATCHES: Final = 1000
 
 @checks_arguments
 class RecordSource(KeepsFormerNames, Generic[V]):
-    """Iterate over it for single records, or over :meth:`batches`, which is faster. Both can be
-    mixed."""
+    """A source of records. Iterate over it for single records, or over :meth:`batches`, which is
+    faster. Both can be mixed.
+    """
 
     _former_names: ClassVar[tuple[str, ...]] = ("confirm", "take_batch")
     _places: ClassVar[tuple[str, ...]]
@@ -188,7 +194,8 @@ class ArrowStream:
                 self._on_begin()
                 await asyncio.sleep(0)  # a wait for a batch that was cancelled has to end first
                 source._rewind()
-                source._stream, self._has_begun = self, True
+                source._stream = self
+                self._has_begun = True
             if source._stream is not self:
                 raise WrongContext(
                     "a newer Arrow stream reads this consumer: create a consumer for each stream"

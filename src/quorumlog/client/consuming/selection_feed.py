@@ -1,8 +1,14 @@
-"""One stream for all readers of a client that wait for certain records of a topic.
+"""One stream for all readers of a client that wait for certain records of an event store's topic.
 
-The node sends only the batches that one of them selects (``ConsumeSelected``), and only those
-readers are woken. While there is no such stream, as with a node of release 0.2, the feed fetches
-all new batches once for all readers. These fetches also find the leader and report final errors.
+A program can have thousands of subscriptions, each for one stream or type of events. If each
+fetched all new batches, every append would be sent and decoded thousands of times. So they share a
+*feed*. A reader names its records with *selectors* (a key, a prefix or a header), and gets a
+*slot*, in which the feed collects them. ``TopicReader`` (``events/topic_log.py``) reads the slot.
+
+The node sends only the batches that one of the selectors matches (``ConsumeSelected``), and only
+those readers are woken. While there is no such stream, as with a node of release 0.2, the feed
+fetches all new batches once for all readers. These fetches also find the leader and report final
+errors.
 """
 
 import asyncio
@@ -40,6 +46,8 @@ LINGER_S: Final = 10.0
 
 _SELECTORS_PER_REQUEST: Final = 1000
 _POLL_S: Final = 5.0
+"""Without a stream, a fetch waits at most this long for a record."""
+_RECORD_OVERHEAD_BYTES: Final = 500
 _RETRY_S: Final = (0.05, 30.0)
 """The first and the longest time between two streams."""
 
@@ -74,10 +82,12 @@ class Slot:
 
 
 class Feed:
-    """Runs while it has slots. They all end with it.
+    """The shared reader of one topic. It runs while it has slots, and they all end with it.
 
-    A question has a number. When it is answered, the node knows the selectors that were added
-    before it, and the slots have everything that was committed before it.
+    A silent stream does not show that a reader has missed nothing. To find out, a reader asks a
+    *question*, which is only a number that the node sends back. When it is answered, the node knows
+    the selectors that were added before it, and the slots have everything that was committed
+    before it.
 
     Attributes:
         offset: the slots have their records before this offset.
@@ -109,9 +119,12 @@ class Feed:
         self._changed: dict[Selector, None] = {}
         """The selectors that were added or removed, and are not sent yet."""
         self._asking: dict[Slot, int] = {}
+        """The question that each slot waits for."""
         self._absent_since_s: dict[Slot, float] = {}
+        """Since when the reader of a slot has not been reading, the oldest first."""
         self._has_request = Wakeup()
         self._long_poll: asyncio.Timeout | None = None
+        """The time limit of a fetch that waits. A question ends that fetch with it."""
 
     # -- for readers ---------------------------------------------------------------------------
 
@@ -146,6 +159,8 @@ class Feed:
     # -- slots ---------------------------------------------------------------------------------
 
     def _accept(self, batches: Iterable[Batch], next_offset: int) -> None:
+        """Give each slot its records of ``batches``, and end the slots that are full
+        or abandoned."""
         found: dict[Slot, list[VersionedRecord]] = {}
         for batch in batches:
             if batch.header.kind is Kind.RECORDS:
@@ -159,11 +174,13 @@ class Feed:
                 slot.unread += records
                 slot.wakeup.notify()
         self.offset = next_offset
-        absent, limit_s = self._absent_since_s, self._now_s() - LINGER_S
+        absent = self._absent_since_s
+        limit_s = self._now_s() - LINGER_S
         for slot in [*takewhile(lambda each: absent[each] <= limit_s, absent)]:
             self._end(slot, self.offset)
 
     def _answer(self, number: int) -> None:
+        """Wake the slots whose question is answered. A new slot gets its records from here on."""
         if number > self.answered:
             self.answered = number
             for slot in [each for each, asked in self._asking.items() if asked <= number]:
@@ -212,6 +229,7 @@ class Feed:
         while True:
             if await self._stream():
                 backoff.reset()
+            # Until the next attempt at a stream, fetches serve the readers.
             retry_at_s = self._now_s() + backoff.next_s()
             wait_s = 0.0
             while wait_s >= 0:
@@ -245,7 +263,8 @@ class Feed:
 
     async def _stream(self) -> bool:
         """Read from one node while that works, and return whether it has responded."""
-        routes, has_responded = self._services.routes, False
+        routes = self._services.routes
+        has_responded = False
         address = self._followers.follower if self._followers else None
         try:
             address = address or await routes.leader(
@@ -289,6 +308,7 @@ class Feed:
         return True
 
     async def _send(self, stream: Stream[pb.ConsumeSelectedResponse]) -> None:
+        """Send all selectors to a new stream, and from then on their changes and the questions."""
         self._changed = dict.fromkeys(self._selectors)
         sent: int | None = None
         with suppress(QuorumlogError):  # `receive` raises it too
@@ -313,9 +333,8 @@ class Feed:
         )
         for selector in [*islice(self._changed, _SELECTORS_PER_REQUEST)]:
             del self._changed[selector]
-            (request.add if selector in self._selectors else request.remove).add(
-                value=selector.value, is_prefix=selector.is_prefix, header=selector.header
-            )
+            listed = request.add if selector in self._selectors else request.remove
+            listed.add(value=selector.value, is_prefix=selector.is_prefix, header=selector.header)
         return request
 
 
@@ -330,7 +349,10 @@ class Feeds:
         self._turns: WeakValueDictionary[TopicId, Turns] = WeakValueDictionary()
 
     def turns(self, topic_id: TopicId) -> Turns:
-        """For the calls that readers of the topic make themselves, and that no node holds."""
+        """Return the limit for the calls that the topic's readers make themselves.
+
+        Only calls that the node answers at once take a turn. One that waits would keep it too long.
+        """
         return self._turns.setdefault(topic_id, Turns())
 
     def join(
@@ -354,5 +376,6 @@ class Feeds:
 
 
 def _size_of(record: VersionedRecord) -> int:
-    """About its memory."""
-    return 500 + len(record.value or b"") + sum(map(len, record.headers.values()))
+    """Estimate the memory of ``record``, in bytes."""
+    header_bytes = sum(map(len, record.headers.values()))
+    return _RECORD_OVERHEAD_BYTES + len(record.value or b"") + header_bytes

@@ -1,4 +1,9 @@
-"""Finds the topics of a subscription by prefix, such as ``orders.*``."""
+"""Finds the topics of a subscription by prefix, such as ``orders.*``.
+
+Consumers of several topics and members of consumer groups use it. A *search* lists the topics of
+the cluster, and checks each new one. Tables, dead letters and snapshots never match. A topic that
+only a prefix selects is *dropped* without an error when it is deleted or may not be read.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -36,10 +41,11 @@ _PARALLEL_CALLS: Final = 32
 
 
 class TopicFinder:
-    """
+    """The subscription of one consumer, with the topics that its prefixes have found so far.
+
     Attributes:
         names: the topics that are named in full. Their errors reach the program.
-        prefixes: without the ``*``.
+        prefixes: the prefixes, without the ``*``.
     """
 
     def __init__(
@@ -83,7 +89,9 @@ class TopicFinder:
                 "prefix"
             )
         now_s = asyncio.get_running_loop().time()
-        self._denied_until_s = {name: s for name, s in self._denied_until_s.items() if s > now_s}
+        self._denied_until_s = {
+            name: until_s for name, until_s in self._denied_until_s.items() if until_s > now_s
+        }
         known = {name: text_of(layout.id) for name, layout in self._found.items()}
         # The list may come from a node that is behind, so each difference is checked.
         changed = [
@@ -124,7 +132,8 @@ class TopicFinder:
         return True
 
     async def _probe(self, topic: str) -> None:
-        """The list also has topics that the client may only describe or write."""
+        """Try a read, because the list also has topics that the client may only describe
+        or write."""
         request = pb.FetchRequest(topic=topic, start=start_message("latest"), max_bytes=1)
         try:
             await self._calls.call(

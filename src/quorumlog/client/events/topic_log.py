@@ -1,4 +1,10 @@
-"""A topic as the log of an event store: partition 0, with a key index."""
+"""A topic as the log of an event store: partition 0, with a key index.
+
+An event store only needs the calls of ``eventstore/ports.py``. ``AsyncTopicLog`` makes them through
+a client, so the same store works on a cluster. A stream of events is a key, and its *versions*
+count the records of that key. All calls carry the id that the topic had at the first use, so a
+store never continues in another topic of the same name.
+"""
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
@@ -48,7 +54,7 @@ _FetchPage = Callable[[pb.FetchRequest], Awaitable[Page]]
 
 
 class AsyncTopicLog:
-    """Implements ``AsyncEventLog`` (:mod:`quorumlog.eventstore.ports`).
+    """The ``AsyncEventLog`` (:mod:`quorumlog.eventstore.ports`) in a topic.
 
     The topic is created with its first use, unless it exists. All writes carry ``fencing_token``.
     """
@@ -75,11 +81,11 @@ class AsyncTopicLog:
             self._topic,
             records,
             conditions,
-            None,
-            EVENT_PARTITION,
-            self._fencing_token,
-            topic_id,
-            None,
+            expected_end=None,
+            partition=EVENT_PARTITION,
+            fencing_token=self._fencing_token,
+            topic_id=topic_id,
+            checkpoint=None,
         )
 
     async def read_key(
@@ -90,26 +96,58 @@ class AsyncTopicLog:
             yield record
 
     async def _oldest(self, key: bytes) -> KeyStart | None:
-        page = await self._keyed.read(self._topic, key, 0, False, 1, 0, await self._open())
+        page = await self._keyed.read(
+            self._topic,
+            key,
+            version=0,
+            reverse=False,
+            max_records=1,
+            min_offset=0,
+            topic_id=await self._open(),
+        )
         if not page.records:
             return None
         oldest = page.records[0]
         return KeyStart(oldest.version, oldest.offset, is_tombstone=oldest.value is None)
 
     async def _tail(self, key: bytes, count: int) -> KeyTail:
-        page = await self._keyed.read(self._topic, key, None, True, count, 0, await self._open())
+        page = await self._keyed.read(
+            self._topic,
+            key,
+            version=None,
+            reverse=True,
+            max_records=count,
+            min_offset=0,
+            topic_id=await self._open(),
+        )
         return KeyTail(list(reversed(page.records)), is_whole=page.next_version is None)
 
     async def version_at(self, key: bytes, offset: int) -> int:
-        found = await self._keyed.read(self._topic, key, 0, False, 1, offset, await self._open())
-        if found.records:
-            return found.records[0].version
+        page = await self._keyed.read(
+            self._topic,
+            key,
+            version=0,
+            reverse=False,
+            max_records=1,
+            min_offset=offset,
+            topic_id=await self._open(),
+        )
+        if page.records:
+            return page.records[0].version
         newest = await self.newest(key)
         return 0 if newest is None else newest.version + 1
 
     async def newest(self, key: bytes) -> VersionedRecord | None:
         """The newest record of ``key``."""
-        page = await self._keyed.read(self._topic, key, None, True, 1, 0, await self._open())
+        page = await self._keyed.read(
+            self._topic,
+            key,
+            version=None,
+            reverse=True,
+            max_records=1,
+            min_offset=0,
+            topic_id=await self._open(),
+        )
         return page.records[0] if page.records else None
 
     async def list_keys(self, prefix: bytes = b"") -> AsyncGenerator[bytes, None]:
@@ -137,8 +175,10 @@ class AsyncTopicLog:
         from quorumlog.client.consuming.follower_reads import FollowerReads
 
         topic_id = await self._open()
-        client, topic = self._client, self._topic
-        calls, parsed_id = client._fetch_calls, parse_topic_id(topic_id)
+        client = self._client
+        topic = self._topic
+        calls = client._fetch_calls
+        parsed_id = parse_topic_id(topic_id)
         turns = client._feeds.turns(parsed_id)
         found = await turns.run(
             partial(calls.list_offsets, topic, EVENT_PARTITION, start, parsed_id)
@@ -210,10 +250,17 @@ class _Place(NamedTuple):
 
 
 class TopicReader:
-    """Implements ``AsyncRecordReader`` (:mod:`quorumlog.eventstore.ports`).
+    """The ``AsyncRecordReader`` (:mod:`quorumlog.eventstore.ports`) of a topic.
 
-    The older records of one key are found through the index. From ``end_offset`` on, all records
-    are read. A reader that waits only for certain records gets them from the feed of its client.
+    It gets records in three ways:
+
+    - The records of one key before ``end_offset`` are found through the key index.
+    - A reader that waits for certain records gets them from a *slot* in the feed that all such
+      readers of the client share (``consuming/selection_feed.py``).
+    - Otherwise it fetches all batches. It also does so to catch up with the start of its slot.
+
+    The place moves only at the end of ``read``, or past records that are not wanted. So a cancelled
+    ``read`` loses nothing.
     """
 
     def __init__(
@@ -250,7 +297,7 @@ class TopicReader:
         self._selectors = self._selectors or selectors
 
     def release(self) -> None:
-        """During a read, this takes effect at its end."""
+        """Leave the feed. During a read, this takes effect at its end."""
         self._is_released = self._is_reading
         if self._slot is not None and not self._is_reading:
             self._slot.feed.leave(self._slot)
@@ -262,7 +309,9 @@ class TopicReader:
     async def read(
         self, *, wait: bool, timeout_s: float | None = None
     ) -> Sequence[VersionedRecord]:
-        wait_s = (inf if timeout_s is None else timeout_s) if wait else 0.0
+        wait_s = 0.0
+        if wait:
+            wait_s = inf if timeout_s is None else timeout_s
         read = self._read_selected if wait and self._selectors else self._read
         reading = asyncio.ensure_future(read(self._place, wait_s))
         closing = asyncio.ensure_future(self._closed.wait())
@@ -307,6 +356,7 @@ class TopicReader:
         deadline_s = asyncio.get_running_loop().time() + wait_s
         while True:
             slot = self._slot
+            # A slot that has ended is replaced, once its remaining records are read.
             if slot is None or (
                 slot.end is not None and (slot.start is None or place.offset >= slot.end)
             ):
@@ -325,8 +375,13 @@ class TopicReader:
     async def _read_slot(
         self, slot: "Slot", place: _Place, deadline_s: float, question: int
     ) -> tuple[Sequence[VersionedRecord], _Place]:
-        """No records: the slot has ended, or it is too late and ``question`` is answered."""
-        feed, now_s = slot.feed, asyncio.get_running_loop().time
+        """Catch up with ``slot``, and then wait for its records.
+
+        Returns no records if the slot has ended, or if the deadline has passed. In the second case,
+        the feed must first have answered ``question``: only that proves that no record was missed.
+        """
+        feed = slot.feed
+        now_s = asyncio.get_running_loop().time
         while True:
             if slot.start is not None and place.offset < slot.start:
                 records, next_place = await self._page(place, 0.0)
@@ -357,6 +412,7 @@ class TopicReader:
     def _page(
         self, place: _Place, max_wait_s: float
     ) -> Awaitable[tuple[Sequence[VersionedRecord], _Place]]:
+        """Read one page at ``place``. A call that the node answers at once waits for its turn."""
         if self._key is not None and place.offset < self.end_offset:
             return self._turns.run(partial(self._read_key, self._key, place))
         fetch = partial(self._fetch, place, max_wait_s)

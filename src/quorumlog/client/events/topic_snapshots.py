@@ -1,7 +1,8 @@
-"""The snapshots of an event store in a topic: a second, compacted topic.
+"""Stores the snapshots of aggregates for an event store in a topic, in a second, compacted topic.
 
-The key of a record is the name of the stream, the byte 0xFF, which UTF-8 does not use, and the name
-of the snapshot.
+A snapshot is the encoded state of a stream, which saves folding its events again. Compaction keeps
+the newest record of each key. The key is the name of the stream, the byte 0xFF, which UTF-8 does
+not use, and the name of the snapshot. So all snapshots of one stream have a common prefix.
 """
 
 import asyncio
@@ -21,8 +22,10 @@ _SEGMENT_BYTES: Final = 8 * 1024 * 1024
 
 
 class AsyncTopicSnapshots:
-    """Implements ``AsyncSnapshotStore`` (:mod:`quorumlog.eventstore.ports`). The topic is created
-    for the first snapshot, and may be deleted at any time."""
+    """The ``AsyncSnapshotStore`` (:mod:`quorumlog.eventstore.ports`) in a topic.
+
+    The topic is created for the first snapshot, and may be deleted at any time.
+    """
 
     def __init__(self, client: ClientParts, store: str) -> None:
         self._client = client
@@ -33,7 +36,13 @@ class AsyncTopicSnapshots:
         with suppress(UnknownTopic):
             async with asyncio.timeout(_TIMEOUT_S):
                 page = await self._keyed.read(
-                    self._topic, _key(stream, name), None, True, 1, 0, None
+                    self._topic,
+                    _key(stream, name),
+                    version=None,
+                    reverse=True,
+                    max_records=1,
+                    min_offset=0,
+                    topic_id=None,
                 )
                 return page.records[0].value if page.records else None
         return None
@@ -55,10 +64,19 @@ class AsyncTopicSnapshots:
         with suppress(UnknownTopic):
             async with asyncio.timeout(_TIMEOUT_S):
                 async for key in self._keyed.keys(self._topic, _key(stream, ""), None):
-                    await self._append(RecordData(None, key))
+                    await self._append(RecordData(None, key))  # a tombstone
 
     async def _append(self, record: RecordData) -> None:
-        await self._keyed.append(self._topic, [record], {}, None, 0, None, None, None)
+        await self._keyed.append(
+            self._topic,
+            [record],
+            conditions={},
+            expected_end=None,
+            partition=0,
+            fencing_token=None,
+            topic_id=None,
+            checkpoint=None,
+        )
 
 
 def _key(stream: bytes, name: str) -> bytes:

@@ -1,4 +1,13 @@
-"""Describes, changes and deletes a group, and reads and redrives the dead letters of a queue."""
+"""Describes, changes and deletes a consumer group or a queue: the calls of ``client.group``.
+
+A group is a table (``protocol/group_keys.py``), so these calls read and write its keys. Each member
+writes the key ``generation`` when it joins. A change compares that key, so it cannot race with a
+new member.
+
+A *dead letter* is a record that a queue has given up, and has moved to a topic of its own. To
+*redrive* dead letters, the queue gets a position in that topic, and the offset up to which it reads
+there.
+"""
 
 import asyncio
 from collections.abc import AsyncGenerator, Iterator, Sequence
@@ -55,13 +64,17 @@ TABLES: Final[dict[Kind, str]] = {"consumer": GROUP_TABLE, "queue": QUEUE_TABLE}
 _FETCH_BYTES: Final = 1024 * 1024
 _BUCKET_S: Final = 1.0
 """The exact age of a record in object storage is worth a wait of this time."""
+_CHANGES_PER_WRITE: Final = 3 * PARTITIONS_PER_WRITE
 _DROP_ATTEMPTS: Final = 10
 """Each member that joins makes an attempt fail, whichever topics it reads."""
 
 
 @dataclass(slots=True)
 class _BucketPatience:
-    """A description waits for a silent bucket once, and not once for each of its partitions."""
+    """Whether a description has stopped waiting for object storage.
+
+    It waits for a silent bucket once, and not once for each of its partitions.
+    """
 
     is_over: bool = False
 
@@ -80,6 +93,7 @@ async def list_groups(services: GroupServices) -> dict[str, Kind]:
 
 
 def groups_among(tables: Sequence[str]) -> dict[str, Kind]:
+    """Return the kinds of the groups that have one of these tables, sorted by their names."""
     found = {
         name.removeprefix(prefix): kind
         for kind, prefix in TABLES.items()
@@ -136,20 +150,24 @@ class Group:
         end: int | None,
         bucket: _BucketPatience,
     ) -> GroupPartition:
-        place, services = TopicPartition(source.topic, source.partition), self._services
+        """Describe one partition. ``end`` is set for dead letters, where the redrive ends."""
+        place = TopicPartition(source.topic, source.partition)
+        services = self._services
         start = await services.offset(place, layout.id, "earliest")
         end = await services.offset(place, layout.id, "latest") if end is None else end
         position = stored.positions.get(source, start)
-        found = stored.progress.get(source) or PartitionProgress(position, position)
-        lag, lag_s = found.lag(start, end), 0.0
+        progress = stored.progress.get(source) or PartitionProgress(position, position)
+        lag = progress.lag(start, end)
+        lag_s = 0.0
         if lag:
             with suppress(OffsetOutOfRange):
-                oldest = max(found.oldest, start)
+                oldest = max(progress.oldest, start)
                 appended_ms = await self._append_time_ms(source, layout, oldest, bucket)
                 if appended_ms is not None:
                     lag_s = max(services.tables.clock.wall_ms() - appended_ms, 0) / 1000
-        member, waiting = stored.owners.get(source), found.pending - found.delivered
-        is_blocked = found.is_blocked and lag > found.pending
+        member = stored.owners.get(source)
+        waiting = progress.pending - progress.delivered
+        is_blocked = progress.is_blocked and lag > progress.pending
         return GroupPartition(
             *place,
             position,
@@ -157,7 +175,7 @@ class Group:
             lag,
             lag_s,
             member,
-            found.delivered,
+            progress.delivered,
             waiting,
             is_blocked=is_blocked,
         )
@@ -217,7 +235,8 @@ class Group:
                 raise PartitionOutOfRange(topic, partition, layout.partitions)
         wanted = sources if partitions is None else [sources[at] for at in sorted(set(partitions))]
         stored = await StoredGroup.read(table)
-        resets, changes = [], dict[str, bytes | None]()
+        resets = []
+        changes: dict[str, bytes | None] = {}
         for source in wanted:
             place = TopicPartition(topic, source.partition)
             after = await self._services.nearest_offset(place, layout.id, to)
@@ -253,12 +272,14 @@ class Group:
         for attempt in range(_DROP_ATTEMPTS):
             stored = await StoredGroup.read(table)
             self._check_unread(stored, topic)
-            if not (found := stored.keys_of(topics)) and not attempt:
+            deletions = [(key, None) for key in stored.keys_of(topics)]
+            # In a later attempt, the earlier ones may have deleted all keys.
+            if not deletions and attempt == 0:
                 raise InvalidArgument(
                     f"group {self.name!r} does not have topic {topic!r}: see its topics with "
                     f"`quorumlog group describe {self.name}`"
                 )
-            if await self._write(table, stored.generation, [(key, None) for key in found], kind):
+            if await self._write(table, stored.generation, deletions, kind):
                 return
         raise UnsafeChange(
             f"members keep joining group {self.name!r}: drop topic {topic!r} again when they have"
@@ -286,10 +307,13 @@ class Group:
         changes: Sequence[tuple[str, bytes | None]],
         kind: Kind,
     ) -> bool:
-        """Returns False if a member has joined since ``generation``. Some changes may be made."""
-        for first in range(0, len(changes), 3 * PARTITIONS_PER_WRITE):
+        """Put the values of ``changes``, and delete the keys that have None.
+
+        Returns False if a member has joined since ``generation``. Then some changes may be made.
+        """
+        for first in range(0, len(changes), _CHANGES_PER_WRITE):
             transaction = table.transaction().if_revision(keys.GENERATION, generation)
-            for key, value in changes[first : first + 3 * PARTITIONS_PER_WRITE]:
+            for key, value in changes[first : first + _CHANGES_PER_WRITE]:
                 if value is None:
                     transaction.delete(key)
                 else:
@@ -334,7 +358,8 @@ class Group:
         layout = await self._services.find(name)
         if layout is None:
             return None
-        source, place = Source(name, first_group_of(layout.id), 0), TopicPartition(name, 0)
+        source = Source(name, first_group_of(layout.id), 0)
+        place = TopicPartition(name, 0)
         entry = await table.get(f"{keys.REDRIVE}{source}")
         redriven = 0 if entry is None else keys.number_of(entry.value) or 0
         start = await self._services.offset(place, layout.id, "earliest")
@@ -362,9 +387,10 @@ class Group:
             return
         source, layout, offsets, _ = found
         offset = max(offsets.start, start)
-        while offset < offsets.stop and (
-            batches := await self._fetch(source, layout, offset, _FETCH_BYTES)
-        ):
+        while offset < offsets.stop:
+            batches = await self._fetch(source, layout, offset, _FETCH_BYTES)
+            if not batches:
+                return
             for batch in batches:
                 for record in batch:
                     if record.offset < offsets.stop:
@@ -382,16 +408,18 @@ class Group:
         if count is not None:
             checks.number("count", count)
         table = await self._queue_table(topic)
-        while (found := await self._dead_range(table, topic)) is not None and found.offsets:
-            source, _, offsets, revision = found
-            offsets, key = offsets[:count], f"{keys.REDRIVE}{source}"
-            transaction = table.transaction().if_revision(key, revision)
-            if not revision:
-                transaction.put(position_key(source), b"%d" % offsets.start)
-            with suppress(ComparisonFailed):
+        while True:
+            dead = await self._dead_range(table, topic)
+            if dead is None or not dead.offsets:
+                return 0
+            offsets = dead.offsets[:count]
+            key = f"{keys.REDRIVE}{dead.source}"
+            transaction = table.transaction().if_revision(key, dead.revision)
+            if not dead.revision:  # the first redrive
+                transaction.put(position_key(dead.source), b"%d" % offsets.start)
+            with suppress(ComparisonFailed):  # another redrive was faster
                 await transaction.put(key, b"%d" % offsets.stop).commit()
                 return len(offsets)
-        return 0
 
 
 class SyncGroup(Handle):

@@ -1,4 +1,8 @@
-"""The consumer of a group, for asyncio."""
+"""The consumer of a consumer group, for asyncio.
+
+``Member`` has the state of the membership. This module adds the iteration, and calls the program's
+callbacks for each *rebalance*: a change of the partitions that are assigned to this member.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -21,7 +25,7 @@ Callback = Callable[[list[TopicPartition]], object]
 
 
 class Callbacks(NamedTuple):
-    """By the kind of a ``Rebalance``."""
+    """The program's callbacks, with a field for each kind of ``Rebalance``."""
 
     assigned: Callback | None
     revoked: Callback | None
@@ -65,7 +69,7 @@ class GroupTransaction(Outputs):
 
 @checks_arguments
 class GroupConsumer(KeepsFormerNames, Generic[V]):
-    """Reads the partitions that the cluster assigns to this member of a group.
+    """A member of a consumer group, which reads the partitions that the cluster assigns to it.
 
     Asking for the next record tells the consumer that the earlier ones are processed. Only then
     does it call the callbacks, hand partitions over, and count records for automatic commits. Only
@@ -112,15 +116,18 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         If another task has got that record, and has not asked for the next one, the
         record does not count, and no callback is called.
         """
-        member, task = self._member, asyncio.current_task()
+        member = self._member
+        task = asyncio.current_task()
         if self._closer is task:
             return  # from its own callback
         is_reader = self._task is task
         async with self._closing:
             self._closer = task
             try:
-                if (is_reader or not member.is_processing) and (last := member.last_rebalance()):
-                    await self._call(last)
+                if is_reader or not member.is_processing:
+                    last = member.last_rebalance()
+                    if last is not None:
+                        await self._call(last)
             finally:
                 self._closer = None
                 await member.close(has_finished=is_reader)
@@ -181,7 +188,8 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
 
     async def _step(self, timeout_s: float | None) -> bool:
         """Return whether a record has arrived in time. A time-out in a callback is raised."""
-        member, self._task = self._member, asyncio.current_task()
+        member = self._member
+        self._task = asyncio.current_task()
         while True:
             try:
                 rebalance = await member.step(timeout_s)

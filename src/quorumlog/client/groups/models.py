@@ -8,6 +8,8 @@ from quorumlog.client.models import ConsumedRecord
 
 
 class TopicPartition(NamedTuple):
+    """One partition of a topic."""
+
     topic: str
     partition: int
 

@@ -57,10 +57,13 @@ class OpenBatch:
         self.callbacks: dict[int, OnDelivery] = {}
         """The same, for the records without a future."""
         self.chunk_futures: list[tuple[asyncio.Future[RunMetadata], int, int]] = []
+        """For records that were submitted together: their future, the number of the first one, and
+        how many they are."""
 
     def add_record(self, encoded: bytes, receiver: Receiver) -> bool:
         """Add a record if it fits. Returns whether it did."""
-        size_bytes, number = self.size_bytes + len(encoded), self.record_count
+        size_bytes = self.size_bytes + len(encoded)
+        number = self.record_count
         if number and (size_bytes > self._limit_bytes or number >= MAX_RECORDS_PER_BATCH):
             return False
         if callable(receiver):
@@ -68,20 +71,23 @@ class OpenBatch:
         else:
             self.record_futures[number] = receiver
         self.parts.append(encoded)
-        self.size_bytes, self.record_count = size_bytes, number + 1
+        self.size_bytes = size_bytes
+        self.record_count = number + 1
         return True
 
     def add_chunk(
         self, encoded: bytes, record_count: int, future: "asyncio.Future[RunMetadata]"
     ) -> bool:
         """Add the records of a chunk if they fit. Returns whether they did."""
-        size_bytes, number = self.size_bytes + len(encoded), self.record_count
+        size_bytes = self.size_bytes + len(encoded)
+        number = self.record_count
         end = number + record_count
         if number and (size_bytes > self._limit_bytes or end > MAX_RECORDS_PER_BATCH):
             return False
         self.chunk_futures.append((future, number, record_count))
         self.parts.append(encoded)
-        self.size_bytes, self.record_count = size_bytes, end
+        self.size_bytes = size_bytes
+        self.record_count = end
         return True
 
     def seal(self, compression_level: int | None = None) -> "SealedBatch":
@@ -141,19 +147,25 @@ class SealedBatch:
         return batch
 
     def split(self) -> "list[SealedBatch]":
-        """Return two batches with the same records, or this one if all its records were submitted
-        together."""
-        starts = [*self.record_futures, *self.callbacks, *(at for _, at, _ in self.chunk_futures)]
-        later = [at for at in sorted(starts) if at > 0]
+        """Return two batches with the same records, or this one if all were submitted together.
+
+        After ``RecordTooLarge``, the sender halves a batch until only the record at fault fails.
+        """
+        starts = [
+            *self.record_futures,
+            *self.callbacks,
+            *(number for _, number, _ in self.chunk_futures),
+        ]
+        later = [number for number in sorted(starts) if number > 0]
         if not later:
             return [self]
         cut = later[len(later) // 2]
         body = bytes(decompress(self.body, self.codec))
-        position = byte_position_of_record(body, cut)
+        byte_position = byte_position_of_record(body, cut)
         halves = []
         for part, first, count in (
-            (body[:position], 0, cut),
-            (body[position:], cut, self.record_count - cut),
+            (body[:byte_position], 0, cut),
+            (body[byte_position:], cut, self.record_count - cut),
         ):
             stored, codec = shrink(part) if self.codec != CODEC_NONE else (part, CODEC_NONE)
             end = first + count
@@ -168,9 +180,9 @@ class SealedBatch:
                     _part_of(self.record_futures, first, end),
                     _part_of(self.callbacks, first, end),
                     [
-                        (each, at - first, records)
-                        for each, at, records in self.chunk_futures
-                        if first <= at < end
+                        (each, number - first, records)
+                        for each, number, records in self.chunk_futures
+                        if first <= number < end
                     ],
                 )
             )
@@ -186,9 +198,9 @@ class SealedBatch:
             for record_future, position in zip(futures.values(), positions, strict=True):
                 if not record_future.done():
                     record_future.set_result(position)
-        for chunk_future, at, count in self.chunk_futures:
+        for chunk_future, number, count in self.chunk_futures:
             if not chunk_future.done():
-                offset = None if base_offset is None else base_offset + at
+                offset = None if base_offset is None else base_offset + number
                 chunk_future.set_result(RunMetadata(topic, partition, offset, count, timestamp_ms))
         if not self.callbacks:
             return None
@@ -218,7 +230,11 @@ class _Unfrozen:
 def _positions(
     numbers: Iterable[int], topic: str, partition: int, base_offset: int | None, timestamp_ms: int
 ) -> Iterator[RecordMetadata]:
-    """The constructor of a frozen class would take five times as long for each record."""
+    """Yield the ``RecordMetadata`` of the records with these numbers in their batch.
+
+    The constructor of a frozen class would take five times as long for each record. So each result
+    is filled as an ``_Unfrozen``, which has the same slots, and then gets its real class.
+    """
     for number in numbers:
         position: Any = _Unfrozen()
         position.topic = topic
@@ -230,4 +246,5 @@ def _positions(
 
 
 def _part_of(by_number: dict[int, T], first: int, end: int) -> dict[int, T]:
-    return {at - first: each for at, each in by_number.items() if first <= at < end}
+    """Return the entries from ``first`` to before ``end``, numbered from 0 again."""
+    return {number - first: each for number, each in by_number.items() if first <= number < end}

@@ -18,7 +18,7 @@ def not_callable(on_delivery: object) -> InvalidArgument:
 
 
 class DueCallbacks:
-    """Runs callbacks in the order in which they were added, each once.
+    """The callbacks of one producer that have an outcome. Each runs once, in their order.
 
     They run in the next turn of the event loop. A sender must not call them itself, because one
     that aborts the producer would change the sender's batches in the middle of its work.
@@ -40,11 +40,13 @@ class DueCallbacks:
                     callback(outcome)
                 except BaseException as error:
                     _report(error)
+            # A callback that has called `run` has finished this iterator, and removed it.
             if self._due and self._due[0] is calls:
                 self._due.popleft()
 
 
 def _report(error: BaseException) -> None:
+    """Log the exception of a callback, so that the other callbacks still run."""
     # In another thread, these would end the event loop of a client, and not the program.
     ends_program = isinstance(error, KeyboardInterrupt | SystemExit)
     if ends_program and threading.current_thread() is threading.main_thread():

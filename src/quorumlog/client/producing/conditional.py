@@ -51,7 +51,7 @@ class _PartitionState:
 
 
 class ConditionalAppends:
-    """Sends conditional appends, one at a time for each partition.
+    """The sender of one client's conditional appends, one at a time for each partition.
 
     If a response is lost, the same producer id and sequence number are sent again. So the partition
     recognises an append that succeeded. The condition alone would refuse the retry, because the
@@ -104,7 +104,9 @@ class ConditionalAppends:
                     topic, self._request_timeout_s
                 )
                 if state.topic_id != current:
-                    state.topic_id, state.identity, state.known_end = current, None, 0
+                    state.topic_id = current
+                    state.identity = None
+                    state.known_end = 0
                 try:
                     appended = await self._append_next(
                         state, topic, number, offset, body, len(records), token

@@ -117,7 +117,8 @@ def _split(records: Mapping[str, RecordData], limit_bytes: int) -> Iterator[dict
 async def _append_batch(
     calls: TableCalls, topic: str, batch: Mapping[str, RecordData], window_s: float
 ) -> AppendedOnce:
-    name, is_cached = table_of_ids(topic), True
+    name = table_of_ids(topic)
+    is_cached = True
     while True:
         layout = await ClusterTable(calls, name).topic(topic, is_cached=is_cached)
         table: AsyncTable = AsyncTable(TableOfIds(calls, name, topic, layout), None)
@@ -137,8 +138,10 @@ async def _append_new(
     batch: Mapping[str, RecordData],
     window_s: float,
 ) -> AppendedOnce:
-    # The group tells a topic from a deleted one. Unlike the topic's id, it is the same in a cluster
-    # that was restored from a backup.
+    """Append the records whose ids are new. A refused transaction names the known ids, and is
+    repeated without them."""
+    # The number of its first Raft group tells a topic from a deleted one. Unlike the topic's id, it
+    # is the same in a cluster that was restored from a backup.
     new = {f"{first_group_of(topic_id)}/{id}": id for id in batch}
     while new:
         transaction = table.transaction()._untraced()
@@ -161,8 +164,11 @@ async def _append_new(
 
 
 class TableOfIds(ClusterTable):
-    """Its transactions append only to the topic that their keys name. Other transactions would
-    continue with a new topic of the same name."""
+    """The table with the message ids of one topic.
+
+    Its transactions append only to the topic that their keys name. Other transactions would
+    continue with a new topic of the same name.
+    """
 
     def __init__(self, calls: TableCalls, name: str, topic: str, layout: tuple[int, int]) -> None:
         super().__init__(calls, name)

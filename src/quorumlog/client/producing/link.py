@@ -21,7 +21,7 @@ OnThrottle = Callable[[float], None]
 
 
 class ProduceLink:
-    """Sends requests in the order of :meth:`submit`, and matches responses by request id.
+    """A stream to one node. It sends requests in their order, and matches responses by id.
 
     A link is used until its stream breaks. Then each request without a response gets the error, and
     a new link is opened. Requests that wait for the stream share one message, if the node has
@@ -111,7 +111,9 @@ class ProduceLink:
                 if response.takes_packed:
                     self._node_takes_packed = True
                 if response.throttled_ms:
-                    for on_throttle in dict.fromkeys(it for _, it in self._unanswered.values()):
+                    # Each sender is told once, however many of its batches wait.
+                    listeners = (on_throttle for _, on_throttle in self._unanswered.values())
+                    for on_throttle in dict.fromkeys(listeners):
                         on_throttle(response.throttled_ms / 1000)
                 self._dispatch(response)
                 for each in response.more:
@@ -123,7 +125,8 @@ class ProduceLink:
     def _dispatch(self, response: pb.ProduceResponse) -> None:
         callbacks = self._unanswered.pop(response.request_id, None)
         if callbacks is not None:
-            callbacks[0](response)
+            on_answer, _ = callbacks
+            on_answer(response)
 
 
 class ProduceLinks:

@@ -111,6 +111,14 @@ class SenderOwner(Protocol):
 
 
 class PartitionSender:
+    """The sender for one partition of one producer. Callbacks and timers of the event loop drive
+    it.
+
+    Each batch has a producer id and a sequence number, so the leader recognizes a repetition. After
+    a failure, the sender therefore finds the leader again, and repeats all unacknowledged batches
+    in their order. A batch fails at its deadline, or after an error that a retry cannot cure.
+    """
+
     def __init__(
         self,
         topic: str,
@@ -138,6 +146,7 @@ class PartitionSender:
         self._backoff = Backoff(*BACKOFF_S, services.rng)
         self._drain_due = False
         self._progress_s = self._loop.time()
+        """Since when the sender has been waiting for the leader's next acknowledgement."""
         self._timer: asyncio.TimerHandle | None = None
         self._due_s = 0.0
         self._last_error: QuorumlogError | None = None
@@ -204,12 +213,14 @@ class PartitionSender:
             self._transmit(link, batch)
 
     def _transmit(self, link: ProduceLink, batch: SealedBatch) -> None:
-        attempt, metrics, sent_s = self.queue.attempt, self._services.metrics, perf_counter()
+        attempt = self.queue.attempt
+        metrics = self._services.metrics
+        sent_s = perf_counter()
 
         def on_answer(answer: Answer) -> None:
             if metrics is not None:
                 metrics.request_ended(_METHOD, perf_counter() - sent_s, _reason_of(answer))
-            if attempt == self.queue.attempt:
+            if attempt == self.queue.attempt:  # otherwise the queue was rewound since
                 self._on_response(batch, answer)
 
         message = batch.message()
@@ -281,7 +292,8 @@ class PartitionSender:
 
     def _use_topic(self, layout: TopicLayout) -> None:
         """Continue in the topic that has the name now."""
-        before, self._topic_id = self._topic_id, self._owner._bound_to or layout.id
+        before = self._topic_id
+        self._topic_id = self._owner._bound_to or layout.id
         self._owner._update_layout(layout.id, layout.partitions)
         if before not in (ANY_TOPIC, self._topic_id):
             self._is_acknowledged = False
@@ -289,6 +301,7 @@ class PartitionSender:
             self._fail_batches(self.queue.move_to_new_topic(error))
 
     def _on_response(self, batch: SealedBatch, answer: Answer) -> None:
+        """Note the answer for ``batch``, and act on the answers in the order of the batches."""
         if isinstance(answer, QuorumlogError):
             batch.in_doubt = True
         elif answer.HasField("error"):
@@ -305,6 +318,7 @@ class PartitionSender:
                     self._owner._update_layout(self._topic_id, first_answer.topic_partitions)
                 self._acknowledge(first_answer.base_offset, first_answer.timestamp_ms)
             elif isinstance(first_answer, DuplicateSequence):
+                # The log has the batch from an earlier attempt, at an offset that is not known.
                 self._acknowledge(None, 0)
             else:
                 self._handle_failure(in_flight[0], first_answer)

@@ -1,4 +1,16 @@
-"""The producer: appends each record exactly once and in order."""
+"""The producer: appends each record exactly once and in order.
+
+A record takes this way::
+
+    Producer          encodes it, reserves space in the buffer, and chooses its partition
+    PartitionSender   collects it in a batch, finds the leader, and retries
+    ProduceLink       carries the batches of all partitions to one node
+
+The *layout* is the id of the topic and its number of partitions. A single record has a fast path
+without any ``await`` (``_ready_record``, ``_add``). If the layout is unknown or stale, or the
+buffer is full, it takes ``_add_waiting``. Many records at once are encoded in *chunks*, which share
+one future.
+"""
 
 import asyncio
 import itertools
@@ -157,7 +169,7 @@ class Inbox(Protocol):
 
 
 class Producer(KeepsFormerNames, Generic[V]):
-    """Appends records to one topic. ``AsyncClient.producer`` creates it. Use it in one event loop.
+    """A producer for one topic. ``AsyncClient.producer`` creates it. Use it in one event loop.
 
     The records of one partition are appended in the order of the calls, each exactly once, even if
     the leader changes or a response is lost. By default, a record with a key goes to partition
@@ -205,6 +217,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._is_confirmed = False
         """Whether a node has confirmed the number of partitions since the timer was set."""
         self._is_stale = False
+        """Whether the number of partitions is too old to choose the partition of a key."""
         self._layout_timer: asyncio.TimerHandle | None = None
         self._bound_to = parse_topic_id(options.topic_id)
         self._senders: dict[int, PartitionSender] = {}
@@ -212,8 +225,10 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._sticky = StickyPartitioner(services.rng)
         self._buffered_bytes = 0
         self._space_waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
+        """The calls that wait for space in the buffer, each with the bytes that it needs."""
         self._drained: asyncio.Future[None] | None = None
         self._unreported: QuorumlogError | None = None
+        """The first failure that no call has raised yet. ``flush`` raises it."""
         self._closed = False
         self._waiting_calls = 0
         self._callbacks = DueCallbacks()
@@ -221,6 +236,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._turn_thread = self._turn_forks = 0
         """The caller that was checked in this turn of the event loop, see ``_begin_turn``."""
         self._turn_end_bytes = 0
+        """At this size of the buffer, ``produce`` lets the event loop run."""
         self._inbox: Inbox | None = None
         watch(self)
 
@@ -504,6 +520,7 @@ class Producer(KeepsFormerNames, Generic[V]):
     # ------------------------------------------------------------------------------ inside
 
     def _refuse(self) -> None:
+        """Accept no further records, and fail the calls that wait for space."""
         was_closed, self._closed = self._closed, True
         if self._inbox is not None and not was_closed:
             self._inbox.empty()
@@ -521,7 +538,9 @@ class Producer(KeepsFormerNames, Generic[V]):
         ``get_running_loop`` makes a system call in Python 3.11."""
         loop = asyncio.get_running_loop()
         self._services.affinity.check_loop(loop)
-        self._loop, self._turn_thread, self._turn_forks = loop, get_ident(), forks()
+        self._loop = loop
+        self._turn_thread = get_ident()
+        self._turn_forks = forks()
         self._turn_end_bytes = self._buffered_bytes + TURN_BYTES
         loop.call_soon(self._end_turn)
 
@@ -642,6 +661,8 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._confirm(layout)
 
     def _confirm(self, layout: TopicLayout | None) -> None:
+        """Count the layout as fresh, and begin the period in which a node has to confirm
+        it again."""
         if layout is not None:
             self._use_layout(layout)
         self._is_confirmed = self._is_stale = False
@@ -658,6 +679,9 @@ class Producer(KeepsFormerNames, Generic[V]):
             self._is_stale = True
 
     def _fits(self, size_bytes: int) -> bool:
+        """Whether the buffer has room. An empty one takes anything, or a large chunk would wait for
+        ever.
+        """
         return (
             self._buffered_bytes == 0
             or self._buffered_bytes + size_bytes <= self._options.buffer_bytes

@@ -22,7 +22,11 @@ _TURN_RECORDS: Final = 64
 
 
 class TracedProducer(Producer[V]):
-    """Each call has a span, which ends when its records are acknowledged or have failed."""
+    """A producer whose calls each have a span of OpenTelemetry.
+
+    The span's context is *stamped* into the headers of the records, so that consumers can continue
+    the trace. The span ends when the records are acknowledged or have failed.
+    """
 
     def __init__(
         self,
@@ -95,7 +99,8 @@ class TracedProducer(Producer[V]):
         self, records: Sequence[RecordLike | ValueItem[V]], *, partition: int | None = None
     ) -> AsyncIterator[SubmittedRun]:
         span = self._tracer.send(self.topic)
-        parts, failure = _Parts(span), None
+        parts = _Parts(span)
+        failure = None
         try:
             items = span.stamp_all(encoded_items(self._options.codec, records))
             async for run in self._submit_encoded(items, partition):
@@ -109,7 +114,10 @@ class TracedProducer(Producer[V]):
 
 
 class _Parts:
-    """Ends a span with the first error, after the call and all of its chunks have ended."""
+    """A count of what one span still waits for: the call itself, and each of its chunks.
+
+    When all have ended, the span ends with the first error.
+    """
 
     def __init__(self, span: hooks.Span) -> None:
         self._span = span

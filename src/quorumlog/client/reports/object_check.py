@@ -1,7 +1,11 @@
-"""Lets the nodes check the objects of all partitions, and adds up what they find.
+"""Checks that the objects of all partitions in object storage are intact, and adds up the results.
 
-Every node is asked about all unfinished partitions of which it has a replica, and answers for those
-that are its own. So the check goes on when a leader changes.
+The nodes do the reading, because only they have the credentials and the keys. The client asks every
+node about all unfinished partitions of which it has a replica, and a node answers for those that
+are its own. The client remembers the next *page* of each partition's list of objects. So the check
+goes on when a leader changes.
+
+A partition is identified by the number of its Raft group, which is ``group`` in the messages.
 """
 
 import asyncio
@@ -24,8 +28,7 @@ if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
 
 _CHECK: Final = ADMIN_SERVICE + "CheckObjects"
-_POSITIONS: Final = 1000
-"""In one request."""
+_PARTITIONS_PER_REQUEST: Final = 1000
 _CALL_S: Final = 60.0
 _PAUSE_S: Final = 1.0
 _UNCLAIMED: Final = "no node that responds leads it, or has read its files"
@@ -33,7 +36,11 @@ _UNCLAIMED: Final = "no node that responds leads it, or has read its files"
 
 @dataclass(frozen=True, slots=True)
 class LostObject:
-    """``next_offset`` is the offset after its records, or 0 if only a later one tells that."""
+    """An object that is missing or damaged.
+
+    Attributes:
+        next_offset: the offset after its records, or 0 if only a later object tells that.
+    """
 
     name: str
     cause: str
@@ -42,7 +49,7 @@ class LostObject:
 
 @dataclass(slots=True)
 class PartitionReport:
-    """``error`` tells why some of its objects were not checked."""
+    """The result for one partition. ``error`` tells why some of its objects were not checked."""
 
     topic: str
     partition: int
@@ -53,7 +60,8 @@ class PartitionReport:
 
 @dataclass(frozen=True, slots=True)
 class ObjectReport:
-    """
+    """The result for the whole cluster.
+
     Attributes:
         is_intact: all partitions were checked, and no object is lost.
         folders: for each cluster whose folder is in use, the number of objects and pages in it.
@@ -72,6 +80,14 @@ class ObjectReport:
 
 @dataclass(slots=True)
 class _Unfinished:
+    """A partition whose check has not ended.
+
+    Attributes:
+        nodes: the ids of the nodes that have a replica, or are about to get one.
+        page: where the check continues.
+        obstacle: the error to report if the check is given up.
+    """
+
     report: PartitionReport
     nodes: set[str] = field(default_factory=set)
     page: int = 0
@@ -79,11 +95,14 @@ class _Unfinished:
 
 
 async def check_all_objects(client: "AsyncClient", wait_s: float) -> ObjectReport:
-    """Give up the remaining partitions when nothing was checked for ``wait_s``."""
+    """Check all partitions. The remaining ones are given up if nothing was checked
+    for ``wait_s``."""
     return await _Check(client, wait_s).run()
 
 
 class _Check:
+    """The state of one check. Its dicts of partitions are by Raft group."""
+
     def __init__(self, client: "AsyncClient", wait_s: float) -> None:
         self._nodes = client._nodes
         self._timeout_s = client._request_timeout_s
@@ -122,7 +141,8 @@ class _Check:
 
     async def _find_partitions(self) -> None:
         """Learn the present partitions and their nodes."""
-        nodes, timeout_s = self._nodes, self._timeout_s
+        nodes = self._nodes
+        timeout_s = self._timeout_s
         status = await nodes.call(
             ADMIN_SERVICE + "Status", pb.ClusterStatusRequest(), pb.ClusterStatus, timeout_s
         )
@@ -137,7 +157,7 @@ class _Check:
             self._unfinished.pop(purged, None)
         for group in complete.all_groups:
             if group not in self._reports:
-                self._reports[group] = PartitionReport(f"(group {group})", 0, is_deleted=False)
+                self._reports[group] = PartitionReport(f"(Raft group {group})", 0, is_deleted=False)
                 self._unfinished[group] = _Unfinished(self._reports[group])
         for is_deleted in (False, True):
             for topic in await topic_messages(nodes, timeout_s, deleted=is_deleted):
@@ -166,8 +186,8 @@ class _Check:
 
     async def _ask_node(self, node: str) -> None:
         groups = [group for group, each in self._unfinished.items() if node in each.nodes]
-        for first in range(0, len(groups), _POSITIONS):
-            some = groups[first : first + _POSITIONS]
+        for first in range(0, len(groups), _PARTITIONS_PER_REQUEST):
+            some = groups[first : first + _PARTITIONS_PER_REQUEST]
             try:
                 while await self._ask_once(node, some):
                     self._progress_s = asyncio.get_running_loop().time()
@@ -206,7 +226,9 @@ class _Check:
             self._size_bytes += part.size_bytes
             self._folders.update(dict(part.folders))
             self._keys.update(dict(part.keys))
-            report.lost += (LostObject(it.name, it.cause, it.next_offset) for it in part.lost)
+            report.lost += (
+                LostObject(lost.name, lost.cause, lost.next_offset) for lost in part.lost
+            )
             report.error = part.error
             if part.HasField("next_page"):
                 self._unfinished[part.group].page = part.next_page

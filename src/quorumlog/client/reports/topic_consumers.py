@@ -1,4 +1,7 @@
-"""Finds the groups, queues and checkpoints of a topic, with their lag (decision 0058).
+"""Finds who reads a topic, for its description: consumer groups, queues and checkpoints.
+
+Each comes with its *lag*, the number of records that it has not finished. A topic does not know its
+readers, so this looks into the table of every group (decision 0058).
 
 It fetches no record. So it needs no permission to read the topic, and does not change its rates.
 """
@@ -34,8 +37,12 @@ _Progress = Mapping[int, PartitionProgress]
 
 @dataclass(frozen=True, slots=True)
 class TopicConsumer:
-    """``lag`` is the number of unfinished records, or None if a partition has no leader.
-    ``members`` is the number of those that read the topic, or None for a checkpoint."""
+    """A consumer group, a queue or a checkpoint that reads the topic.
+
+    Attributes:
+        members: the number of members that read the topic, or None for a checkpoint.
+        lag: the number of unfinished records, or None if a partition has no leader.
+    """
 
     name: str
     kind: _Kind
@@ -45,7 +52,11 @@ class TopicConsumer:
 
 @dataclass(frozen=True, slots=True)
 class TopicConsumers:
-    """Groups that the caller may not read are left out. ``has_all_consumers``: no others are."""
+    """The readers of a topic, without the groups that the caller may not read.
+
+    Attributes:
+        has_all_consumers: False if others may be missing too, for example after a timeout.
+    """
 
     consumers: tuple[TopicConsumer, ...]
     has_all_consumers: bool
@@ -54,7 +65,8 @@ class TopicConsumers:
 async def consumers_of(client: "AsyncClient", topic: str, topic_id: str) -> TopicConsumers:
     """Return what is found in time. A partition without a leader holds up no other one."""
     number = first_group_of(parse_topic_id(topic_id or None))
-    search, ranges = _Search(client, Source(topic, number, 0)), None
+    search = _Search(client, Source(topic, number, 0))
+    ranges = None
     with suppress(TimeoutError):
         async with asyncio.timeout(TIMEOUT_S):
             await asyncio.gather(search.find_groups(), search.find_checkpoints())
@@ -76,11 +88,16 @@ def _lag(progress: _Progress, ranges: Mapping[int, OffsetRange]) -> int:
 
 
 class _Search:
-    """``missing`` is the number of searches that have not succeeded."""
+    """The search for the readers of one topic. Its results so far remain if it is cancelled.
+
+    Attributes:
+        found: by name and kind, the number of members and the progress in each partition.
+        missing: the number of steps that have not succeeded.
+    """
 
     def __init__(self, client: "AsyncClient", first: Source) -> None:
         self.found: dict[tuple[str, _Kind], tuple[int | None, _Progress]] = {}
-        self.missing = 2
+        self.missing = 2  # the list of checkpoints, and that of groups
         self._client = client
         self._first = first
         self._slots = asyncio.Semaphore(PARALLEL_CALLS)
@@ -97,17 +114,23 @@ class _Search:
             topics = await topic_messages(self._client._nodes, TIMEOUT_S)
             groups = groups_among([each.name for each in topics if each.config.table])
             readable = await self._readable([*groups][:MAX_GROUPS])
-            self.missing += len(readable) - (len(groups) <= MAX_GROUPS)
+            self.missing += len(readable)
+            if len(groups) <= MAX_GROUPS:
+                self.missing -= 1  # the list of groups is complete
             await asyncio.gather(*(self._read(name, groups[name]) for name in readable))
 
     async def _readable(self, groups: Sequence[str]) -> list[str]:
-        """Asks first, because each refusal would be a line of the audit log."""
+        """Return the groups that the caller may read. Just trying them would put each refusal into
+        the audit log.
+        """
         questions = [("read", f"group:{name}") for name in groups]
         decisions = await self._client.permissions.decide(questions) if groups else ()
         return [name for name, each in zip(groups, decisions, strict=True) if each.allowed]
 
     async def _read(self, name: str, kind: Kind) -> None:
-        table, first = self._client.table(TABLES[kind] + name), self._first
+        """Add the group to ``found`` if it has a position in partition 0 of the topic."""
+        table = self._client.table(TABLES[kind] + name)
+        first = self._first
         with suppress(QuorumlogError):
             async with self._slots:
                 if await table.get(position_key(first)) is not None:
@@ -115,7 +138,7 @@ class _Search:
                     progress = {
                         source.partition: replace(each, end=stored.redriven.get(source))
                         for source, each in stored.progress.items()
-                        if source[:2] == first[:2]
+                        if source.topic == first.topic and source.number == first.number
                     }
                     members = sum(first.topic in each.topics for each in stored.members)
                     self.found[name, kind] = members, progress

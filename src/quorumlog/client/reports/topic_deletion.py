@@ -9,9 +9,12 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 
 @dataclass(frozen=True, slots=True)
 class TopicDeletion:
-    """
+    """The outcome of a deletion, as a sentence or as JSON.
+
     Attributes:
-        response: empty if it was lost, or if the node has a release before 0.4.
+        response: empty if it was lost, or if the node has a release before 0.4. Otherwise its
+            ``kept_until_ms`` is the end of the time for ``undelete``, or 0 if the topic is not
+            kept.
     """
 
     name: str

@@ -24,6 +24,7 @@ STREAMS: Final = {
 """The unary methods that also exist as a stream of requests with one response each."""
 
 _MAX_IDLE: Final = 4
+"""The number of unused streams that stay open, for each method."""
 
 
 class KeptStreams:
@@ -62,6 +63,7 @@ class KeptStreams:
             if isinstance(error, TimeoutError):
                 raise OutcomeUnknown("the node has not responded") from None
             if isinstance(error, NodeTooOld) and method in _OFFERED:
+                # The node has gone back to an older release. After `close`, this is a unary call.
                 return await self.call(method, request, response_type, timeout_s)
             raise
         if len(idle) < _MAX_IDLE:

@@ -1,4 +1,11 @@
-"""Unary calls that only the leader of a partition serves."""
+"""Unary calls that only the leader of a partition serves.
+
+A call makes *attempts* until one succeeds, an error is final, or its time is over. Each attempt
+goes to the leader that ``Routes`` has cached, and each failure corrects that cache.
+
+A write also has a *doubt* (``protocol/doubt.py``). It notes that a failed attempt may have taken
+effect, so that the call does not report a definite failure afterwards.
+"""
 
 import asyncio
 import random
@@ -58,9 +65,8 @@ class _Call(Generic[MessageT]):
 
 
 class LeaderCalls:
-    """Finds the leader, follows ``NotLeader`` errors, and retries until the time limit.
-
-    Requests must be idempotent.
+    """The caller of leaders for one client. It follows ``NotLeader`` errors, and retries until the
+    time limit. Requests must be idempotent.
     """
 
     def __init__(self, nodes: Nodes, routes: Routes, rng: random.Random) -> None:
@@ -202,7 +208,9 @@ class LeaderCalls:
             await asyncio.sleep(delay_s)
 
     async def _attempt(self, call: _Call[MessageT], address: str, limit_s: float) -> MessageT:
-        request, doubt = call.request, call.doubt
+        """Send the request once, with the id of the topic that it is meant for."""
+        request = call.request
+        doubt = call.doubt
         expected_id = call.topic_id or self._routes.topic_id(call.topic)
         request.topic_id = expected_id
         send = partial(
@@ -210,6 +218,7 @@ class LeaderCalls:
         )
         if doubt is not None:
             doubt.topic_id = expected_id
+        # Such a request names its attempt, so that a leader can rule out a late earlier one.
         if doubt is not None and hasattr(request, "attempt"):
             response = await self._epochs.attempt(request, call.partition, doubt, send)
         else:

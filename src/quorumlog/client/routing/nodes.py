@@ -65,8 +65,8 @@ def attempt_limit_s(failures: int, remaining_s: float, held_s: float = 0.0) -> f
 
 
 class Nodes:
-    """Holds one connection per address: of the servers that the user named, and of the nodes that
-    the cluster lists.
+    """The connections of a client, one per address: of the servers that the user named, and of the
+    nodes that the cluster lists.
 
     So there are at most as many connections as the cluster has had addresses since this client was
     created.
@@ -94,7 +94,9 @@ class Nodes:
         """Without gRPC, a call costs less than a message on a stream."""
         self._addresses: dict[str, str] = {}
         self._preferred: str | None = None
+        """The node that has responded last."""
         self._answered = False
+        """Whether any node has ever responded. Until then, the address may be wrong."""
         self._tls_cause = ""
         self._closed = False
 

@@ -87,7 +87,11 @@ _DEFAULTS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Need:
-    """``feature`` is an option or a call, as the error names it."""
+    """The oldest release that a request can be sent to.
+
+    Attributes:
+        feature: the option or the call that needs it, as the error names it.
+    """
 
     feature: str
     release: Level
@@ -110,6 +114,7 @@ def need_of(request: Message) -> Need | None:
 
 
 def release_of_call(method: str) -> Level:
+    """Return the release that has added ``method``, which is ``/package.Service/Name``."""
     for (release, service), names in _RELEASED_CALLS.items():
         if method.removeprefix(service) in names.split():
             return release
@@ -126,6 +131,7 @@ def lacks_call(address: str, method: str) -> NodeTooOld | None:
 
 
 def _needs_in(message: Message) -> Iterator[Need]:
+    """Yield a need for each of ``FIELDS`` that is set in ``message``, or in a message inside it."""
     for field, value in message.ListFields():
         if field.full_name in FIELDS and value != _DEFAULTS.get(field.full_name):
             yield Need(f"the option `{field.name}`", FIELDS[field.full_name])

@@ -71,6 +71,10 @@ class TopicLayout:
 
 @dataclass(slots=True)
 class _Partition:
+    """The cached addresses of one partition. ``turn`` rotates the replicas that are tried while no
+    leader is known.
+    """
+
     leader: str | None
     replicas: tuple[str, ...]
     turn: int = 0
@@ -78,12 +82,18 @@ class _Partition:
 
 @dataclass(slots=True)
 class _Topic:
+    """The cached partitions of one topic. ``learned_s`` is when a node reported them, in the event
+    loop's time.
+    """
+
     id: TopicId
     partitions: list[_Partition]
     learned_s: float
 
 
 class Routes:
+    """One client's cache of topics: their ids, and the leader and replicas of each partition."""
+
     def __init__(self, nodes: Nodes, tasks: Tasks) -> None:
         self._nodes = nodes
         self._tasks = tasks
@@ -363,6 +373,11 @@ class Routes:
     async def _fetch_metadata(
         self, topic: str, avoid: str | None, *, asks_leader: bool
     ) -> _Topic | QuorumlogError:
+        """Ask one node after the other, until one knows ``topic`` or a majority does not.
+
+        Args:
+            asks_leader: also ask the leader of the metadata, which learns of a new topic first.
+        """
         unknown = 0
         leader: str | None = None
         last_error: QuorumlogError = Unavailable("no server is known")
