@@ -1,6 +1,8 @@
 """The calls of ``AsyncClient`` that manage topics, nodes and leaderships.
 
 All requests are idempotent, and are repeated until a node responds or the time limit is reached.
+A change has a *doubt* (``protocol/doubt.py``), which exists once an attempt has got no response.
+That attempt may have taken effect. So an error such as ``TopicExists`` can then mean success.
 """
 
 import asyncio
@@ -61,7 +63,8 @@ time."""
 
 @checks_arguments
 class AdminClient:
-    """Base of :class:`~quorumlog.client.client.AsyncClient`; not for use alone."""
+    """The base of :class:`~quorumlog.client.client.AsyncClient` that has the calls
+    for operators."""
 
     def __init__(
         self, nodes: Nodes, routes: Routes, leader_calls: LeaderCalls, request_timeout_s: float
@@ -219,7 +222,8 @@ class AdminClient:
         await self._delete_topic(name, force=force)
 
     async def _delete_topic(self, name: str, *, force: bool) -> pb.DeleteTopicResponse:
-        """The result is empty if the node's response was lost."""
+        """Delete a topic, and return until when it is kept. That is empty if the response
+        was lost."""
         checks.text("name", name)  # `checks_arguments` covers only public methods
 
         async def work(topic_id: TopicId, doubt: Doubt) -> pb.DeleteTopicResponse:

@@ -1,4 +1,9 @@
-"""The consumers of ``Client``."""
+"""The consumers of ``Client``, for programs without asyncio.
+
+The consumer itself runs in the client's background event loop. A ``Handover`` passes its batches to
+the program's thread, which then takes the records of a batch without the loop. An exception of a
+signal handler, such as Ctrl-C, can end any call here, and must lose no record.
+"""
 
 import contextlib
 import threading
@@ -24,8 +29,8 @@ if TYPE_CHECKING:
 
 
 class SyncRecordSource(Generic[V]):
-    """Iterate over it for single records, or over :meth:`batches`, which is faster. Both can be
-    mixed.
+    """The base class of blocking consumers. Iterate over it for single records, or over
+    :meth:`batches`, which is faster. Both can be mixed.
 
     Only one thread can iterate at a time. Any thread can close the consumer. Iterating waits for
     the client's thread once per batch, not per record.
@@ -152,8 +157,9 @@ class SyncRecordSource(Generic[V]):
 
 
 class SyncConsumer(SyncRecordSource[V]):
-    """Reads the partitions of one topic. ``Client.consumer`` creates it. ``Consumer`` describes its
-    behaviour and errors."""
+    """A consumer of the partitions of one topic. ``Client.consumer`` creates it. ``Consumer``
+    describes its behaviour and errors.
+    """
 
     def __init__(self, consumer: Consumer[V], background: BackgroundLoop) -> None:
         super().__init__(consumer, background)
@@ -268,8 +274,9 @@ class SyncConsumer(SyncRecordSource[V]):
 
 
 class SyncMultiTopicConsumer(SyncRecordSource[V]):
-    """Reads several topics. ``Client.multi_topic_consumer`` creates it. ``MultiTopicConsumer``
-    describes its behaviour and errors."""
+    """A consumer of several topics. ``Client.multi_topic_consumer`` creates it.
+    ``MultiTopicConsumer`` describes its behaviour and errors.
+    """
 
     def __init__(self, consumer: MultiTopicConsumer[V], background: BackgroundLoop) -> None:
         super().__init__(consumer, background)

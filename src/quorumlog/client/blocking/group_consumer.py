@@ -1,4 +1,10 @@
-"""The consumer of a group, for programs without asyncio. Callbacks run in the program's thread."""
+"""The consumer of a consumer group, for programs without asyncio.
+
+Its ``Member`` runs in the client's background event loop. The program's thread takes the records of
+the member's current batch by itself, and goes to the loop for a *step*: at the end of a batch, and
+at short intervals. A step can return a *rebalance*, a change of the assigned partitions. The
+callback for it then runs in the program's thread.
+"""
 
 import threading
 from collections.abc import Iterator
@@ -52,7 +58,10 @@ class SyncGroupTransaction(Outputs):
 
 @checks_arguments
 class SyncGroupConsumer(Generic[V]):
-    """As :class:`GroupConsumer`. Only one thread can iterate at a time. Any thread can close it."""
+    """A member of a consumer group, as :class:`GroupConsumer` describes it.
+
+    Only one thread can iterate at a time. Any thread can close it.
+    """
 
     def __init__(self, consumer: GroupConsumer[V], background: BackgroundLoop) -> None:
         """Use ``client.group_consumer``."""
@@ -147,7 +156,8 @@ class SyncGroupConsumer(Generic[V]):
         list is empty if there is none within ``timeout_s``.
         """
         checks.number("max_records", max_records)
-        member, background = self._member, self._background
+        member = self._member
+        background = self._background
         if not self._step(timeout_s):
             return []
         try:
@@ -160,7 +170,8 @@ class SyncGroupConsumer(Generic[V]):
 
     def _step(self, timeout_s: float | None) -> bool:
         """Return whether a record has arrived in time. A time-out in a callback is raised."""
-        member, self._thread = self._member, threading.get_ident()
+        member = self._member
+        self._thread = threading.get_ident()
         while True:
             try:
                 rebalance = self._background.run(member.step(timeout_s))

@@ -1,4 +1,8 @@
-"""The producer of ``Client``."""
+"""The producer of ``Client``, for programs without asyncio.
+
+The ``Producer`` itself runs in the client's background event loop. Each call goes there and waits,
+except ``produce``, which leaves its record in a ``RecordInbox``.
+"""
 
 import asyncio
 import concurrent.futures
@@ -35,7 +39,7 @@ class SyncSubmittedRun:
 
 
 class SyncProducer(Handle, Generic[V]):
-    """Appends records to one topic. ``Client.producer`` creates it. ``Producer`` describes its
+    """A producer for one topic. ``Client.producer`` creates it. ``Producer`` describes its
     behaviour and errors.
 
     Several threads can share it. The records of each thread keep their order.

@@ -1,4 +1,9 @@
-"""A topic as the log of an event store for threads."""
+"""A topic as the log of an event store for threads.
+
+An ``EventStore`` needs a log, readers and a store for snapshots whose calls block
+(``eventstore/ports.py``). These classes provide them by running those for asyncio
+(``client/events/``) in the client's background event loop.
+"""
 
 from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import CancelledError, Future
@@ -95,7 +100,7 @@ class TopicLog(Handle):
 
 
 class ConnectedTopicLog(TopicLog):
-    """It has a client of its own, which it closes."""
+    """A topic log with a client of its own, which it closes. The eventsourcing module uses it."""
 
     def __init__(self, client: AsyncClient, topic: str) -> None:
         self._client = client
