@@ -249,7 +249,7 @@ class SimLoop(asyncio.BaseEventLoop):
     def run_in_executor(
         self, executor: object, func: Callable[[*Arguments], Value], *args: *Arguments
     ) -> asyncio.Future[Value]:
-        raise SimulationError("blocking work goes through the Worker port: the loop has no threads")
+        raise SimulationError("blocking work goes to an Executor: the loop has no threads")
 
     def _asyncgen_finalizer_hook(self, generator: AsyncGenerator[Any, Any]) -> None:
         """Close a dropped generator. The base class would leave a warning if its process ends."""

@@ -23,6 +23,7 @@ from quorumlog.protocol.shared_directory import IDENTITY_NAME
 from quorumlog.runtime.durable_files import replace_file
 from quorumlog.types import NodeId
 
+# The numbers of the formats.
 _FORMAT = 1
 _WITH_LEVEL = 2
 _IN_RECOVERY = 3
@@ -51,16 +52,18 @@ class Proposal:
 
 @dataclass(frozen=True, slots=True)
 class Identity:
+    """Who a node is, and which cluster it belongs to: the content of ``node.json``."""
+
     node_id: NodeId
     cluster_id: str = ""
     """Empty until the node enters a cluster. It does not change after that."""
     voters: tuple[Seat, ...] = ()
-    """The voters of the metadata group when this node entered the cluster. This is the
+    """The voters of the metadata's Raft group when this node entered the cluster. This is the
     configuration before the beginning of its log."""
     accepted: Proposal | None = None
     """The bootstrap proposal that this node has accepted."""
     lists_groups: bool = False
-    """Whether the node keeps a list of its groups. Nodes of older releases do not."""
+    """Whether the node keeps a list of its Raft groups. Nodes of older releases do not."""
     level: Level = LEVEL_0_1
     """Only this release and later ones may use the directory. It is not below the feature level of
     the data."""
@@ -76,6 +79,8 @@ def random_id() -> str:
 
 
 class IdentityFile:
+    """The file ``node.json`` in one directory. All methods block."""
+
     def __init__(
         self, disk: Disk, directory: str, prefix: str = "", new_id: Callable[[], str] = random_id
     ) -> None:

@@ -2,12 +2,13 @@
 
 - ``node.lock``: the lock. It is a directory, so that release 0.1 cannot take it (decision 0037)
 - ``node.json``: the identity
-- ``groups/<group>/``: the logs
-- ``groups.list``: all groups that the node has ever had
+- ``groups/<group>/``: the log of each Raft group
+- ``groups.list``: all Raft groups that the node has ever had
 - ``has-used-object-storage``: an empty file, since the first start with a bucket
 - ``workers/<number>/``: the same for each further worker
 """
 
+import errno
 import os
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, ExitStack, suppress
@@ -29,7 +30,6 @@ from quorumlog.runtime.system import ThreadExecutor
 
 _log = get_logger(__name__)
 
-_ENOSPC = 28
 LOCK_NAME = "node.lock"
 _INNER_LOCK = "lock"
 """The file in the directory ``node.lock``. It is locked too, because a network file system does not
@@ -45,7 +45,8 @@ def has_used_bucket(disk: Disk, path: str) -> bool:
 
 
 def mark_bucket_used(disk: Disk, path: str) -> None:
-    """See :func:`has_used_bucket`. If the disk is full, the next start tries again."""
+    """Record that the node in ``path`` runs with object storage. If the disk is full, the next
+    start tries again."""
     if not has_used_bucket(disk, path):
         with suppress(OSError):
             disk.open(f"{path}/{_BUCKET_MARKER}", create=True).close()
@@ -53,6 +54,13 @@ def mark_bucket_used(disk: Disk, path: str) -> None:
 
 
 class DataDirectory:
+    """A data directory whose lock this process holds. :meth:`open` returns one.
+
+    Attributes:
+        groups: the path of the folder that has the logs of all Raft groups.
+        identity: the present content of ``node.json``.
+    """
+
     def __init__(
         self, disk: Disk, path: str, locks: ExitStack, prefix: str, new_id: Callable[[], str]
     ) -> None:
@@ -60,6 +68,7 @@ class DataDirectory:
         self._locks = locks
         self._file = IdentityFile(disk, path, prefix, new_id)
         self.identity: Identity = self._file.load_or_create()
+        # Only the members of a `Replicated` have a dot in their ids, after their name.
         group_node, _, _ = self.identity.node_id.rpartition(".")
         if group_node and not prefix:
             raise UnusableDirectory(
@@ -216,7 +225,7 @@ def _check_is_for_a_node(disk: Disk, path: str) -> None:
 
 def unusable(path: str, error: OSError) -> UnusableDirectory | DiskFull:
     """Convert an ``OSError`` of the data directory."""
-    if error.errno == _ENOSPC:
+    if error.errno == errno.ENOSPC:
         return DiskFull(f"the disk of {path} is full: make space, then start the node again")
     reason = "it is not a directory" if isinstance(error, _NO_DIRECTORY) else error.strerror
     return UnusableDirectory(

@@ -42,12 +42,15 @@ class SupervisedNode(Node):
 
 async def report_to_systemd(environ: Mapping[str, str], health: Callable[[], Health]) -> None:
     """Report until this is cancelled, and then that the node stops."""
-    if not (address := environ.get("NOTIFY_SOCKET", "")):
+    address = environ.get("NOTIFY_SOCKET", "")
+    if not address:
         return
-    notifier, loop = Notifier(address), asyncio.get_running_loop()
+    notifier = Notifier(address)
+    loop = asyncio.get_running_loop()
     # A quarter, so that a lost message or a late turn of the event loop kills no node.
     ping_interval_s = watchdog_s(environ) / 4
-    reported, ping_due_s = "", loop.time()
+    reported = ""
+    ping_due_s = loop.time()
     try:
         while True:
             state = _state_of(health())
@@ -68,7 +71,8 @@ def _state_of(health: Health) -> str:
 
 
 class Notifier:
-    """Sends datagrams to a path, or to an abstract socket if ``address`` begins with ``@``."""
+    """The sender of messages to systemd's socket. ``address`` is a path, or names an abstract
+    socket if it begins with ``@``."""
 
     def __init__(self, address: str) -> None:
         self._address = f"\0{address[1:]}" if address.startswith("@") else address
@@ -96,6 +100,8 @@ class Notifier:
 
 def watchdog_s(environ: Mapping[str, str]) -> float:
     """Return the timeout of the watchdog, or 0 if this process has none."""
-    own, timeout_us = str(os.getpid()), environ.get("WATCHDOG_USEC", "")
+    own = str(os.getpid())
+    timeout_us = environ.get("WATCHDOG_USEC", "")
+    # A child inherits the variables, so systemd names the process that they are meant for.
     is_watched = timeout_us.isdecimal() and environ.get("WATCHDOG_PID", own) == own
     return int(timeout_us) / 1e6 if is_watched else 0

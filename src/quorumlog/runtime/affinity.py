@@ -2,6 +2,9 @@
 
 Elsewhere, most objects would block forever, because their threads do not exist or their event loop
 does not run. With these checks they raise ``WrongContext`` immediately.
+
+This module also tells all others of a fork. Python runs the hooks of :func:`at_fork` in
+``os.fork``. A server such as uWSGI forks in C without them, so :func:`notice_fork` runs them later.
 """
 
 import os
@@ -81,11 +84,15 @@ def _count_fork() -> None:
 
 
 def _forget_unfinished_imports() -> None:
-    """Clients import their parts at the first use, in any thread. If another thread forks
-    meanwhile, Python would let the child wait forever for that import."""
+    """In the child of a fork, drop the imports that other threads of the parent had begun.
+
+    Clients import their parts at the first use, in any thread. If another thread forks meanwhile,
+    Python would let the child wait forever for that import.
+    """
     with suppress(AttributeError, TypeError):  # these are internals of CPython
         locks = sys.modules["_frozen_importlib"]._module_locks
         owners = {name: getattr(lock(), "owner", None) for name, lock in list(locks.items())}
+        # The threads that were importing a module of ours. All their unfinished imports go.
         gone = {owner for name, owner in owners.items() if name.startswith("quorumlog.")}
         for name, owner in owners.items():
             if owner in gone - {None, get_ident()}:

@@ -1,4 +1,12 @@
-"""Runs an event loop in a background thread, for callers without asyncio."""
+"""Runs an event loop in a background thread, for callers without asyncio.
+
+Each method of a blocking client passes a coroutine of its asyncio twin to a
+:class:`BackgroundLoop`, and waits for the result. A *handle* is an object that the client has
+returned, such as a producer or a table.
+
+A change of thread takes longer than some calls do. So a *direct* call begins in the calling thread,
+and moves to the event loop only if it needs that (``calling_thread.py``).
+"""
 
 import asyncio
 import atexit
@@ -23,6 +31,7 @@ from quorumlog.runtime.loop_thread import BorrowedThread, LoopThread
 T = TypeVar("T")
 
 _ITEMS: Final = 256
+"""How many items an iteration fetches with one change of thread."""
 
 _inherited: Final[list[object]] = []
 """Event loops and other objects of a parent process. Their finalizers must not run in a child."""
@@ -40,7 +49,7 @@ H = TypeVar("H", bound=Handle)
 
 
 class BackgroundLoop:
-    """Runs coroutines for any number of threads.
+    """An event loop that runs coroutines for any number of threads.
 
     Its thread starts with the first coroutine. So a client that was created but not used before a
     fork works in the child processes.
@@ -131,8 +140,12 @@ class BackgroundLoop:
             del self._direct_calls[coroutine]
 
     def _run(self, coroutine: Coroutine[Any, Any, T], context: Context | None) -> T:
-        """With a ``context``, the coroutine begins in this thread. It keeps that context."""
-        loop = None
+        """Run ``coroutine``, and wait for its result.
+
+        With a ``context``, the call is direct: the coroutine begins in this thread, and keeps that
+        context when it continues in the event loop.
+        """
+        loop = None  # set as soon as the event loop may know of the call
         try:
             self._affinity.check_process()
             if context is not None:
@@ -196,7 +209,7 @@ class BackgroundLoop:
 
     def keep_until_done(self, task: "asyncio.Task[Any]") -> None:
         """In the event loop: do not count as dropped while ``task`` runs."""
-        task.add_done_callback(lambda _: self)
+        task.add_done_callback(lambda _: self)  # the callback is a reference to this object
 
     def _running_thread(self) -> LoopThread:
         if self._closed:
@@ -248,6 +261,8 @@ class BackgroundLoop:
 def _end_dropped(
     running: LoopThread, last: Callable[[], Coroutine[Any, Any, None]], affinity: Affinity
 ) -> None:
+    """Close a client that has become garbage without ``close``. In the child of a fork, keep its
+    parts instead, because they belong to the parent."""
     notice_fork()
     if affinity.was_forked:
         _inherited.extend((running, last))
@@ -318,7 +333,8 @@ _started: Final[WeakSet[BackgroundLoop]] = WeakSet()
 
 
 def close_in_subinterpreter() -> None:
-    """Python aborts the process if a subinterpreter ends while it has threads."""
+    """Close all clients if this is a subinterpreter, at its end. Python aborts the process if a
+    subinterpreter ends while it has threads."""
     if not _started or not is_subinterpreter():
         return
     for background in list(_started):

@@ -22,7 +22,9 @@ class Backoff:
         return self.delay_s == self._first_s
 
     def next_s(self) -> float:
-        delay_s, self.delay_s = self.delay_s, doubled(self.delay_s, self._limit_s)
+        """Return the delay before the next attempt, and double the one after it."""
+        delay_s = self.delay_s
+        self.delay_s = doubled(delay_s, self._limit_s)
         return delay_s if self._rng is None else delay_s * self._rng.uniform(0.5, 1.0)
 
     def reset(self) -> None:
@@ -36,4 +38,5 @@ def doubled(delay_s: float, limit_s: float) -> float:
 
 def delay_after(failures: int, first_s: float, limit_s: float) -> float:
     """The delay of a :class:`Backoff`, for a caller that counts its failures itself."""
+    # The exponent is limited, because a huge power could not be converted to a float.
     return float(min(first_s * 2 ** min(failures - 1, 40), limit_s))

@@ -35,6 +35,8 @@ class _Call(Generic[Q, R]):
 
 @dataclass(slots=True, eq=False)
 class _Group(Generic[Q, R]):
+    """Calls to one target that are sent together, in one request."""
+
     calls: list[_Call[Q, R]]
     size_bytes: int
     is_sent: bool = False

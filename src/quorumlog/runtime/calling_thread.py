@@ -16,8 +16,8 @@ from collections.abc import Generator
 
 
 class Interruption(BaseException):
-    """Carries an error that a signal handler has raised to the caller, past the code that would
-    take it for the outcome of a request."""
+    """A wrapper for an error that a signal handler has raised. It carries that error to the caller,
+    past the code that would take it for the outcome of a request."""
 
     def __init__(self, error: Exception) -> None:
         self.error = error

@@ -1,6 +1,9 @@
-"""Checks of the arguments that programs pass.
+"""Checks of the arguments that programs pass to the public API.
 
-Each gets the name and the value, and returns the value to use or raises ``InvalidArgument``.
+A wrong value must fail in the call that passes it, with an error that names the argument, and not
+later in a background task. Each function gets the name of the argument and its value. It returns
+the value to use, which is a plain Python value also for a number of numpy, or raises
+``InvalidArgument``.
 """
 
 import math
@@ -15,6 +18,7 @@ _MAX_NUMBER: Final = 2**63 - 1
 
 
 def text(name: str, value: object) -> str:
+    """Return ``value`` if it is a str that UTF-8 can encode, which excludes lone surrogates."""
     if not isinstance(value, str):
         raise wrong_type(name, "a str", value)
     if not value.isascii():
@@ -36,16 +40,18 @@ def whole_number(name: str, value: object) -> int:
 
 
 def number(name: str, value: Any, lowest: int = 1, highest: int = _MAX_NUMBER) -> int:
+    """Return ``value`` as an int from ``lowest`` to ``highest``. By default, it must be
+    positive."""
     try:
-        found = whole_number(name, value)
+        integer = whole_number(name, value)
     except InvalidArgument:
-        found = None
-    if found is None or not lowest <= found <= highest:
+        integer = None
+    if integer is None or not lowest <= integer <= highest:
         limit = "2^63 - 1" if highest == _MAX_NUMBER else highest
         raise InvalidArgument(
             f"{name} must be a number from {lowest} to {limit}, not {value!r:.80}"
         )
-    return found
+    return integer
 
 
 def flag(name: str, value: object) -> bool:
@@ -55,14 +61,17 @@ def flag(name: str, value: object) -> bool:
 
 
 def time_limit(timeout_s: object) -> float | None:
+    """Check the argument ``timeout_s``. None means no limit."""
     return None if timeout_s is None else seconds("timeout_s", timeout_s)
 
 
 def seconds(name: str, value: Any) -> float:
-    found = real_number(value)
-    if found is None or isinstance(found, bool) or not found >= 0:
+    """Return ``value`` as a duration of 0 or more seconds. It may be infinite, but not NaN."""
+    duration_s = real_number(value)
+    if duration_s is None or isinstance(duration_s, bool) or not duration_s >= 0:
         raise InvalidArgument(f"{name} must be 0 or more seconds, not {value!r:.80}")
-    return math.inf if found > sys.float_info.max else float(found)
+    # An int can be too large for a float.
+    return math.inf if duration_s > sys.float_info.max else float(duration_s)
 
 
 def number_of_seconds(name: str, value: float) -> float:
@@ -73,6 +82,7 @@ def number_of_seconds(name: str, value: float) -> float:
 
 
 def codec(name: str, value: Any) -> Any:
+    """Return ``value`` if it has the methods ``encode`` and ``decode``."""
     if not (callable(getattr(value, "encode", None)) and callable(getattr(value, "decode", None))):
         raise wrong_type(name, "a Codec, for example quorumlog.JSON", value)
     return value

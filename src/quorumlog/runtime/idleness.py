@@ -1,4 +1,9 @@
-"""Stops the routine timers of a node while it has nothing to do (decision 0078)."""
+"""Stops the routine timers of a node while it has nothing to do (decision 0078).
+
+A program may keep hundreds of directories open, whose nodes would each repeat their checks many
+times a second. So the parts of a node wait with :meth:`Idleness.routine_sleep` in place of
+``asyncio.sleep``. ``local/node/idle.py`` decides when a node is idle, and the next write ends that.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -6,8 +11,8 @@ from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 _RESUME_S: Final = 0.1
-"""Overdue timers fire this long after the end, so that they do not delay the work that caused it.
-"""
+"""Overdue timers fire this long after the idleness ends, so that they do not delay the work that
+has ended it."""
 
 
 class Idleness:
@@ -21,11 +26,13 @@ class Idleness:
     def __init__(self) -> None:
         self.is_idle = False
         self.has_worked = False
-        """:meth:`end` sets it, and the owner resets it."""
+        """Whether there was work since the owner last set this to False. :meth:`end` sets it."""
         self._deadlines: dict[asyncio.Timeout, float] = {}
+        """The routine timers that tasks wait for, each with the time at which it is due."""
         self._at_end: list[Callable[[], object]] = []
 
     def begin(self) -> None:
+        """Suspend all routine timers."""
         self.is_idle = True
         for timeout in self._deadlines:
             if not timeout.expired():

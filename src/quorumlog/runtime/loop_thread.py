@@ -1,4 +1,13 @@
-"""An event loop with a thread of its own, from its start to its end."""
+"""An event loop with a thread of its own, from its start to its end.
+
+A blocking client runs its asyncio twin in such a thread (``background_loop.py``), and the nodes of
+exclusive directories share one. The end is the hard part, because it must not hang a program.
+:meth:`LoopThread.end` takes three steps, each with a time limit:
+
+1. Run the owner's *last* coroutine, which closes the client.
+2. Cancel all other tasks.
+3. Stop the loop, and wait for the thread.
+"""
 
 import asyncio
 import concurrent.futures
@@ -21,7 +30,8 @@ _PAUSE_S: Final = 5.0
 _PAUSE_TIMEOUT_S: Final = 1.0
 
 _running_loops: Final[dict[asyncio.AbstractEventLoop, int]] = {}
-"""The process in which the thread of each runs."""
+"""The loops of all these threads, each with the id of its process. The child of a fork inherits the
+entries, but not the threads."""
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
@@ -39,7 +49,8 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
 
 
 class LoopThread:
-    """Starts at once. The thread is a daemon, so it does not keep a program from ending."""
+    """An event loop that runs in a new thread, from the creation of this object on. The thread is a
+    daemon, so it does not keep a program from ending."""
 
     def __init__(self, *, shares_clock: bool, name: str = "quorumlog-client") -> None:
         """With ``shares_clock``, the time of the loop is ``time.monotonic``, which other threads
@@ -51,7 +62,8 @@ class LoopThread:
         self.thread.start()
 
     def adopt(self, work: "asyncio.Task[Any] | concurrent.futures.Future[Any]") -> None:
-        """Note ``work`` as something that :meth:`end` cancels. A loop of its own knows that."""
+        """Note ``work`` as something that :meth:`end` cancels. Only :class:`BorrowedThread` needs
+        that: the end of a whole thread cancels all its tasks."""
 
     def end(self, last: Coroutine[Any, Any, None]) -> None:
         """Run ``last``, cancel all other coroutines and end the thread, each with a time limit.
@@ -88,7 +100,7 @@ class LoopThread:
     def _run(self) -> None:
         _running_loops[self.loop] = os.getpid()
         while not self._run_until_stopped():
-            pass
+            pass  # a callback has left the loop, which must continue
         del _running_loops[self.loop]
         self.loop.close()
 

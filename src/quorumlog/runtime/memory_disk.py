@@ -1,4 +1,12 @@
-"""A disk in memory. It loses everything with the process."""
+"""A disk in memory. It loses everything with the process.
+
+Nodes use it in place of the file system: for ``memory:``, in ``quorumlog.testing``, and for reading
+a directory without changing it. For the last purpose, a file can be a *copy* of a real one
+(:meth:`MemoryDisk.add_copy`): reads go to the original, and writes stay in memory.
+
+It raises the same ``OSError`` as a real disk for a missing file or a wrong kind of entry. A sync
+does nothing.
+"""
 
 import errno
 import os
@@ -14,7 +22,7 @@ from quorumlog.types import Buffer
 _PAGE_BYTES: Final = 32 * 1024
 
 Read = Callable[[int, int], bytes]
-"""Returns the bytes at a position, up to a size."""
+"""Returns the bytes at a byte position, up to a size."""
 
 
 @dataclass(slots=True)
@@ -22,7 +30,11 @@ class _Content:
     """The bytes of a file. Several names and handles can have the same.
 
     Only pages that were written take memory. The others have the first ``original_bytes`` of
-    ``original``, and then zeros.
+    ``original``, and then zeros. So a log can preallocate a large segment at no cost.
+
+    Attributes:
+        pages: the written pages, each by the byte position at which it begins.
+        changes: counts the writes. It takes the place of a time of modification.
     """
 
     size_bytes: int = 0
@@ -32,61 +44,67 @@ class _Content:
     changes: int = 0
     lock: Lock = field(default_factory=Lock)
 
-    def read(self, position: int, end: int) -> bytes:
+    def read(self, byte_position: int, end: int) -> bytes:
         if not self.pages:
-            return self._unwritten(position, end)
+            return self._unwritten(byte_position, end)
         return b"".join(
             self.pages[page][at - page : until - page]
             if page in self.pages
             else self._unwritten(at, until)
-            for page, at, until in _pieces(position, end)
+            for page, at, until in _pieces(byte_position, end)
         )
 
-    def write(self, position: int, data: bytes) -> None:
-        for page, at, until in _pieces(position, position + len(data)):
+    def write(self, byte_position: int, data: bytes) -> None:
+        for page, at, until in _pieces(byte_position, byte_position + len(data)):
             if page not in self.pages:
                 self.pages[page] = bytearray(self._unwritten(page, page + _PAGE_BYTES))
-            self.pages[page][at - page : until - page] = data[at - position : until - position]
-        self.size_bytes = max(self.size_bytes, position + len(data))
+            piece = data[at - byte_position : until - byte_position]
+            self.pages[page][at - page : until - page] = piece
+        self.size_bytes = max(self.size_bytes, byte_position + len(data))
 
     def resize(self, size_bytes: int) -> None:
+        """Change the size. What is cut off reads as zeros if the file grows again."""
         for page, at, _ in _pieces(size_bytes, self.size_bytes):
-            if (cut := self.pages.pop(page, None)) and at > page:
+            cut = self.pages.pop(page, None)
+            if cut and at > page:  # the new end is inside this page
                 self.pages[page] = cut[: at - page].ljust(_PAGE_BYTES, b"\0")
-        self.size_bytes, self.original_bytes = size_bytes, min(self.original_bytes, size_bytes)
+        self.size_bytes = size_bytes
+        self.original_bytes = min(self.original_bytes, size_bytes)
 
-    def _unwritten(self, position: int, end: int) -> bytes:
-        size_bytes = min(end, self.original_bytes) - position
-        data = self.original(position, size_bytes) if self.original and size_bytes > 0 else b""
-        return data.ljust(end - position, b"\0")
+    def _unwritten(self, byte_position: int, end: int) -> bytes:
+        """Return a range that no write has changed: the bytes of the original, and then zeros."""
+        size_bytes = min(end, self.original_bytes) - byte_position
+        data = self.original(byte_position, size_bytes) if self.original and size_bytes > 0 else b""
+        return data.ljust(end - byte_position, b"\0")
 
 
-def _pieces(position: int, end: int) -> Iterator[tuple[int, int, int]]:
-    """Split a range by pages: the position of each page, and its part of the range."""
-    while position < end:
-        page = position - position % _PAGE_BYTES
-        yield page, position, min(end, page + _PAGE_BYTES)
-        position = page + _PAGE_BYTES
+def _pieces(byte_position: int, end: int) -> Iterator[tuple[int, int, int]]:
+    """Split the range from ``byte_position`` to ``end`` by pages. For each page, yield the byte
+    positions of its beginning, and of the beginning and the end of its part of the range."""
+    while byte_position < end:
+        page = byte_position - byte_position % _PAGE_BYTES
+        yield page, byte_position, min(end, page + _PAGE_BYTES)
+        byte_position = page + _PAGE_BYTES
 
 
 class MemoryFile:
-    """Any thread may use it."""
+    """An open file of a :class:`MemoryDisk`. Any thread may use it."""
 
     def __init__(self, content: _Content, *, is_writable: bool) -> None:
         self._content = content
         self._is_writable = is_writable
         self._is_closed = False
 
-    def read_at(self, position: int, size_bytes: int) -> bytes:
+    def read_at(self, byte_position: int, size_bytes: int) -> bytes:
         content = self._opened()
         with content.lock:
-            return content.read(position, min(position + size_bytes, content.size_bytes))
+            return content.read(byte_position, min(byte_position + size_bytes, content.size_bytes))
 
-    def write_at(self, position: int, buffers: Sequence[Buffer]) -> None:
+    def write_at(self, byte_position: int, buffers: Sequence[Buffer]) -> None:
         content = self._opened(writes=True)
         with content.lock:
             content.changes += 1
-            content.write(position, b"".join(buffers))
+            content.write(byte_position, b"".join(buffers))
 
     def allocate(self, size_bytes: int) -> None:
         self.truncate(max(size_bytes, self.size_bytes()))
@@ -114,10 +132,15 @@ class MemoryFile:
 
 @dataclass(slots=True)
 class _Directory:
+    """A directory. ``changes`` counts the entries that were added or removed. The entries
+    themselves are found by their paths."""
+
     changes: int = 0
 
 
 class MemoryLock:
+    """The lock of one path, which is in the disk's set ``locked`` until it is released."""
+
     def __init__(self, locked: set[str], path: str) -> None:
         self._locked = locked
         self._path: str | None = path
@@ -129,7 +152,8 @@ class MemoryLock:
 
 
 class MemoryDisk:
-    """Implements :class:`quorumlog.ports.Disk`. Any thread may use it."""
+    """A file system in memory that implements :class:`quorumlog.ports.Disk`. Any thread may use
+    it."""
 
     def __init__(self) -> None:
         self._entries: dict[str, _Content | _Directory] = {"": _Directory()}
@@ -165,14 +189,16 @@ class MemoryDisk:
         name = _normal(path)
         self._directory(name)
         with self._lock:
-            return sorted(each.rpartition("/")[2] for each in self._entries if _is_in(each, name))
+            return sorted(
+                other.rpartition("/")[2] for other in self._entries if _is_in(other, name)
+            )
 
     def directory_stamp(self, path: str) -> int | None:
         return self._directory(_normal(path)).changes
 
     def file_stamps(self, paths: Sequence[str]) -> list[int]:
-        found = [self._file(_normal(path)) for path in paths]
-        return [number for each in found for number in (each.size_bytes, each.changes)]
+        files = [self._file(_normal(path)) for path in paths]
+        return [number for file in files for number in (file.size_bytes, file.changes)]
 
     def make_directory(self, path: str) -> None:
         name = _normal(path)
@@ -189,11 +215,11 @@ class MemoryDisk:
             moved = self._entry(old)
             replaced = self._entries.get(new)
             if isinstance(replaced, _Directory):
-                if any(_is_in(each, new) for each in self._entries):
+                if any(_is_in(other, new) for other in self._entries):
                     raise _error(errno.ENOTEMPTY, new)
                 if isinstance(moved, _Content):
                     raise _error(errno.EISDIR, new)
-            for name in [each for each in self._entries if each.startswith(f"{old}/")]:
+            for name in [other for other in self._entries if other.startswith(f"{old}/")]:
                 self._entries[new + name[len(old) :]] = self._entries.pop(name)
             self._remove(old)
             self._add(new, moved)
@@ -215,15 +241,15 @@ class MemoryDisk:
         name = _normal(path)
         with self._lock:
             self._directory(name)
-            for each in [each for each in self._entries if each.startswith(f"{name}/")]:
-                del self._entries[each]
+            for other in [other for other in self._entries if other.startswith(f"{name}/")]:
+                del self._entries[other]
             self._remove(name)
 
     def remove_empty_directory(self, path: str) -> None:
         name = _normal(path)
         with self._lock:
             self._directory(name)
-            if any(each.startswith(f"{name}/") for each in self._entries):
+            if any(other.startswith(f"{name}/") for other in self._entries):
                 raise _error(errno.ENOTEMPTY, name)
             self._remove(name)
 
@@ -246,22 +272,22 @@ class MemoryDisk:
     # -- entries. The caller holds the lock if it changes them ------------------------------------
 
     def _entry(self, name: str) -> _Content | _Directory:
-        found = self._entries.get(name)
-        if found is None:
+        entry = self._entries.get(name)
+        if entry is None:
             raise _error(errno.ENOENT, name)
-        return found
+        return entry
 
     def _file(self, name: str) -> _Content:
-        found = self._entry(name)
-        if isinstance(found, _Directory):
+        entry = self._entry(name)
+        if isinstance(entry, _Directory):
             raise _error(errno.EISDIR, name)
-        return found
+        return entry
 
     def _directory(self, name: str) -> _Directory:
-        found = self._entry(name)
-        if isinstance(found, _Content):
+        entry = self._entry(name)
+        if isinstance(entry, _Content):
             raise _error(errno.ENOTDIR, name)
-        return found
+        return entry
 
     def _add(self, name: str, entry: _Content | _Directory) -> None:
         self._directory(_parent(name)).changes += 1
@@ -273,6 +299,7 @@ class MemoryDisk:
 
 
 def _normal(path: str) -> str:
+    """Return the name of the entry at ``path``: without empty parts, dots and outer slashes."""
     return "/".join(part for part in path.split("/") if part not in ("", "."))
 
 

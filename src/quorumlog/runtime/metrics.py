@@ -60,6 +60,8 @@ class Catalog:
 
 
 class Count:
+    """A number that its users keep a reference to, so that counting needs no lookup."""
+
     __slots__ = ("value",)
 
     def __init__(self) -> None:
@@ -94,7 +96,8 @@ class Counts(dict[K, Count]):
 
 
 class Histograms(dict[str, Histogram]):
-    """As :class:`Counts`."""
+    """Histograms by name. Each is created when it is first used, and all threads get the same
+    one."""
 
     def __missing__(self, key: str) -> Histogram:
         return self.setdefault(key, Histogram())

@@ -1,7 +1,9 @@
 """Runs functions when the program ends, after all functions of ``atexit``.
 
-Those may use clients. Their order is the reverse of their registration, so none of them can be sure
-to be the last. But ``atexit`` drops its references after the last one, which runs a finalizer.
+The library closes directories and stops its threads at the end. It must do so last, because the
+program's own functions of ``atexit`` may still use clients. These run in the reverse order of their
+registration, so none of them can be sure to be the last. But ``atexit`` drops its references after
+the last one. That runs the finalizer of an object to which nothing else refers.
 """
 
 import atexit
@@ -14,22 +16,25 @@ _has_come = False
 
 
 def at_program_end(function: Callable[[], None], *, is_last: bool = False) -> None:
-    """Threads and imports still work when ``function`` is called."""
+    """Call ``function`` at the end: before those that were registered earlier, or with ``is_last``
+    after them. Threads and imports still work then."""
     _functions.insert(len(_functions) if is_last else 0, function)
 
 
 def is_program_ending() -> bool:
+    """Return whether these functions have begun to run."""
     return _has_come
 
 
 class _Sentinel:
-    """Only ``atexit`` refers to it."""
+    """The object whose finalizer calls the functions. Only ``atexit`` refers to it."""
 
     def __init__(self) -> None:
         self._is_armed = False
 
     def arm(self) -> None:
-        """``multiprocessing`` drops the functions in its children without running them."""
+        """Note that ``atexit`` has really run. In its children, ``multiprocessing`` drops the
+        functions of ``atexit`` without running them, and that is not the end of the program."""
         self._is_armed = True
 
     def __del__(self) -> None:

@@ -54,7 +54,8 @@ class DriverSocket:
 
 
 def _descriptor_of(connection: Any) -> int:
-    # These are of asyncpg and aiomysql.
+    """Return the descriptor of a connection's socket. Raises some error if it has none."""
+    # asyncpg has a transport, and aiomysql a writer.
     if stream := getattr(connection, "_transport", None) or getattr(connection, "_writer", None):
         return int(stream.get_extra_info("socket").fileno())
     # pg8000 and PyMySQL have a socket. psycopg, psycopg2 and mysqlclient have the method.

@@ -41,6 +41,7 @@ _CONNECTION_STRING = r"""
     | (^|[\s;])(host|hostaddr|port|dbname|user|service|server|database|data\ source|dsn)\s*=
     | ^[^/:@]*:.*@                                          # user:password@host
 """
+"""Matches the address of a database server, in the forms of the usual drivers."""
 _LOCK_ATTEMPTS = 1000
 _COARSEST_TIME_NS = 3_000_000_000
 """Longer than the resolution of timestamps in any file system: 4 ms in ext4, 2 s in FAT."""
@@ -57,6 +58,9 @@ _OPEN_MAX_OF_MACOS = 10_240
 
 
 class SystemClock:
+    """The clocks of the operating system: ``monotonic_s`` for durations, and ``wall_ms`` for the
+    time since 1970."""
+
     def __init__(self) -> None:
         # Not a method, which takes longer: members of groups read the clock for each record.
         self.monotonic_s: Callable[[], float] = (
@@ -68,42 +72,44 @@ class SystemClock:
 
 
 class SystemFile:
-    """A file descriptor. All calls have a position, so several threads can use it."""
+    """A file descriptor. All calls name a byte position, so several threads can use it."""
 
     __slots__ = ("_descriptor",)
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
 
-    def read_at(self, position: int, size_bytes: int) -> bytes:
-        data = os.pread(self._descriptor, size_bytes, position)
+    def read_at(self, byte_position: int, size_bytes: int) -> bytes:
+        data = os.pread(self._descriptor, size_bytes, byte_position)
         if len(data) == size_bytes or not data:
             return data
+        # The kernel may return fewer bytes than were asked for, also before the end of the file.
         parts = [data]
         got = len(data)
         while got < size_bytes:
-            data = os.pread(self._descriptor, size_bytes - got, position + got)
+            data = os.pread(self._descriptor, size_bytes - got, byte_position + got)
             if not data:
                 break
             parts.append(data)
             got += len(data)
         return b"".join(parts)
 
-    def write_at(self, position: int, buffers: Sequence[Buffer]) -> None:
+    def write_at(self, byte_position: int, buffers: Sequence[Buffer]) -> None:
         if len(buffers) > _MAX_BUFFERS:
             for begin in range(0, len(buffers), _MAX_BUFFERS):
                 some = buffers[begin : begin + _MAX_BUFFERS]
-                self.write_at(position, some)
-                position += sum(map(len, some))
+                self.write_at(byte_position, some)
+                byte_position += sum(map(len, some))
             return
-        end = position + sum(map(len, buffers))
-        position += os.pwritev(self._descriptor, buffers, position)
-        if position == end:
+        end = byte_position + sum(map(len, buffers))
+        byte_position += os.pwritev(self._descriptor, buffers, byte_position)
+        if byte_position == end:
             return
-        rest = memoryview(b"".join(buffers))[position - end :]
+        # The kernel has written only a part. The index is negative, and counts from the end.
+        rest = memoryview(b"".join(buffers))[byte_position - end :]
         while rest:
-            written = os.pwrite(self._descriptor, rest, position)
-            position += written
+            written = os.pwrite(self._descriptor, rest, byte_position)
+            byte_position += written
             rest = rest[written:]
 
     def allocate(self, size_bytes: int) -> None:
@@ -118,8 +124,8 @@ class SystemFile:
                     raise
             else:
                 return
-        for position in range(current, size_bytes, len(_ZEROS)):
-            self.write_at(position, [_ZEROS[: size_bytes - position]])
+        for byte_position in range(current, size_bytes, len(_ZEROS)):
+            self.write_at(byte_position, [_ZEROS[: size_bytes - byte_position]])
 
     def truncate(self, size_bytes: int) -> None:
         os.ftruncate(self._descriptor, size_bytes)
@@ -147,7 +153,7 @@ class SystemLock:
         self._descriptor = descriptor
 
     def status(self) -> os.stat_result:
-        """That of the file that is locked, wherever it is now."""
+        """Return the status of the file that is locked, wherever that file is now."""
         return os.fstat(self._descriptor)
 
     def unlock(self) -> None:
@@ -479,8 +485,10 @@ class ThreadExecutor:
         self._closes_at_exit = closes_at_exit
         self._threads: list[threading.Thread] = []
         self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
+        """None tells the threads to end."""
         self._lock = threading.Lock()
         self._unfinished = 0
+        """The functions that run or wait. Another thread starts only if all threads are busy."""
         self._is_closed = False
 
     def run(self, function: Callable[[], T]) -> Awaitable[T]:

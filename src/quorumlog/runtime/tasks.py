@@ -13,15 +13,18 @@ Value = TypeVar("Value")
 
 
 class Tasks:
-    """Starts tasks, keeps references to them, and cancels them at the end."""
+    """The background tasks of one owner. It keeps references to them, which asyncio does not,
+    reports their errors, and cancels them at the end."""
 
     def __init__(self) -> None:
         # A dict keeps their order: that in which close() cancels must not depend on hashes.
         self._tasks: dict[asyncio.Task[Any], bool] = {}
+        """The running tasks, each with its ``is_cleanup``."""
 
     def start(
         self, coroutine: Coroutine[Any, Any, Any], name: str, *, is_cleanup: bool = False
     ) -> "asyncio.Task[Any]":
+        """Start a task. With ``is_cleanup``, :meth:`clean_up` waits a moment for it."""
         task = asyncio.get_running_loop().create_task(coroutine, name=name)
         self._tasks[task] = is_cleanup
         task.add_done_callback(self._done)
@@ -29,7 +32,8 @@ class Tasks:
 
     def _done(self, task: "asyncio.Task[Any]") -> None:
         self._tasks.pop(task, None)
-        if not task.cancelled() and (error := task.exception()) is not None:
+        error = None if task.cancelled() else task.exception()
+        if error is not None:
             task.get_loop().call_exception_handler(
                 {"message": f"task {task.get_name()} failed", "exception": error, "task": task}
             )
@@ -87,7 +91,9 @@ def shielded(work: Awaitable[Value]) -> "asyncio.Future[Value]":
 
 @asynccontextmanager
 async def together() -> AsyncIterator[asyncio.TaskGroup]:
-    """A task group that raises one of its errors instead of a group. A bug comes first."""
+    """Yield a task group that raises one of its errors instead of an ``ExceptionGroup``, so that
+    callers can catch it by its type. An unexpected error is preferred to one of quorumlog or of the
+    system."""
     try:
         async with asyncio.TaskGroup() as tasks:
             yield tasks

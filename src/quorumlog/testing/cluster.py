@@ -1,4 +1,9 @@
-"""``Cluster``: a cluster for tests, whose nodes and network can fail."""
+"""``Cluster``: a cluster for tests, whose nodes and network can fail.
+
+Each node is a process with free ports on loopback. The nodes reach each other only through proxies
+in one more process (``network.py``), which can cut any direction between two of them. Clients
+connect to the nodes directly.
+"""
 
 import asyncio
 import os
@@ -79,6 +84,7 @@ class Cluster:
         self._stack = ExitStack()
         self._network: Requester | None = None
         self._cuts: set[tuple[int, int]] = set()
+        """The directions that are cut, as the indexes of the sender and the receiver."""
 
     # -- life ----------------------------------------------------------------------------------
 
@@ -103,6 +109,7 @@ class Cluster:
         directory = self._make_directory(stack)
         ports = [stack.enter_context(reserve_port()) for _ in range(3 * self._size)]
         addresses = [port.getsockname() for port in ports]
+        # Each node gets three ports.
         listen, gossip, streams = addresses[::3], addresses[1::3], addresses[2::3]
         configs = [
             NodeConfig(
@@ -126,6 +133,8 @@ class Cluster:
             node.launch()
 
     def _ports(self, stack: ExitStack) -> dict[str, str]:
+        """Return one node's settings for HTTP and Kafka, with a reserved port for each that is
+        ``auto``."""
         return {"kafka": ""} | {
             name: text_of(stack.enter_context(reserve_port()).getsockname())
             for name in ("http", "kafka")
@@ -251,12 +260,12 @@ class Cluster:
         reached = [
             other
             for other in self.nodes
-            if other.id in replicas
-            and other.running
-            and not self._cuts
-            & (self._directions([node], [other]) | self._directions([other], [node]))
+            if other.id in replicas and other.running and self._are_connected(node, other)
         ]
         return 2 * len(reached) > len(replicas)
+
+    def _are_connected(self, a: ClusterNode, b: ClusterNode) -> bool:
+        return self._cuts.isdisjoint(self._directions([a], [b]) | self._directions([b], [a]))
 
     # -- network -------------------------------------------------------------------------------
 
@@ -311,10 +320,10 @@ def _partition_at(
             quorumlog_pb2.Metadata.FromString,
         )
         try:
-            found = get_metadata(
+            metadata = get_metadata(
                 quorumlog_pb2.MetadataRequest(topics=[topic]), timeout=_REQUEST_TIMEOUT_S
             )
         except grpc.RpcError:
             return None
-    partitions = [each for one in found.topics for each in one.partitions]
-    return next((each for each in partitions if each.partition == partition), None)
+    partitions = [known for described in metadata.topics for known in described.partitions]
+    return next((known for known in partitions if known.partition == partition), None)

@@ -89,7 +89,8 @@ class MemoryNode:
 
 
 class MemoryClient:
-    """What :func:`memory_client` returns."""
+    """A context manager for a node in memory and its client, as :func:`memory_client` returns
+    it."""
 
     def __init__(self, node: MemoryNode) -> None:
         self._node = node
@@ -127,6 +128,8 @@ def memory_client(**settings: Any) -> MemoryClient:
 
 
 class _NodeInMemory(Node):
+    """A node with real ports, whose disk and key indexes are in memory."""
+
     def _new_disk(self) -> MemoryDisk:
         return MemoryDisk()
 

@@ -1,4 +1,9 @@
-"""Requests from the process of the tests to the processes that it has started."""
+"""Requests from the process of the tests to the processes that it has started.
+
+``testing.Cluster`` controls its helper processes, such as the one that cuts the network, over Unix
+sockets. A message is a pickle after its size in four bytes. Each request has a number, which its
+response repeats.
+"""
 
 import pickle
 import socket
@@ -65,6 +70,9 @@ class Requester:
 
 
 class Request:
+    """A request as the started process receives it: its ``content``, and the socket that is
+    ``attached`` to it, if any."""
+
     def __init__(self, connection: socket.socket, data: bytes, descriptors: list[int]) -> None:
         self._connection = connection
         self._number, self.content = pickle.loads(data)

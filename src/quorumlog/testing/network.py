@@ -67,6 +67,9 @@ async def _serve(
 
 
 class Network:
+    """The proxies through which the nodes of a test cluster reach each other. ``cuts`` has the
+    directions in which nothing passes."""
+
     def __init__(self) -> None:
         self.cuts: frozenset[Direction] = frozenset()
         self.ends: set[_End] = set()
@@ -93,6 +96,9 @@ class Network:
 
 
 class _Packets(asyncio.DatagramProtocol):
+    """The proxy for gossip's packets in one direction. It drops them while that direction is
+    cut."""
+
     def __init__(self, network: Network, direction: Direction, receiver: Address) -> None:
         self._network = network
         self._direction = direction

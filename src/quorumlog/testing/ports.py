@@ -19,6 +19,9 @@ _RESERVING_HOST: Final = HOST if sys.platform == "linux" else ""
 
 
 class _Reservation(socket.socket):
+    """A socket that reserves a port. It reports the address of loopback, also on macOS, where it is
+    bound to all interfaces."""
+
     def getsockname(self) -> tuple[str, int]:
         return HOST, super().getsockname()[1]
 

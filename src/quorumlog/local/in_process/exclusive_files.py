@@ -138,8 +138,8 @@ class ExclusiveDisk:
         fork."""
         if path in _process.inherited_paths:
             raise WrongContext(
-                f"{path} was open with exclusive=1 when the server forked this worker: make the "
-                "first call in the worker, or connect without exclusive=1"
+                f"{path} was open with exclusive=1 when the server forked this process: make the "
+                "first call after the fork, or connect without exclusive=1"
             )
         self.path = path
         self.indexes: dict[RaftGroupId, _Index] = {}

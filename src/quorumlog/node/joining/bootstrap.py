@@ -57,6 +57,8 @@ Refused = peer_pb2.BOOTSTRAP_STATE_REFUSED
 
 
 class Calls(Protocol):
+    """The way to nodes that are known only by their address, because there is no cluster yet."""
+
     async def call(self, address: str, method: str, request: Any, timeout_s: float = ...) -> Any:
         """A call of the Peer service at ``address``; raises QuorumlogError."""
         ...

@@ -1,5 +1,6 @@
 """Lets a node have more tags than the 512 bytes that gossip carries.
 
+The *tags* of a node are names and values that gossip spreads about it, such as its addresses.
 Two host names of 253 bytes exceed that limit by themselves. So a node leaves out the tags that do
 not fit, and publishes their digest instead. Other nodes ask it for them with the call ``Identify``.
 Tags that fit are published unchanged, so nodes of release 0.3 see all that they saw before.
@@ -24,18 +25,23 @@ from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.tasks import Tasks
 
 _MORE_TAG: Final = "more"
+"""The tag with the digest of the tags that were left out."""
 _MAY_BE_LEFT_OUT: Final = ("rack", KAFKA_TAG, HTTP_TAG)
-"""The most important one first. Nodes find and check each other without them, and all other tags
-fit beside the longest address."""
+"""The tags that need not be published, the most important one first. Nodes find and check each
+other without them, and all other tags fit beside the longest address."""
 
 
 @dataclass(frozen=True, slots=True)
 class SplitTags:
+    """The tags of a node, divided into those that gossip carries and those that other nodes ask
+    for."""
+
     published: dict[str, str]
     left_out: dict[str, str]
 
 
 def split_tags(tags: Mapping[str, str]) -> SplitTags:
+    """Publish as many of ``tags`` as fit, and the digest of the others if there are any."""
     if _fit(tags):
         return SplitTags(dict(tags), {})
     published = {name: value for name, value in tags.items() if name not in _MAY_BE_LEFT_OUT}
@@ -81,7 +87,7 @@ class LongTags:
 
     def members(self) -> list[Member]:
         members = self._gossip.members()
-        return [self._completed(each) for each in members] if self._known else members
+        return [self._completed(member) for member in members] if self._known else members
 
     def set_tags(self, tags: dict[str, str]) -> None:
         split = split_tags(tags)
@@ -98,6 +104,7 @@ class LongTags:
         return member if more is None else replace(member, tags={**more, **member.tags})
 
     def _member_changed(self, member: Member) -> None:
+        """Tell the handlers of a change, and begin to ask for tags that the member has left out."""
         digest = member.tags.get(_MORE_TAG)
         is_new = digest not in self._known and digest not in self._asking
         if digest is not None and is_new and not self._is_closed:
@@ -109,7 +116,10 @@ class LongTags:
     async def _ask_for(self, digest: str) -> None:
         """Ask for the tags with this digest for as long as a running member has them."""
         backoff = Backoff(0.1, 5.0)
-        while digest not in self._known and (members := self._running_with(digest)):
+        while digest not in self._known:
+            members = self._running_with(digest)
+            if not members:
+                break
             for member in members:
                 await self._ask(member, digest)
             if digest not in self._known:
@@ -118,7 +128,11 @@ class LongTags:
 
     def _running_with(self, digest: str) -> list[Member]:
         members = self._gossip.members()
-        return [it for it in members if it.state in RUNNING and it.tags.get(_MORE_TAG) == digest]
+        return [
+            member
+            for member in members
+            if member.state in RUNNING and member.tags.get(_MORE_TAG) == digest
+        ]
 
     async def _ask(self, member: Member, digest: str) -> None:
         address = member.tags.get("rpc", "")
@@ -131,8 +145,10 @@ class LongTags:
                 self._learn(digest, more)
 
     def _learn(self, digest: str, more: Mapping[str, str]) -> None:
+        """Keep the tags with this digest, forget those that no member has any more, and tell the
+        handlers."""
         in_use = {member.tags.get(_MORE_TAG) for member in self._gossip.members()}
-        self._known = {each: tags for each, tags in self._known.items() if each in in_use}
+        self._known = {known: tags for known, tags in self._known.items() if known in in_use}
         self._known[digest] = more
         for member in self._running_with(digest):
             self._member_changed(member)

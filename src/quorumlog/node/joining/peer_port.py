@@ -1,4 +1,11 @@
-"""Handles the requests of other nodes."""
+"""Handles the requests that other nodes send to this one, with the parts of this node.
+
+``api/peers/service.py`` decodes each request of the Peer service, and calls the member of
+:class:`NodePeerPort` with its name. Most members only pass the request on to one part. This module
+itself decides whether a new node may join the cluster.
+
+The *feature level* is the oldest release that may run in the cluster.
+"""
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
@@ -22,7 +29,8 @@ from quorumlog.types import NodeId
 
 
 class NodePeerPort:
-    """Implements :class:`quorumlog.api.peers.service.PeerPort`."""
+    """A real node's answers to other nodes. Implements
+    :class:`quorumlog.api.peers.service.PeerPort`."""
 
     def __init__(
         self,
@@ -87,11 +95,12 @@ class NodePeerPort:
 
     def _version_of(self, node_id: str) -> str:
         """The release of a node according to gossip, because the request to join has none."""
-        running = (each.tags for each in self._membership.members() if each.state in RUNNING)
+        running = (member.tags for member in self._membership.members() if member.state in RUNNING)
         return next((tags.get("ver", "") for tags in running if tags.get("id") == node_id), "")
 
     def _level(self) -> Level:
-        """The directory has the level before the metadata does."""
+        """Return the cluster's feature level. When it is raised, the directory has it before the
+        metadata does."""
         return max(self._bootstrap.identity.level, self._controller.metadata.level)
 
     def _check_release(self, node: NodeInfo) -> None:
@@ -105,7 +114,11 @@ class NodePeerPort:
             )
 
     async def require_level(self, request: peer_pb2.RequireLevelRequest) -> None:
-        """Raises InvalidArgument, Unavailable, StorageError."""
+        """Mark this node's directory for a feature level that is about to be raised. A trial only
+        checks that this node can be reached, and is a member.
+
+        Raises InvalidArgument, Unavailable, StorageError.
+        """
         level = parse_level(request.level)
         if request.node_id != self._bootstrap.identity.node_id:
             raise Unavailable("another node responds at its address")

@@ -1,8 +1,14 @@
-"""The metrics of the checkpoints in the partitions that a node leads."""
+"""The metrics of the checkpoints in the partitions that a node leads.
+
+A *checkpoint* is a named offset that a consumer stores in a partition, to continue there later. Its
+*lag* is the number of records after it, and the age of the oldest of these. Checkpoints with one
+name in several partitions of a topic are reported together. ``group`` is the Raft group of a
+partition.
+"""
 
 import heapq
 from collections import Counter
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
@@ -17,19 +23,32 @@ CHECKPOINTS_PER_SCRAPE: Final = 5000
 """When a scrape has measured this number, it begins no further partition."""
 
 
+class _Lag(NamedTuple):
+    """How far a checkpoint is behind. The order of the fields makes the greater lag the worse."""
+
+    seconds: float
+    records: int
+    labels: Labels
+    """The name of the checkpoint, and its topic."""
+
+
 class CheckpointLagMetrics:
-    """A scrape measures the partitions whose figures are oldest. It repeats the figures of the
-    others."""
+    """The part of the metrics that measures checkpoints.
+
+    There may be too many for one scrape. So a scrape measures the partitions whose figures are
+    oldest, and repeats the figures of the others.
+    """
 
     def __init__(self, host: GroupHost, metadata: MetadataState, max_names: int) -> None:
         self._host = host
         self._metadata = metadata
         self._max_names = max_names
-        self._lags: dict[RaftGroupId, list[tuple[Labels, int, float]]] = {}
-        """In records and seconds. The partition whose turn is next comes first."""
+        self._lags: dict[RaftGroupId, list[_Lag]] = {}
+        """The last figures of each partition. The partition whose turn is next comes first."""
 
     async def collect(self, samples: Samples, slices: TimeSlices) -> None:
         led = await self._led(slices)
+        # New partitions come first, and those that this node no longer leads are dropped.
         new = [group for group in led if group not in self._lags]
         self._lags = {group: [] for group in new} | {
             group: lags for group, lags in self._lags.items() if group in led
@@ -38,14 +57,15 @@ class CheckpointLagMetrics:
         for group in list(self._lags):
             if measured >= CHECKPOINTS_PER_SCRAPE:
                 break
-            del self._lags[group]
+            del self._lags[group]  # so that it is inserted at the end
             self._lags[group] = await self._measure(group, *led[group])
             measured += len(self._lags[group])
             await slices.pause_if_due()
         await self._write(samples, slices)
 
     async def _led(self, slices: TimeSlices) -> dict[RaftGroupId, tuple[str, PartitionMachine]]:
-        """The partitions that have checkpoints, with their topics."""
+        """Return the partitions with checkpoints that this node leads, each with the name of its
+        topic and its state machine."""
         led = {}
         for group, replica in self._host.replicas.copy().items():
             await slices.pause_if_due()
@@ -58,34 +78,39 @@ class CheckpointLagMetrics:
 
     async def _measure(
         self, group: RaftGroupId, topic: str, machine: PartitionMachine
-    ) -> list[tuple[Labels, int, float]]:
+    ) -> list[_Lag]:
         offsets = machine.client_state.checkpoints_of_clients
-        backlogs = await backlogs_here(self._host, [(group, each) for each in offsets.values()])
-        return [
-            ((name, topic), max(each.end - max(offset, each.start), 0), each.age_ms / 1000)
-            for name, offset in offsets.items()
-            if (each := backlogs.get((group, offset))) is not None
-        ]
+        positions = [(group, offset) for offset in offsets.values()]
+        backlogs = await backlogs_here(self._host, positions)
+        lags = []
+        for name, offset in offsets.items():
+            backlog = backlogs.get((group, offset))
+            if backlog is not None:
+                # Records that retention has deleted are no lag.
+                records = max(backlog.end - max(offset, backlog.start), 0)
+                lags.append(_Lag(backlog.age_ms / 1000, records, (name, topic)))
+        return lags
 
     async def _write(self, samples: Samples, slices: TimeSlices) -> None:
-        """Only the checkpoints with the greatest lag get their own series."""
+        """Write a series for each of the ``max_names`` checkpoints with the greatest lag, and one
+        for all others together."""
         records = Counter[Labels]()
         seconds: dict[Labels, float] = {}
         for lags in self._lags.values():
             await slices.pause_if_due()
-            for labels, count, lag_s in lags:
-                records[labels] += count
-                seconds[labels] = max(seconds.get(labels, 0), lag_s)
-        worst: list[tuple[float, int, Labels]] = []
+            for lag in lags:
+                records[lag.labels] += lag.records
+                seconds[lag.labels] = max(seconds.get(lag.labels, 0), lag.seconds)
+        worst: list[_Lag] = []  # a heap, which gives up its smallest lag when it is too long
         for labels, lag_s in seconds.items():
             await slices.pause_if_due()
-            heapq.heappush(worst, (lag_s, records[labels], labels))
+            heapq.heappush(worst, _Lag(lag_s, records[labels], labels))
             if len(worst) > self._max_names:
-                _write_lag(samples, *heapq.heappop(worst)[:2], (OTHER, OTHER))
-        for each in worst:
-            _write_lag(samples, *each)
+                _write_lag(samples, heapq.heappop(worst), (OTHER, OTHER))
+        for lag in worst:
+            _write_lag(samples, lag, lag.labels)
 
 
-def _write_lag(samples: Samples, lag_s: float, records: int, labels: Labels) -> None:
-    samples.add(f.CHECKPOINT_LAG_RECORDS, records, *labels)
-    samples.raise_to(f.CHECKPOINT_LAG_SECONDS, lag_s, *labels)
+def _write_lag(samples: Samples, lag: _Lag, labels: Labels) -> None:
+    samples.add(f.CHECKPOINT_LAG_RECORDS, lag.records, *labels)
+    samples.raise_to(f.CHECKPOINT_LAG_SECONDS, lag.seconds, *labels)

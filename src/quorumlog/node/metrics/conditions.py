@@ -1,7 +1,12 @@
-"""The alert rules of ``monitoring/alerts.yml`` that a node can apply to its own metrics.
+"""The rules by which a node finds problems in its own metrics.
 
-``tests/metrics/test_conditions.py`` gives both the same series. The rules about the whole cluster
-are in ``client/admin/problems.py``.
+Many operators have no Prometheus, so ``quorumlog cluster status`` must show what its alerts would.
+Each alert of ``monitoring/alerts.yml`` about one node therefore has a *condition* here, with the
+same limits: a function that reads the node's metrics, and yields a :class:`Finding` for each case.
+``tests/metrics/test_conditions.py`` gives the alert and the condition the same series. The rules
+about the whole cluster are in ``client/admin/problems.py``.
+
+``problems.py`` calls :func:`problems_of`. :data:`CONDITIONS` at the end lists all conditions.
 """
 
 import shlex
@@ -34,6 +39,7 @@ SERVER_ERRORS: Final = (
     *("INTERNAL", "INVARIANT_VIOLATION", "OUTCOME_UNKNOWN", "OVERLOADED"),
     *("LOG_FENCED", "STORAGE_ERROR", "CORRUPT", "TABLE_FULL"),
 )
+"""The reasons of failed requests that point to the node, and not to a mistake of the client."""
 
 _ERASURE_OBSTACLES: Final = {
     "compact": (
@@ -64,11 +70,29 @@ _ERASURE_OBSTACLES: Final = {
 _MINUTE_S: Final = 60
 _HOUR_S: Final = 3600
 
+# The limits of the alerts. A greater value is a problem.
+_MAX_ELECTIONS: Final = 5
+_MAX_ERRORS_PER_S: Final = 0.1
+_MAX_CLOCK_OFFSET_S: Final = 5
+_MAX_SHARE_OF_FILES: Final = 0.9
+_MAX_FLUSH_DELAY_S: Final = 5
+_MAX_SHARE_OF_SLOW_FLUSHES: Final = 0.01
+_MAX_LAG_S: Final = 10 * _MINUTE_S
+
+_AMPLE_FREE_SHARE: Final = 0.3
+"""A disk with this share of free space is no problem, however fast it fills."""
+
 
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
-    """What the conditions know of a node. ``refusal`` is why it does not use its files for TLS.
-    ``bucket_fault`` is what is wrong with its object storage, then a colon and the remedy."""
+    """What the conditions know of a node.
+
+    Attributes:
+        wall_s: the present time, in seconds since 1970.
+        refusal: why the node does not use its present files for TLS.
+        bucket_fault: what is wrong with its object storage, then a colon and the remedy.
+        waiting_moves: why moves of partitions wait, by the name of the partition.
+    """
 
     id: str
     name: str
@@ -77,11 +101,17 @@ class NodeFacts:
     refusal: str = ""
     bucket_fault: str = ""
     waiting_moves: Mapping[str, str] = field(default_factory=dict, kw_only=True)
-    """Why moves wait, by the name of the partition."""
 
 
 class Finding(NamedTuple):
-    """Several nodes may find the same if it is not ``of_node``. Their texts must then be equal."""
+    """One case of a condition.
+
+    Attributes:
+        message, action: what is wrong, and what the operator should do.
+        of_node: False if the finding is not about this node, so that several nodes may report it.
+            Their texts must then be equal, so that the status shows it once.
+        group, topic: the consumer group, queue or checkpoint, and the topic that it is about.
+    """
 
     message: str
     action: str
@@ -91,6 +121,7 @@ class Finding(NamedTuple):
 
 
 def problems_of(node: NodeFacts) -> list[pb.Problem]:
+    """Apply all conditions to ``node``, and return what they find, the critical problems first."""
     problems = []
     for name, (severity, condition) in CONDITIONS.items():
         findings = list(islice(condition(node), MAX_PER_CONDITION + 1))
@@ -103,21 +134,28 @@ def problems_of(node: NodeFacts) -> list[pb.Problem]:
             pb.Problem(
                 name=name,
                 severity=severity,
-                message=clip(each.message),
-                action=each.action,
-                node=node.id if each.of_node else "",
-                group=each.group,
-                topic=each.topic,
+                message=clip(finding.message),
+                action=finding.action,
+                node=node.id if finding.of_node else "",
+                group=finding.group,
+                topic=finding.topic,
             )
-            for each in findings
+            for finding in findings
         ]
     return problems
+
+
+def _risen(node: NodeFacts, family: Family, window_s: float) -> list[Labels]:
+    """Return the labels of the series of a counter that have risen in the last ``window_s``."""
+    increase = node.metrics.increase(family, window_s)
+    return [labels for labels, count in increase.items() if count > 0]
 
 
 # -- the node ----------------------------------------------------------------------------------
 
 
 def _not_ready(node: NodeFacts) -> Iterator[Finding]:
+    # Not `value`, which would also be 0 if the metric is missing.
     if node.metrics.series(f.READY).get(()) == 0:
         yield Finding(
             f"{node.name} is not ready for clients",
@@ -126,7 +164,8 @@ def _not_ready(node: NodeFacts) -> Iterator[Finding]:
 
 
 def _frequent_elections(node: NodeFacts) -> Iterator[Finding]:
-    if (count := node.metrics.increase(f.LEADER_CHANGES, 15 * _MINUTE_S)["metadata",]) > 5:
+    count = node.metrics.increase(f.LEADER_CHANGES, 15 * _MINUTE_S)[("metadata",)]
+    if count > _MAX_ELECTIONS:
         yield Finding(
             f"{node.name} has seen {count:,} new leaders of the metadata in the last 15 minutes",
             "Check CPU, disks and network, or raise election_timeout_ms.",
@@ -134,11 +173,12 @@ def _frequent_elections(node: NodeFacts) -> Iterator[Finding]:
 
 
 def _requests_fail(node: NodeFacts) -> Iterator[Finding]:
-    counts, window_s = Counter[str](), 5 * _MINUTE_S
-    for (_, reason), count in node.metrics.increase(f.REQUEST_ERRORS, window_s).items():
+    window_s = 5 * _MINUTE_S
+    counts = Counter[str]()
+    for (_method, reason), count in node.metrics.increase(f.REQUEST_ERRORS, window_s).items():
         counts[reason] += count
     for reason, count in counts.most_common():
-        if reason in SERVER_ERRORS and count / window_s > 0.1:
+        if reason in SERVER_ERRORS and count / window_s > _MAX_ERRORS_PER_S:
             yield Finding(
                 f"{node.name} has failed {count:,} requests with {reason} in the last 5 minutes",
                 "See its log, and this reason in the reference of errors.",
@@ -147,7 +187,8 @@ def _requests_fail(node: NodeFacts) -> Iterator[Finding]:
 
 def _clocks_disagree(node: NodeFacts) -> Iterator[Finding]:
     for (peer,), ahead_s in node.metrics.series(f.CLOCK_OFFSET).items():
-        if abs(ahead_s) > 5:
+        if abs(ahead_s) > _MAX_CLOCK_OFFSET_S:
+            # The names are sorted, so that both nodes report the same text.
             yield Finding(
                 f"the clocks of {' and '.join(sorted((node.name, peer)))} differ by more than 5 s",
                 "Synchronize the clocks of all nodes.",
@@ -156,8 +197,9 @@ def _clocks_disagree(node: NodeFacts) -> Iterator[Finding]:
 
 
 def _open_files(node: NodeFacts) -> Iterator[Finding]:
-    used, limit = node.metrics.value(f.OPEN_FDS), node.metrics.value(f.MAX_FDS)
-    if used > 0.9 * limit:
+    used = node.metrics.value(f.OPEN_FDS)
+    limit = node.metrics.value(f.MAX_FDS)
+    if used > _MAX_SHARE_OF_FILES * limit:
         yield Finding(
             f"{node.name} has {used:,.0f} open files, and its limit is {limit:,.0f}",
             "Raise the limit, and restart the node.",
@@ -165,7 +207,7 @@ def _open_files(node: NodeFacts) -> Iterator[Finding]:
 
 
 def _metrics_incomplete(node: NodeFacts) -> Iterator[Finding]:
-    for (part,) in +node.metrics.increase(f.SCRAPE_FAILURES, 10 * _MINUTE_S):
+    for (part,) in _risen(node, f.SCRAPE_FAILURES, 10 * _MINUTE_S):
         yield Finding(
             f"{node.name} could not measure its {part} at least once in the last 10 minutes, so "
             "problems may be missing",
@@ -186,13 +228,17 @@ def _disk_full(node: NodeFacts) -> Iterator[Finding]:
 
 
 def _disk_fills_up(node: NodeFacts) -> Iterator[Finding]:
-    course = node.metrics.course(f.DISK_FREE)
-    free, size = node.metrics.value(f.DISK_FREE), node.metrics.value(f.DISK_SIZE)
-    # The alert waits as long. A shorter course is no trend.
-    if free >= 0.3 * size or course[0][0] > -15 * _MINUTE_S or node.metrics.value(f.DISK_FULL):
+    free = node.metrics.value(f.DISK_FREE)
+    size = node.metrics.value(f.DISK_SIZE)
+    if free >= _AMPLE_FREE_SHARE * size or node.metrics.value(f.DISK_FULL):
         return
-    slope, now = linear_regression(*zip(*course, strict=True))
-    if now + slope * 6 * _HOUR_S < 0:
+    times_s, free_bytes = zip(*node.metrics.course(f.DISK_FREE), strict=True)
+    # The alert waits for 15 minutes too. A shorter course is no trend.
+    if times_s[0] > -15 * _MINUTE_S:
+        return
+    trend = linear_regression(times_s, free_bytes)
+    # The present is at time 0, so the intercept is the free space now.
+    if trend.intercept + trend.slope * 6 * _HOUR_S < 0:
         yield Finding(
             f"the disk of {node.name} has {free / size:.0%} free space, and will be full within "
             "six hours",
@@ -216,24 +262,35 @@ def _moves_wait(node: NodeFacts) -> Iterator[Finding]:
 
 
 def _disk_hangs(node: NodeFacts) -> Iterator[Finding]:
-    if (delay_s := node.metrics.value(f.DISK_DELAY)) > 5:
+    delay_s = node.metrics.value(f.DISK_DELAY)
+    if delay_s > _MAX_FLUSH_DELAY_S:
         yield Finding(f"a flush on {node.name} hangs for {delay_s:,.0f} s", "Check the disk.")
 
 
 def _slow_disk(node: NodeFacts) -> Iterator[Finding]:
-    recent, both = (node.metrics.increase(f.FLUSH_DURATION, n * _MINUTE_S) for n in (5, 10))
+    recent = node.metrics.increase(f.FLUSH_DURATION, 5 * _MINUTE_S)
+    earlier = node.metrics.increase(f.FLUSH_DURATION, 10 * _MINUTE_S) - recent
+    share = _share_of_slow(recent)
     # Also in the five minutes before, because one slow flush is much for an idle node.
-    shares = [1 - each["0.25",] / each["+Inf",] for each in (recent, both - recent) if +each]
-    if len(shares) == 2 and min(shares) > 0.01:
+    if min(share, _share_of_slow(earlier)) > _MAX_SHARE_OF_SLOW_FLUSHES:
         yield Finding(
-            f"{shares[0]:.0%} of the flushes on {node.name} took longer than 250 ms in the last 5 "
+            f"{share:.0%} of the flushes on {node.name} took longer than 250 ms in the last 5 "
             "minutes",
             "Check the disk, and other programs that use it.",
         )
 
 
+def _share_of_slow(flushes: Counter[Labels]) -> float:
+    """Return the share of the flushes that took more than 250 ms, or 0 without flushes.
+
+    ``flushes`` counts those that took at most each upper bound of the histogram, in seconds.
+    """
+    total = flushes[("+Inf",)]
+    return 1 - flushes[("0.25",)] / total if total > 0 else 0.0
+
+
 def _corruption(node: NodeFacts) -> Iterator[Finding]:
-    if +node.metrics.increase(f.CORRUPTIONS, _HOUR_S):
+    if _risen(node, f.CORRUPTIONS, _HOUR_S):
         yield Finding(
             f"{node.name} has found a damaged log in the last hour",
             "See in its log whether the replica has recovered, and check the disk.",
@@ -241,7 +298,7 @@ def _corruption(node: NodeFacts) -> Iterator[Finding]:
 
 
 def _object_storage_fails(node: NodeFacts) -> Iterator[Finding]:
-    if +node.metrics.increase(f.OBJECT_FAILURES, 5 * _MINUTE_S):
+    if _risen(node, f.OBJECT_FAILURES, 5 * _MINUTE_S):
         yield Finding(
             f"object storage has failed on {node.name} in the last 5 minutes",
             "See object_storage_failed in its log. Records stay on the disks until uploads work.",
@@ -281,7 +338,7 @@ def _objects_lost(node: NodeFacts) -> Iterator[Finding]:
 
 
 def _cleaning_fails(node: NodeFacts) -> Iterator[Finding]:
-    if +node.metrics.increase(f.CLEANING_FAILURES, 10 * _MINUTE_S):
+    if _risen(node, f.CLEANING_FAILURES, 10 * _MINUTE_S):
         yield Finding(
             f"retention or compaction has failed on {node.name} in the last 10 minutes",
             "See its log, and check the disk.",
@@ -293,7 +350,8 @@ def _cleaning_fails(node: NodeFacts) -> Iterator[Finding]:
 
 def _certificate_expires(node: NodeFacts) -> Iterator[Finding]:
     for (kind,), end_s in node.metrics.series(f.CERTIFICATE_EXPIRY).items():
-        if node.wall_s <= Lifetime(node.metrics.value(f.CERTIFICATE_START, kind), end_s).warning_s:
+        lifetime = Lifetime(node.metrics.value(f.CERTIFICATE_START, kind), end_s)
+        if node.wall_s <= lifetime.warning_s:
             continue
         ends = _expires(end_s, node.wall_s)
         if kind == "node":
@@ -317,7 +375,7 @@ def _certificates_not_reloaded(node: NodeFacts) -> Iterator[Finding]:
 
 
 def _tokens_expire(node: NodeFacts) -> Iterator[Finding]:
-    # Without their names, for which a caller needs `grant`.
+    # The message has no names of tokens, because only a caller with `grant` may see these.
     if count := node.metrics.value(f.EXPIRING_TOKENS):
         which = "a token" if count == 1 else f"the first of {count:,.0f} tokens"
         yield Finding(
@@ -336,7 +394,8 @@ def _expires(end_s: float, now_s: float) -> str:
 
 
 def _backup_too_old(node: NodeFacts) -> Iterator[Finding]:
-    if 0 < (max_age_s := node.metrics.value(f.BACKUP_MAX_AGE)) < node.metrics.value(f.BACKUP_AGE):
+    max_age_s = node.metrics.value(f.BACKUP_MAX_AGE)  # 0: no limit was set
+    if 0 < max_age_s < node.metrics.value(f.BACKUP_AGE):
         yield Finding(
             f"the newest backup of the cluster is older than {timedelta(seconds=max_age_s)}",
             "See the output of `quorumlog cluster backup`, and check that it still runs.",
@@ -348,22 +407,26 @@ def _backup_too_old(node: NodeFacts) -> Iterator[Finding]:
 
 
 def _group_lags(node: NodeFacts) -> Iterator[Finding]:
-    for (group, topic), lag_s in _above(600, node.metrics, f.LAG_SECONDS):
+    for (group, topic), lag_s in _above(_MAX_LAG_S, node.metrics, f.LAG_SECONDS):
         yield _of_reader(
             f"group {group} is {lag_s // 60:,.0f} minutes behind in {topic}",
             f"See `quorumlog group describe {group}`. Check or add members, or delete the group "
             "if it is not used.",
-            *(node, group, topic),
+            node,
+            group,
+            topic,
         )
 
 
 def _checkpoint_lags(node: NodeFacts) -> Iterator[Finding]:
-    for (name, topic), _ in _above(600, node.metrics, f.CHECKPOINT_LAG_SECONDS):
+    for (name, topic), _ in _above(_MAX_LAG_S, node.metrics, f.CHECKPOINT_LAG_SECONDS):
         yield _of_reader(
             f"checkpoint {name} is more than ten minutes behind in {topic}",
             "Check its consumer, or run `quorumlog checkpoint delete "
             f"{topic} {shlex.quote(name)}` if it is not used.",
-            *(node, name, topic),
+            node,
+            name,
+            topic,
         )
 
 
@@ -373,7 +436,9 @@ def _dead_letters(node: NodeFacts) -> Iterator[Finding]:
             f"queue {group} has {count:,.0f} dead letter{'s' * (count != 1)} of {topic}",
             f"See `quorumlog dead-letters list {group} --topic {topic}`, and redrive or delete "
             "them.",
-            *(node, group, topic),
+            node,
+            group,
+            topic,
         )
 
 
@@ -382,17 +447,32 @@ def _queue_blocked(node: NodeFacts) -> Iterator[Finding]:
         yield _of_reader(
             f"queue {group} has too many unfinished records of {topic}, and later ones wait",
             f"See `quorumlog queue describe {group}`, and the limits of queues.",
-            *(node, group, topic),
+            node,
+            group,
+            topic,
         )
 
 
 def _above(limit: float, metrics: History, family: Family) -> list[tuple[Labels, float]]:
-    """The greatest values first, and the sum of those without their own series last."""
-    found = [each for each in metrics.series(family).items() if each[1] > limit]
-    return sorted(found, key=lambda each: (each[0][1] == OTHER, -each[1]))
+    """Return the series of a reader's metric that exceed ``limit``, the greatest value first.
+
+    Their labels are the reader and its topic. The series ``OTHER``, for all readers that have none
+    of their own, comes last.
+    """
+
+    def rank(series: tuple[Labels, float]) -> tuple[bool, float]:
+        (_reader, topic), value = series
+        return topic == OTHER, -value
+
+    exceeding = [
+        (labels, value) for labels, value in metrics.series(family).items() if value > limit
+    ]
+    return sorted(exceeding, key=rank)
 
 
 def _of_reader(message: str, action: str, node: NodeFacts, group: str, topic: str) -> Finding:
+    """Return a finding about a consumer group, queue or checkpoint. For the series ``OTHER``, the
+    advice is how to learn the names."""
     if topic == OTHER:
         action = f"Raise metrics_max_names on {node.name} to see the names."
         return Finding(message, action)

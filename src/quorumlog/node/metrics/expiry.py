@@ -1,4 +1,9 @@
-"""The metrics of certificates and tokens."""
+"""The metrics that tell an operator when certificates and tokens expire.
+
+``node_metrics.py`` calls these functions for each collection. ``runtime/lifetimes.py`` decides
+which tokens may still be in use, and when the warning about one begins. All times are in seconds
+since 1970.
+"""
 
 import math
 from collections import defaultdict
@@ -13,6 +18,8 @@ from quorumlog.runtime.time_slices import TimeSlices
 
 
 def add_certificates(samples: Samples, certificates: NodeCertificates, now_s: float) -> None:
+    """Add when the node's certificate and its trusted authorities begin and end, and whether the
+    node has refused new files."""
     samples.set(f.CERTIFICATES_REFUSED, bool(certificates.refusal))
     for kind, lifetime in certificates.lifetimes(now_s).items():
         samples.set(f.CERTIFICATE_START, lifetime.begin_s, kind)
@@ -22,6 +29,8 @@ def add_certificates(samples: Samples, certificates: NodeCertificates, now_s: fl
 async def add_tokens(
     samples: Samples, slices: TimeSlices, tokens: Collection[Token], now_s: float
 ) -> None:
+    """Add the number of tokens, the number of those in their time of warning, and the next end."""
+    # By principal, because a renewed token replaces only an older one of the same principal.
     by_principal = defaultdict[str, list[Lifetime]](list)
     for token in tokens:
         await slices.pause_if_due()
@@ -29,9 +38,10 @@ async def add_tokens(
     ending: list[Lifetime] = []
     for lifetimes in by_principal.values():
         await slices.pause_if_due()
-        ending += (each for each in in_use(lifetimes, now_s) if each.end_s < math.inf)
-    due = [each for each in ending if now_s > each.warning_s]
+        ending += (lifetime for lifetime in in_use(lifetimes, now_s) if lifetime.end_s < math.inf)
+    due = [lifetime for lifetime in ending if now_s > lifetime.warning_s]
     samples.set(f.TOKENS, len(tokens))
     samples.set(f.EXPIRING_TOKENS, len(due))
     if ending:
-        samples.set(f.TOKEN_EXPIRY, min(each.end_s for each in due or ending))
+        # Those that are due come first, so that the time belongs to a token of the warning.
+        samples.set(f.TOKEN_EXPIRY, min(lifetime.end_s for lifetime in due or ending))

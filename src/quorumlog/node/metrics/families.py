@@ -1,4 +1,12 @@
-"""All metrics of a node. ``make pages`` writes docs/reference/metrics.md from them."""
+"""The list of all metrics of a node, with their help texts and labels.
+
+A *family* is one metric in the sense of Prometheus: a name, and a *series* for each combination of
+the values of its labels. The other modules of this folder measure the values, and refer to the
+constants here. ``make pages`` writes docs/reference/metrics.md from this list, with a table for
+each section.
+
+Each definition has the name, the help text, and then the names of the labels.
+"""
 
 from quorumlog.runtime.metrics import Catalog
 

@@ -22,7 +22,12 @@ TIMEOUT_S: Final = 2.0
 
 
 class FileMetrics:
-    """Uses at most one thread of ``executor``, however long the disk hangs."""
+    """The part of the metrics that asks the file system: the sizes of topics and of the disk, and
+    the memory and the open files of the process.
+
+    It uses at most one thread of ``executor``, however long the disk hangs: a scrape waits for the
+    reading that has begun, and starts no second one.
+    """
 
     def __init__(
         self,
@@ -46,15 +51,17 @@ class FileMetrics:
             read = partial(self._read, self._host.replicas.copy(), self._labels())
             self._reading = asyncio.ensure_future(self._executor.run(read))
             # After a timeout, no scrape may be left to retrieve the error.
-            self._reading.add_done_callback(lambda done: done.cancelled() or done.exception())
-        if not (await asyncio.wait([self._reading], timeout=TIMEOUT_S))[0]:
+            self._reading.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
+        done, _ = await asyncio.wait([self._reading], timeout=TIMEOUT_S)
+        if not done:
             raise TimeoutError(f"the disk has not responded within {TIMEOUT_S:g} s")
         samples.update(self._reading.result())
 
     def _read(
         self, replicas: Mapping[RaftGroupId, Replica], labels: Mapping[RaftGroupId, str]
     ) -> Samples:
-        samples, sizes = Samples(), Counter[str]()
+        samples = Samples()
+        sizes = Counter[str]()
         for group, label in labels.items():
             if group in replicas:
                 sizes[label] += replicas[group].log.maintenance.size_bytes()

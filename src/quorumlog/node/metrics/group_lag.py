@@ -1,6 +1,16 @@
 """The metrics of the consumer groups and queues whose tables a node leads.
 
-The table has the positions. The leaders of the partitions know how much follows them.
+Each consumer group or queue stores its *positions*, the offsets up to which it has read, in an
+internal table. Its *lag* is what follows these positions. The table does not know that, so a
+measurement has three steps:
+
+1. Read the positions from the table, which this node leads.
+2. Ask the leaders of the partitions for the *backlog* at each position: where the partition ends,
+   and how old its next record is.
+3. Sum the answers for each consumer group and topic.
+
+``group`` is a consumer group or queue, and ``raft_group`` is the Raft group of a partition or
+table.
 """
 
 import asyncio
@@ -34,7 +44,16 @@ AskPeer = Callable[[NodeId, Sequence[Position]], Awaitable[Mapping[Position, Bac
 
 @dataclass(slots=True)
 class _Lag:
-    """The figures of one group in one topic."""
+    """The figures of one consumer group or queue in one topic.
+
+    Attributes:
+        records, max_records: the lag in all partitions together, and the greatest in one.
+        seconds: the age of the oldest record that is not done.
+        delivered, waiting: the unfinished records of a queue that are with a consumer, and that are
+            not.
+        blocked: the partitions in which a queue hands out no later records.
+        unmeasured: the partitions whose leaders have not answered.
+    """
 
     group: str
     topic: str
@@ -64,7 +83,8 @@ class _Lag:
 
 
 class _Question(NamedTuple):
-    """``add`` completes ``lag`` with the backlog at ``position``."""
+    """One question to a partition's leader. ``add`` completes ``lag`` with the answer, the backlog
+    at ``position``."""
 
     position: Position
     progress: PartitionProgress
@@ -73,14 +93,19 @@ class _Question(NamedTuple):
 
 
 class _Table(NamedTuple):
+    """The table of the consumer group or queue that is called ``group``."""
+
     group: str
     is_queue: bool
     state: TableState
 
 
 class GroupLagMetrics:
-    """A scrape measures the groups whose figures are oldest. It repeats the figures of the
-    others."""
+    """The part of the metrics that measures consumer groups and queues.
+
+    There may be too many for one scrape. So a scrape measures those whose figures are oldest, and
+    repeats the figures of the others.
+    """
 
     def __init__(
         self,
@@ -102,30 +127,41 @@ class GroupLagMetrics:
     async def collect(self, samples: Samples, slices: TimeSlices) -> None:
         now_s = asyncio.get_running_loop().time()
         tables = await self._led_tables(slices)
-        known = {group: at_s for group, at_s in self._due_s.items() if group in tables}
-        self._due_s = known | {group: now_s for group in tables if group not in known}
-        self._lags = {group: lags for group, lags in self._lags.items() if group in tables}
-        measured = await self._measure({group: tables[group] for group in self._due_s}, slices)
-        for group, lags in measured.items():
-            del self._due_s[group]
-            self._due_s[group], self._lags[group] = now_s, lags
+        known = {
+            raft_group: at_s for raft_group, at_s in self._due_s.items() if raft_group in tables
+        }
+        self._due_s = known | {
+            raft_group: now_s for raft_group in tables if raft_group not in known
+        }
+        self._lags = {
+            raft_group: lags for raft_group, lags in self._lags.items() if raft_group in tables
+        }
+        measured = await self._measure(
+            {raft_group: tables[raft_group] for raft_group in self._due_s}, slices
+        )
+        for raft_group, lags in measured.items():
+            del self._due_s[raft_group]  # so that it is inserted at the end
+            self._due_s[raft_group] = now_s
+            self._lags[raft_group] = lags
         samples.set(f.LAG_AGE, now_s - next(iter(self._due_s.values()), now_s))
         await self._write(samples, slices)
 
     async def _led_tables(self, slices: TimeSlices) -> dict[RaftGroupId, _Table]:
         tables = {}
-        for group in list(self._host.replicas):
+        for raft_group in list(self._host.replicas):
             await slices.pause_if_due()
-            server = self._tables.server_of(group)
-            if server is None or self._metadata.group(group) is None:
+            server = self._tables.server_of(raft_group)
+            if server is None or self._metadata.group(raft_group) is None:
                 continue
             log, state = server.replica.log, server.replica.state
             # A table that is still being loaded has old positions.
             if log.term and state.end >= log.end:
-                name = self._metadata.topic_of(group).name
+                name = self._metadata.topic_of(raft_group).name
                 for prefix in (GROUP_TABLE, QUEUE_TABLE):
                     if name.startswith(prefix):
-                        tables[group] = _Table(name[len(prefix) :], prefix == QUEUE_TABLE, state)
+                        tables[raft_group] = _Table(
+                            name[len(prefix) :], prefix == QUEUE_TABLE, state
+                        )
         return tables
 
     async def _measure(
@@ -135,23 +171,23 @@ class GroupLagMetrics:
         measured: dict[RaftGroupId, list[_Lag]] = {}
         questions: list[_Question] = []
         other_keys = 0
-        for group, table in tables.items():
+        for raft_group, table in tables.items():
             if len(questions) + other_keys >= POSITIONS_PER_SCRAPE:
                 break
             progress = await read_progress(table.state, slices)
             other_keys += 1 + progress.other_keys
-            measured[group] = []
+            measured[raft_group] = []
             for topic in self._topics_of(progress):
                 lag = _Lag(table.group, topic.name, table.is_queue, progress.members[topic.name])
-                measured[group].append(lag)
+                measured[raft_group].append(lag)
                 for question in self._questions(progress, topic, lag):
                     questions.append(question)
                     await slices.pause_if_due()
         backlogs = await self._backlogs(questions, slices)
-        for position, each, lag, add in questions:
+        for position, partition_progress, lag, add in questions:
             await slices.pause_if_due()
             if position in backlogs:
-                add(lag, each, backlogs[position])
+                add(lag, partition_progress, backlogs[position])
             else:
                 lag.unmeasured += 1
         return measured
@@ -165,15 +201,24 @@ class GroupLagMetrics:
                     yield topic
 
     def _questions(self, progress: GroupProgress, topic: Topic, lag: _Lag) -> Iterator[_Question]:
+        """Yield a question for each partition of ``topic``, and one for a queue's dead letters."""
+        # `topic` may itself have dead letters that the queue reads again. They are in partition 0.
         is_redriven = _progress_in(progress, topic, 0).end is not None
         for partition in topic.partitions[:1] if is_redriven else topic.partitions:
-            each = _progress_in(progress, topic, partition.partition)
-            yield _Question((partition.group, each.oldest), each, lag, _Lag.add_partition)
+            partition_progress = _progress_in(progress, topic, partition.partition)
+            yield _Question(
+                (partition.group, partition_progress.oldest),
+                partition_progress,
+                lag,
+                _Lag.add_partition,
+            )
         name = dead_letter_topic(topic.name, lag.group)
         if lag.is_queue and not is_redriven and self._metadata.has_topic(name):
             dead = self._metadata.topic(name)
-            each = _progress_in(progress, dead, 0)
-            yield _Question((dead.partitions[0].group, END), each, lag, _Lag.add_dead_letters)
+            partition_progress = _progress_in(progress, dead, 0)
+            yield _Question(
+                (dead.partitions[0].group, END), partition_progress, lag, _Lag.add_dead_letters
+            )
 
     async def _backlogs(
         self, questions: Sequence[_Question], slices: TimeSlices
@@ -182,7 +227,8 @@ class GroupLagMetrics:
         by_node: dict[NodeId, dict[Position, None]] = {}
         for question in questions:
             await slices.pause_if_due()
-            for node in self._possible_leaders(question.position[0]):
+            raft_group, _offset = question.position
+            for node in self._possible_leaders(raft_group):
                 by_node.setdefault(node, {})[question.position] = None
         backlogs: dict[Position, Backlog] = {}
 
@@ -200,15 +246,17 @@ class GroupLagMetrics:
                 tasks.create_task(ask(node, list(positions)))
         return backlogs
 
-    def _possible_leaders(self, group: RaftGroupId) -> Sequence[NodeId]:
-        replica = self._host.replicas.get(group)
+    def _possible_leaders(self, raft_group: RaftGroupId) -> Sequence[NodeId]:
+        """Return the partition's leader if this node knows it, and otherwise all nodes with a
+        replica."""
+        replica = self._host.replicas.get(raft_group)
         if replica is not None and replica.takes_part and replica.core.leader_id is not None:
             return (replica.core.leader_id,)
-        partition = self._metadata.group(group)
+        partition = self._metadata.group(raft_group)
         return () if partition is None else tuple(partition.holders)
 
     async def _write(self, samples: Samples, slices: TimeSlices) -> None:
-        """Only the groups with the greatest lag get their own series."""
+        """Write series for the ``max_names`` greatest lags, and one for all others together."""
         samples.set(f.UNMEASURED, 0)
         worst: list[tuple[tuple[float, ...], _Lag]] = []
         lags = (lag for each in self._lags.values() for lag in each)

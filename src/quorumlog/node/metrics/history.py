@@ -1,4 +1,9 @@
-"""The recent values of some metrics, for the conditions that Prometheus computes over time."""
+"""The recent values of some metrics, for the conditions that Prometheus computes over time.
+
+Some problems show only in a change, such as "more than five elections in 15 minutes". A node must
+find them without Prometheus (``conditions.py``), so it keeps a reading of these metrics every 30 s,
+for an hour. A *family* is one metric, with a *series* for each combination of its labels.
+"""
 
 from bisect import bisect_right
 from collections import Counter, deque
@@ -12,6 +17,8 @@ KEPT_S: Final = 3600.0
 
 
 class _Reading(NamedTuple):
+    """The values of some families at one time of the event loop's clock."""
+
     at_s: float
     values: dict[Family, dict[Labels, float]]
 
@@ -19,7 +26,7 @@ class _Reading(NamedTuple):
 class History:
     """The present metrics, and those of ``families`` at each ``INTERVAL_S`` of the last ``KEPT_S``.
 
-    A histogram is kept as the counters of its buckets, with the upper bound as the last label.
+    A histogram is kept as a counter for each upper bound, with that bound as the last label.
     """
 
     def __init__(self, families: Collection[Family], started_s: float) -> None:
@@ -36,28 +43,35 @@ class History:
             self._past.append(_Reading(now_s, kept))
 
     def series(self, family: Family) -> dict[Labels, float]:
+        """Return the present values of ``family``, by their labels."""
         return self._present.values.get(family, {})
 
     def value(self, family: Family, *labels: str) -> float:
-        """0 if there is no such series."""
+        """Return the present value of one series, or 0 if there is no such series."""
         return self.series(family).get(labels, 0)
 
     def increase(self, family: Family, window_s: float) -> Counter[Labels]:
-        """Of each series, since the newest reading that is at least ``window_s`` old, or since the
-        start."""
-        after = bisect_right(self._past, self._present.at_s - window_s, key=lambda each: each.at_s)
-        before = self._past[max(after - 1, 0)].values.get(family, {})
+        """Return by how much each series of a counter has risen in about the last ``window_s``.
+
+        It is compared with the newest reading that is at least that old, or else with the oldest
+        one.
+        """
+        begin_s = self._present.at_s - window_s
+        old_enough = bisect_right(self._past, begin_s, key=lambda reading: reading.at_s)
+        before = self._past[max(old_enough - 1, 0)].values.get(family, {})
         now = self.series(family)
         return Counter({labels: int(now[labels] - before.get(labels, 0)) for labels in now})
 
     def course(self, family: Family) -> list[tuple[float, float]]:
-        """The times, which end with 0 for now, and the values of a family without labels."""
+        """Return each time and value of a family without labels, the oldest first. The times are in
+        seconds from now, so they are negative, and the last one is 0."""
         now_s = self._present.at_s
-        readings = (*(each for each in self._past if each.at_s < now_s), self._present)
+        readings = (*(reading for reading in self._past if reading.at_s < now_s), self._present)
         return [(at_s - now_s, values[family][()]) for at_s, values in readings if family in values]
 
 
 def _numbers(series: dict[Labels, float | Histogram]) -> dict[Labels, float]:
+    """Return ``series`` with each histogram replaced by a counter for each of its upper bounds."""
     numbers: dict[Labels, float] = {}
     for labels, value in series.items():
         if isinstance(value, Histogram):

@@ -1,4 +1,13 @@
-"""Connects the parts of a node's metrics, and reads those that need no visit of each replica."""
+"""Connects the parts of a node's metrics, and reads those that need no visit of each replica.
+
+A node counts as it works, but gathers its figures only when they are asked for::
+
+    the parts ──> Scraper ──> the text for Prometheus, at /metrics
+                     └──────> ProblemWatch ──> the problems in `quorumlog cluster status`
+
+A *part* is a function that adds the values of some metrics to ``Samples``. Parts that visit many
+replicas or tokens get ``TimeSlices``, with which they let other tasks run in between.
+"""
 
 import time
 from collections import Counter
@@ -38,10 +47,17 @@ if TYPE_CHECKING:
 
 
 class NodeMetrics:
-    """
+    """All metrics of one node.
+
+    Args:
+        requests: the counts and durations of the node's calls.
+        network: the node's gossip and its connections to other nodes. None: it has no network.
+
     Attributes:
-        http: the server whose connections and responses it reports.
-        tenants: whose quotas and connections it reports.
+        scraper: collects the metrics.
+        problems: finds problems in them.
+        http: the HTTP server, for its connections and responses. The node sets it when it exists.
+        tenants: the clients' use of their quotas. The node sets it when it exists.
     """
 
     def __init__(
@@ -61,9 +77,12 @@ class NodeMetrics:
         disk, executor, clock = resources.disk, resources.executors.disk, resources.clock
         self.http: HttpServer | None = None
         self.tenants: Tenants | None = None
-        self._storage, self._max_names = core.broker.storage, config.metrics_max_names
+        self._storage = core.broker.storage
+        self._max_names = config.metrics_max_names
         self._started_s = time.time()
         self._identity = (host.node_id, name, config.rack, quorumlog.__version__)
+        """The labels of ``quorumlog_node_info``, but for the id of the cluster, which comes
+        later."""
         self._counted = requests
         self._is_ready = is_ready
         self._host = host
@@ -84,8 +103,8 @@ class NodeMetrics:
                 "files": files.collect,
                 "groups": groups.collect,
                 "checkpoints": CheckpointLagMetrics(host, controller.metadata, limit).collect,
-                "tokens": self._tokens,
-                "quotas": self._quotas,
+                "tokens": self._add_tokens,
+                "quotas": self._add_quotas,
             }
         )
         self.problems = ProblemWatch(
@@ -108,29 +127,32 @@ class NodeMetrics:
         self._read_node(samples)
 
     def _read_node(self, samples: Samples) -> None:
-        for add in (self._process, self._requests, self._metadata, self._disk):
-            add(samples)
+        """Add the metrics that are only read from attributes. This is quick, and never waits."""
+        self._add_process(samples)
+        self._add_requests(samples)
+        self._add_metadata(samples)
+        self._add_disk(samples)
         if self._network is not None:
-            self._peers(samples, *self._network)
+            self._add_peers(samples, *self._network)
         if self._certificates is not None:
             add_certificates(samples, self._certificates, self._clock.wall_ms() / 1000)
 
-    async def _tokens(self, samples: Samples, slices: TimeSlices) -> None:
+    async def _add_tokens(self, samples: Samples, slices: TimeSlices) -> None:
         tokens = self._controller.metadata.policy.tokens.values()
         await add_tokens(samples, slices, tokens, self._clock.wall_ms() / 1000)
 
-    async def _quotas(self, samples: Samples, slices: TimeSlices) -> None:
+    async def _add_quotas(self, samples: Samples, slices: TimeSlices) -> None:
         if self.tenants is not None:
             await add_quotas(samples, slices, self.tenants, self._storage, self._max_names)
 
-    def _process(self, samples: Samples) -> None:
+    def _add_process(self, samples: Samples) -> None:
         samples.set(f.NODE_INFO, 1, *self._identity, self._controller.cluster_id)
         samples.set(f.READY, self._is_ready())
         samples.set(f.CPU, time.process_time())
         samples.set(f.MAX_FDS, descriptor_limit())
         samples.set(f.START_TIME, self._started_s)
 
-    def _requests(self, samples: Samples) -> None:
+    def _add_requests(self, samples: Samples) -> None:
         requests = self._counted
         requests.collect(samples, f.REQUEST_DURATION, f.REQUEST_ERRORS)
         for method, count in requests.open_streams.items():
@@ -140,7 +162,8 @@ class NodeMetrics:
             for code, responses in self.http.responses.items():
                 samples.set(f.HTTP_RESPONSES, responses, str(code))
 
-    def _metadata(self, samples: Samples) -> None:
+    def _add_metadata(self, samples: Samples) -> None:
+        """Add the state of the metadata's Raft group, and what the metadata says of the cluster."""
         replica = self._host.replicas.get(METADATA_GROUP)
         leader = replica.core.leader_id if replica is not None and replica.takes_part else None
         samples.set(f.METADATA_HAS_LEADER, leader is not None)
@@ -161,7 +184,8 @@ class NodeMetrics:
         samples.set(f.LEADER_CHANGES, counts.metadata_leaders, "metadata")
         samples.set(f.LEADER_CHANGES, counts.partition_leaders, "partition")
 
-    def _disk(self, samples: Samples) -> None:
+    def _add_disk(self, samples: Samples) -> None:
+        """Add the metrics of the disk, of retention and compaction, and of object storage."""
         host, cleaned = self._host, self._controller.cleaned
         samples.set(f.FLUSH_DURATION, host.disk_monitor.latency.durations)
         samples.set(f.DISK_DELAY, host.disk_monitor.delay_s())
@@ -181,7 +205,9 @@ class NodeMetrics:
         for fault in BucketFault:
             samples.set(f.WRONG_BUCKET, self._controller.bucket.fault is fault, fault.value)
 
-    def _peers(self, samples: Samples, gossip: "Gossip", peers: "GrpcPeers") -> None:
+    def _add_peers(self, samples: Samples, gossip: "Gossip", peers: "GrpcPeers") -> None:
+        """Add what this node sees of the others: in gossip, on its connections, and of their
+        clocks."""
         members = without_removed(gossip.members(), self._controller.metadata.is_removed)
         states = Counter(member.state for member in members)
         for state in MemberState:

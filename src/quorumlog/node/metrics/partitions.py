@@ -1,4 +1,11 @@
-"""The metrics of the replicas on a node: their Raft state, their topics and their tables."""
+"""The metrics of the replicas on a node: their Raft state, their topics and their tables.
+
+A node may have thousands of replicas, too many for a series each. So their figures are summed: for
+the node, for each topic, and for each other node that follows this one. ``group`` is always the
+Raft group of a partition here.
+
+The *label* of a topic is its name, for at most ``max_names`` topics. All others share one label.
+"""
 
 import math
 from collections import Counter
@@ -35,7 +42,7 @@ def peer_labels(metadata: MetadataState, own: NodeId) -> dict[NodeId, str]:
 
 
 class PartitionMetrics:
-    """Visits each replica once for a scrape.
+    """The part of the metrics that visits each replica, once for each collection.
 
     It takes the counts out of the replicas and keeps their sums. So a counter does not decrease
     when a replica moves to another node.
@@ -57,8 +64,10 @@ class PartitionMetrics:
         self._expired_leases: Counter[str] = Counter()
 
     async def collect(self, samples: Samples, slices: TimeSlices) -> None:
-        sums, nodes = _Sums(), count_active(self._metadata.nodes())
+        sums = _Sums()
+        nodes = count_active(self._metadata.nodes())
         labels: dict[RaftGroupId, str] = {}
+        # A copy, because replicas are opened and closed during the pauses.
         for group, replica in self._host.replicas.copy().items():
             await slices.pause_if_due()
             machine = replica.state_machine
@@ -71,6 +80,7 @@ class PartitionMetrics:
                 self._traffic[label] = Traffic()
             self._traffic[label].take_from(machine.traffic)
             sums.add_replica(replica)
+            # Only the leader adds the figures of a partition, so that the cluster counts it once.
             if replica.serving:
                 lacks = len(partition.replicas) < replicas_due(topic, partition, nodes)
                 sums.add_leader(replica, label, self._host.node_id, lacks)
@@ -80,6 +90,7 @@ class PartitionMetrics:
                 self._expired_leases[label] += server.expired_leases
                 server.expired_leases = 0
                 await _add_table(samples, slices, server, label)
+        # These could not be opened, so the loop has not seen them.
         sums.states["closed"] += len(self._controller.closed_partitions().keys() - labels.keys())
         self.labels = labels
         self._forget_others(set(labels.values()))
@@ -94,6 +105,8 @@ class PartitionMetrics:
         return self._names.label_of(topic.name)
 
     def _forget_others(self, labels: set[str]) -> None:
+        """Drop the sums of topics that have no replica here any more, so that their labels become
+        free."""
         self._names.keep(labels)
         for label in self._traffic.keys() - labels:
             del self._traffic[label], self._expired_leases[label]
@@ -109,15 +122,18 @@ class PartitionMetrics:
 
 
 class _Sums:
-    """The gauges of all replicas."""
+    """The sums of the gauges of all replicas, during one collection."""
 
     def __init__(self) -> None:
         self.states = dict.fromkeys(_STATES, 0)
         self._quiesced = self._under_replicated = self._uncommitted = self._unapplied = 0
+        # By the label of the topic:
         self._records: Counter[str] = Counter()
         self._uploaded: Counter[str] = Counter()
         self._erased_offsets: dict[str, int] = {}
+        # By that label, the obstacle and the folder in the bucket:
         self._stuck_erasures: Counter[tuple[str, str, str]] = Counter()
+        # By the node of the follower:
         self._behind: Counter[NodeId] = Counter()
         self._lag_records: Counter[NodeId] = Counter()
         self._lag_s: dict[NodeId, float] = {}
@@ -130,20 +146,25 @@ class _Sums:
     def add_leader(
         self, replica: Replica, label: str, node_id: NodeId, lacks_replicas: bool
     ) -> None:
+        """Add a partition that this node leads. ``lacks_replicas``: it has fewer replicas than it
+        should have, even if all of them are in sync."""
         self._records[label] += max(replica.high_watermark.value - start_of(replica), 0)
         if (catalog := catalog_of(replica)) is not None:
             self._uploaded[label] += catalog.size_bytes
         self._uncommitted += replica.log.last_index - replica.core.commit_index
         views = seen_by_leader(node_id, replica)
-        behind = [each for each in views if each.state is not ReplicaState.IN_SYNC]
+        behind = [view for view in views if view.state is not ReplicaState.IN_SYNC]
         self._under_replicated += lacks_replicas or bool(behind)
         for view in behind:
             self._behind[view.node] += 1
             self._lag_records[view.node] += view.lag_records
-            if math.isfinite(lag_s := replica.lag_s(view.node)):
+            lag_s = replica.lag_s(view.node)
+            if math.isfinite(lag_s):
                 self._lag_s[view.node] = max(self._lag_s.get(view.node, 0.0), lag_s)
 
     def add_erasure(self, erasure: ErasureStatus, label: str) -> None:
+        """Add how far deleted records of a partition are erased from object storage, and what
+        prevents more."""
         lowest = self._erased_offsets.get(label, erasure.complete_to)
         self._erased_offsets[label] = min(lowest, erasure.complete_to)
         if erasure.obstacle is not None:
@@ -183,15 +204,19 @@ def _state_of(replica: Replica) -> str:
 
 
 async def _add_table(samples: Samples, slices: TimeSlices, server: TableServer, label: str) -> None:
+    """Add the figures of a table's partition. Each replica adds its memory, and only the leader the
+    rest."""
     state = server.replica.state
     samples.add(f.TABLE_MEMORY, state.size_bytes, label)
     if not server.replica.log.term:
         return
     holders = waiters = 0
+    # Each lock has a queue of leases: those that hold it, and then those that wait.
     for queue in list(state.queues.values()):
         await slices.pause_if_due()
-        count = queue.holders
-        holders, waiters = holders + count, waiters + len(queue.leases) - count
+        holding = queue.holders
+        holders += holding
+        waiters += len(queue.leases) - holding
     samples.add(f.TABLE_KEYS, state.keys.count(), label)
     samples.add(f.LEASES, len(state.leases), label)
     samples.add(f.LOCK_HOLDERS, holders, label)

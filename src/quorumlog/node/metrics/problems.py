@@ -1,8 +1,14 @@
-"""Finds the problems of this node in its metrics, and asks the other nodes for theirs."""
+"""Finds the problems of this node in its metrics, and asks the other nodes for theirs.
+
+A *problem* is what ``quorumlog cluster status`` shows in place of an alert of Prometheus: what is
+wrong, and what to do. ``conditions.py`` has the rules. This module gives them metrics that are
+recent enough, without letting frequent callers keep the node busy with *collections*, the passes
+over all its metrics.
+"""
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 from google.protobuf.message import DecodeError
 
@@ -21,7 +27,8 @@ from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import NodeId
 
 WAIT_S: Final = 1.0
-"""For a new collection, before the last one is used. Other nodes wait 1.5 s for the response."""
+"""How long a caller waits for a new collection, before the last one is used instead. Other nodes
+wait 1.5 s for the response."""
 
 ASKED_REST_FACTOR: Final = 20
 IDLE_REST_FACTOR: Final = 100
@@ -29,14 +36,25 @@ IDLE_REST_FACTOR: Final = 100
 at most 5 % of the event loop, and without them the node takes 1 %."""
 
 MAX_AGE_S: Final = 120.0
+"""An older collection is replaced, however long it took."""
 
 _log = get_logger(__name__)
 
 Reports = dict[NodeId, Sequence[pb.Problem]]
+"""The problems of each node that has answered."""
+
+
+class _Survey(NamedTuple):
+    """One question to several nodes, whose result later callers may share."""
+
+    began_s: float
+    nodes: Sequence[NodeId]
+    task: "asyncio.Task[Reports]"
 
 
 class ProblemWatch:
-    """Shares the collections of ``scraper`` with the scrapes."""
+    """The source of a node's problems. It shares the collections of ``scraper`` with the
+    scrapes."""
 
     def __init__(
         self,
@@ -71,7 +89,7 @@ class ProblemWatch:
         self._history = History(OVER_TIME, self._loop.time())
         self._tasks = Tasks()
         self._is_closed = False
-        self._recent: tuple[float, Sequence[NodeId], asyncio.Task[Reports]] | None = None
+        self._recent: _Survey | None = None
 
     async def run(self) -> NoReturn:
         """Keep the history, also if no operator asks and no Prometheus scrapes."""
@@ -114,18 +132,22 @@ class ProblemWatch:
         """The problems of this node, and of those of ``nodes`` that report them. Callers share a
         result for ``RECENT_S``. Raises as :meth:`here`."""
         self._check_open()
-        now_s, recent = self._loop.time(), self._recent
-        if recent is None or now_s - recent[0] >= RECENT_S or recent[1] != nodes:
-            recent = self._recent = now_s, nodes, self._tasks.start(self._ask(nodes), "problems")
-        await asyncio.wait([recent[2]])
+        now_s = self._loop.time()
+        survey = self._recent
+        if survey is None or now_s - survey.began_s >= RECENT_S or survey.nodes != nodes:
+            task = self._tasks.start(self._ask(nodes), "problems")
+            survey = self._recent = _Survey(now_s, nodes, task)
+        # Not a plain `await`, with which one caller could cancel the task of all.
+        await asyncio.wait([survey.task])
         self._check_open()
-        return recent[2].result()
+        return survey.task.result()
 
     def _check_open(self) -> None:
         if self._is_closed:
             raise Unavailable(f"{self._name} is stopping: ask another node")
 
     def _unknown(self, what: str, action: str) -> pb.Problem:
+        """Return the problem that this node may have problems of which it does not know."""
         return pb.Problem(
             name="ProblemsUnknown",
             severity="warning",
@@ -162,10 +184,20 @@ class ProblemWatch:
         return dict(sorted(reports.items()))
 
     async def _read(self, rest_factor: int, min_age_s: float) -> None:
+        """Add the present metrics to the history.
+
+        The last collection is used again for ``rest_factor`` times as long as it took, and at least
+        for ``min_age_s``. The metrics that cost little are always read again.
+        """
         latest = self._scraper.latest
-        usable_s = min(max(rest_factor * latest.took_s, min_age_s), MAX_AGE_S) if latest else 0
-        if latest is None or self._loop.time() - latest.ended_s >= usable_s:
+        is_usable = False
+        if latest is not None:
+            usable_s = min(max(rest_factor * latest.took_s, min_age_s), MAX_AGE_S)
+            is_usable = self._loop.time() - latest.ended_s < usable_s
+        if not is_usable:
             await asyncio.wait([self._scraper.collect()], timeout=WAIT_S)
             latest = self._scraper.latest
-        self._read_node(new := Samples())
-        self._history.add(Samples((latest.samples if latest else {}) | new), self._loop.time())
+        new = Samples()
+        self._read_node(new)
+        collected = latest.samples if latest else {}
+        self._history.add(Samples(collected | new), self._loop.time())

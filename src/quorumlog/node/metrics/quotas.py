@@ -1,4 +1,9 @@
-"""The metrics of quotas, and of the connections of clients."""
+"""The metrics of quotas, and of the connections of clients.
+
+A quota limits what a *subject*, such as a principal, may use. It has several limits, each with a
+name. For each subject and name, the metrics have the limit, the use, and for a rate the time for
+which requests were delayed.
+"""
 
 from collections import Counter
 
@@ -13,16 +18,18 @@ from quorumlog.runtime.time_slices import TimeSlices
 async def add_quotas(
     samples: Samples, slices: TimeSlices, tenants: Tenants, storage: Storage, max_names: int
 ) -> None:
-    """Only the first ``max_names`` subjects get series. Those with their own quota come first."""
+    """Add the metrics. Only the first ``max_names`` subjects get series, and those with a quota of
+    their own come first."""
     for protocol, count in Counter(peer.protocol for peer, _ in tenants.connections.all()).items():
         samples.set(f.CLIENT_CONNECTIONS, count, protocol)
-    quotas, policy = tenants.metadata.quotas, tenants.metadata.policy
+    quotas = tenants.metadata.quotas
+    policy = tenants.metadata.policy
     if not quotas.by_subject:
         return
     used = tenants.use_in_cluster(storage.used) | tenants.use_here()
-    waited_s = {(it.subject, it.name): it.waited_s for it in tenants.rates.buckets()}
-    subjects = dict.fromkeys([*sorted(quotas.by_subject), *sorted(each for each, _ in used)])
-    for subject in [each for each in subjects if each != DEFAULT][:max_names]:
+    waited_s = {(rate.subject, rate.name): rate.waited_s for rate in tenants.rates.buckets()}
+    subjects = dict.fromkeys([*sorted(quotas.by_subject), *sorted(subject for subject, _ in used)])
+    for subject in [subject for subject in subjects if subject != DEFAULT][:max_names]:
         await slices.pause_if_due()
         for name, limit in quotas.limits_of(subject, policy).items():
             samples.set(f.QUOTA_LIMIT, limit, subject, name)

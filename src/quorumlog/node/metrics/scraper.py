@@ -1,4 +1,9 @@
-"""Turns the parts of a node's metrics into the response to a scrape."""
+"""Collects the metrics of a node, and turns them into the response to a scrape.
+
+A *scrape* is a request of Prometheus for all metrics. A *collection* calls each part once, and may
+take a while on a node with thousands of partitions. It runs in the event loop that also serves
+clients. So requests share collections, and the scraper rests between two of them.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
@@ -25,13 +30,23 @@ _log = get_logger(__name__)
 
 
 class Collection(NamedTuple):
+    """The values of all metrics, how long it took to collect them, and when that ended, by the
+    clock of the event loop."""
+
     samples: Samples
     took_s: float
     ended_s: float
 
 
 class Scraper:
-    """Runs one collection at a time, and only on request."""
+    """The runner of collections: one at a time, and only on request.
+
+    Args:
+        parts: by the names with which their failures are counted. A part that fails is left out.
+
+    Attributes:
+        latest: the last collection that has ended.
+    """
 
     def __init__(self, parts: Mapping[str, Part]) -> None:
         self.latest: Collection | None = None
@@ -43,7 +58,9 @@ class Scraper:
         self._next: asyncio.Task[bytes] | None = None
         """The collection that has not begun yet. All scrapes that arrive share it."""
         self._needs_text = False
+        """Whether a scrape waits for that collection. The search for problems needs no text."""
         self._rested_s = 0.0
+        """The time of the event loop before which no collection begins."""
 
     async def scrape(self) -> bytes:
         """Return the text of a collection that begins after this call."""
@@ -63,9 +80,13 @@ class Scraper:
         loop = asyncio.get_running_loop()
         async with self._running:
             await asyncio.sleep(max(self._rested_s - loop.time(), 0))
-            self._next, began_s = None, loop.time()
-            needs_text, self._needs_text = self._needs_text, False
-            samples = await self._collect(slices := TimeSlices())
+            # This collection begins, so later requests get another one.
+            self._next = None
+            needs_text = self._needs_text
+            self._needs_text = False
+            began_s = loop.time()
+            slices = TimeSlices()
+            samples = await self._collect(slices)
             self.latest = Collection(samples, loop.time() - began_s, loop.time())
             text = await _text_of(samples, slices) if needs_text else b""
             self._rested_s = loop.time() + min(REST_FACTOR * (loop.time() - began_s), _MAX_REST_S)
@@ -74,8 +95,9 @@ class Scraper:
     async def _collect(self, slices: TimeSlices) -> Samples:
         samples = Samples()
         for name, part in self._parts.items():
+            own = Samples()  # kept apart, so that a part that fails leaves no partial sums
             try:
-                await part(own := Samples(), slices)
+                await part(own, slices)
             except Exception as error:  # the other parts are needed most when one fails
                 self._failures[name] += 1
                 if self._warnings.allows(asyncio.get_running_loop().time()):

@@ -1,4 +1,14 @@
-"""Merges the metrics of the workers of a node into one scrape."""
+"""Merges the metrics of the workers of a node, which are its processes, into one scrape.
+
+Prometheus asks only worker 0. That gets the text of each other worker, and adds the label
+``worker`` to each series::
+
+    worker 0:  process_open_fds 31            process_open_fds{worker="0"} 31
+    worker 1:  process_open_fds 27     ──>    process_open_fds{worker="1"} 27
+
+The format demands that all series of a metric, a *family*, follow its one heading. So the texts are
+cut at the headings, and joined family by family.
+"""
 
 import re
 from collections.abc import Mapping
@@ -23,22 +33,34 @@ _WITHOUT_LABELS: Final = re.compile(rb"^(\w+) ", re.MULTILINE)
 
 
 async def merged(texts: Mapping[int, bytes]) -> bytes:
-    """``texts`` has the scrape of each worker, by its number. Empty: it has not responded."""
-    slices, series = TimeSlices(), dict[int, dict[bytes, bytes]]()
+    """Return one scrape. ``texts`` has that of each worker by its number, or is empty for a worker
+    that has not responded."""
+    slices = TimeSlices()
+    by_worker: dict[int, dict[bytes, bytes]] = {}
     for number, text in sorted(texts.items()):
-        parts = _FAMILY.split(text)
-        series[number] = dict(zip(parts[1::2], parts[2::2], strict=True))
+        by_worker[number] = _series_by_family(text)
         await slices.pause_if_due()
-    up = [((str(number),), bool(texts[number])) for number in series]
+    is_up = [((str(number),), bool(texts[number])) for number in by_worker]
     lines = []
     for family in f.CATALOG:
         name = family.name.encode()
-        lines.append("".join(exposition(family, up if family is f.WORKER_UP else ())).encode())
+        # This writes the heading. Only one family has series that come from no worker.
+        lines.append("".join(exposition(family, is_up if family is f.WORKER_UP else ())).encode())
         if family in OF_THE_NODE:
-            lines.append(series[0].get(name, b""))
+            lines.append(by_worker[0].get(name, b""))
             continue
-        for number, found in series.items():
-            labelled = _WITH_LABELS.sub(rb'\1{worker="%d",' % number, found.get(name, b""))
-            lines.append(_WITHOUT_LABELS.sub(rb'\1{worker="%d"} ' % number, labelled))
+        for number, families in by_worker.items():
+            lines.append(_with_worker_label(families.get(name, b""), number))
             await slices.pause_if_due()
     return b"".join(lines)
+
+
+def _series_by_family(text: bytes) -> dict[bytes, bytes]:
+    """Return the lines below each heading of a scrape, by the name of the family."""
+    _before_first, *names_and_lines = _FAMILY.split(text)
+    return dict(zip(names_and_lines[::2], names_and_lines[1::2], strict=True))
+
+
+def _with_worker_label(lines: bytes, number: int) -> bytes:
+    labelled = _WITH_LABELS.sub(rb'\1{worker="%d",' % number, lines)
+    return _WITHOUT_LABELS.sub(rb'\1{worker="%d"} ' % number, labelled)

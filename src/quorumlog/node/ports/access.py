@@ -24,9 +24,10 @@ def own_token(config: NodeConfig) -> str:
 
 
 class Access:
-    """
+    """What the settings of a node mean for permissions.
+
     Attributes:
-        tokens: those of the nodes.
+        tokens: the tokens with which nodes prove to each other that they are nodes.
         knows_nodes: this node can tell other nodes from clients, which permissions need.
     """
 

@@ -1,4 +1,10 @@
-"""Which callers the HTTP port lets in. What they may do is decided where their calls arrive."""
+"""Decides which callers the HTTP port lets in, and who they are.
+
+What they may then do is decided where their calls arrive, as for any client. This module adds what
+only HTTP needs. A page in a browser can send requests to any port, so the headers ``Origin`` and
+``Host`` are checked. And a port that was opened for metrics must not expose all data without the
+operator's knowledge.
+"""
 
 from http import HTTPStatus
 
@@ -13,7 +19,12 @@ from quorumlog.permissions.rules import CLUSTER, DESCRIBE
 
 
 class HttpAccess:
-    """Its checks raise Refusal, PermissionDenied and Unavailable."""
+    """The checks of the HTTP port. They raise Refusal, PermissionDenied and Unavailable.
+
+    Attributes:
+        has_api: the port serves the JSON API.
+        is_exposed: other machines can use the API without TLS.
+    """
 
     def __init__(self, config: NodeConfig, address: str, gate: Gate, *, has_tls: bool) -> None:
         """``address`` is the one at which the port listens."""
@@ -23,6 +34,7 @@ class HttpAccess:
         # An operator may have opened the port only for metrics, or not know of it at all.
         is_remote = not is_loopback(parse_address("http", address)[0])
         self._is_careful = is_remote and config.http_api == HTTP_AUTO
+        """Other machines reach the port, and no operator has turned the API on explicitly."""
         self.has_api = config.http_api != HTTP_OFF and (has_tls or not self._is_careful)
         self.is_exposed = self.has_api and is_remote and not has_tls
         own = (config.listen, config.advertise, config.http)
@@ -30,11 +42,15 @@ class HttpAccess:
             name.lower().removesuffix(".")
             for name in (*config.http_hosts, *(each.rpartition(":")[0] for each in own))
         }
+        """The names of this node that a request may have in its header ``Host``."""
 
     def admit_to_api(self, request: Request, call: str, is_for_anyone: bool) -> Credentials:
-        """``is_for_anyone``: the route also serves a caller to which no rule applies."""
+        """Check a request to the JSON API, and return the credentials of its caller.
+
+        With ``is_for_anyone``, the route also serves a caller to which no rule applies.
+        """
         if not self.has_api:
-            why = ", because it listens beyond loopback without TLS" * self._is_careful
+            why = ", because it listens beyond loopback without TLS" if self._is_careful else ""
             raise Refusal(
                 HTTPStatus.FORBIDDEN,
                 f"the JSON API of this node is off{why}: start the node with --http-api on",

@@ -1,4 +1,8 @@
-"""The HTTP port of a node: its address and its paths."""
+"""The HTTP port of a node: its address and its paths.
+
+One port serves the metrics, the health checks (*probes*), the console for browsers, and the JSON
+API below ``/v1``. The API is in ``http/gateway.py``, which is loaded at its first request.
+"""
 
 import errno
 import socket
@@ -61,13 +65,15 @@ def address_of(listening: socket.socket) -> str:
 
 
 def http_tag(address: str) -> str:
-    """The tags of a node have 512 bytes, so this one does not repeat the advertised host."""
+    """Return the gossip tag for a port that listens at ``address``. On all interfaces, the tag has
+    no host: the tags of a node have only 512 bytes, and another one has the advertised host."""
     host, port = parse_address("http", address)
     return f":{port}" if is_wildcard(host) else address
 
 
 def console_url(address: str, advertised: str, has_tls: bool) -> str:
-    """A port that listens on all interfaces is named with the advertised host of the node."""
+    """Return the URL of the console. A port that listens on all interfaces is named with the host
+    of ``advertised``, the gRPC address of the node."""
     host, port = parse_address("http", address)
     if is_wildcard(host):
         address = f"{advertised.rpartition(':')[0]}:{port}"

@@ -1,4 +1,8 @@
-"""The addresses of a node's Kafka port. Importing this module loads nothing of the protocol."""
+"""Binds the port at which a node serves Kafka's clients, and finds the address to advertise.
+
+A node needs both early in its start, for its gossip tags. This module imports nothing of Kafka's
+protocol, so a node without the port never loads that.
+"""
 
 import errno
 import socket
@@ -24,7 +28,11 @@ def bind_kafka(config: NodeConfig) -> socket.socket | None:
 
 
 def kafka_advertise(config: NodeConfig, listening: socket.socket, advertised: str) -> str:
-    """A port that listens on all interfaces is named with the ``advertised`` host of the node."""
+    """Return the HOST:PORT to which Kafka's clients are sent, unless a setting names one.
+
+    A port that listens on all interfaces gets the host of ``advertised``, the node's gRPC address.
+    The number comes from the socket, because the setting may be 0.
+    """
     is_everywhere = is_wildcard(parse_address("kafka", config.kafka)[0])
     host = (advertised if is_everywhere else config.kafka).rpartition(":")[0]
     return config.kafka_advertise or f"{host}:{listening.getsockname()[1]}"

@@ -1,4 +1,13 @@
-"""The clients that act for callers of HTTP and Kafka. They reach this node without a socket."""
+"""The clients with which a node acts for its callers of HTTP and Kafka.
+
+These two ports translate requests into calls of an ordinary ``AsyncClient``, which finds the
+leaders and repeats calls. Many of its calls are for this very node. They need no socket::
+
+    AsyncClient ── _Shortcut ── this node's address ──> OwnConnection ──> the node's methods
+                       └─────── any other address ────> gRPC
+
+Both ways check the permissions of the original caller, and raise the same errors.
+"""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
@@ -19,6 +28,8 @@ _log = get_logger(__name__)
 
 
 class OwnClients:
+    """A factory of clients. Calling it returns one that has the permissions of ``credentials``."""
+
     def __init__(
         self,
         address: str,
@@ -47,6 +58,9 @@ class _OnBehalf(Caller):
 
 
 class _Shortcut:
+    """A ``Connector`` that calls ``own`` for ``address``, and leaves all other addresses to
+    ``others``."""
+
     def __init__(self, others: Connector, address: str, own: Callable[[], Connection]) -> None:
         self._others = others
         self._address = address
@@ -72,7 +86,7 @@ class OwnConnection:
         try:
             await asyncio.wait([task], timeout=timeout_s)
         finally:
-            is_late = task.cancel()
+            is_late = task.cancel()  # False if the task has ended
         if is_late:
             raise OutcomeUnknown(f"this node has not responded within {timeout_s:g} s")
         return response_type.FromString(_result_of(task))
@@ -80,10 +94,8 @@ class OwnConnection:
     def stream(
         self, method: str, response_type: type[MessageT], request: Message | None = None
     ) -> Stream[MessageT]:
-        requests, responses = (
-            _Slot(None if request is None else request.SerializeToString()),
-            _Slot(),
-        )
+        requests = _Slot(None if request is None else request.SerializeToString())
+        responses = _Slot()
         task = self._start(self._methods[method].stream(requests.take, responses.put, self._caller))
         task.add_done_callback(requests.end)
         task.add_done_callback(responses.end)
@@ -113,11 +125,13 @@ class OwnConnection:
 
 
 def _result_of(task: "asyncio.Task[Any]") -> Any:
-    """Raises the error that the client would get from another node."""
+    """Return the result of a call that has ended, or raise the error that the client would get from
+    another node."""
     if task.cancelled():
         raise Unavailable("the call was cancelled")
     error = task.exception()
     if isinstance(error, QuorumlogError):
+        # Encoded and decoded, so that the client sees only what a network would carry.
         raise decode_error(encode_error(error))
     if error is not None:
         raise OutcomeUnknown(f"the call failed with {error_text(error)}")
@@ -139,6 +153,7 @@ class _Slot:
         self._notify()
 
     async def take(self) -> bytes | None:
+        """Wait for a message, and return it. None: the call has ended, and no message is left."""
         while self._message is None and not self._has_ended:
             await self._changed.wait()
         message, self._message = self._message, None
@@ -150,11 +165,14 @@ class _Slot:
         self._notify()
 
     def _notify(self) -> None:
+        """Wake all tasks that wait now. They stay woken, although the event is cleared at once."""
         self._changed.set()
         self._changed.clear()
 
 
 class _Stream(Generic[MessageT]):
+    """The client's end of a stream whose server runs in ``task``."""
+
     def __init__(
         self, task: "asyncio.Task[None]", requests: _Slot, responses: _Slot, kind: type[MessageT]
     ) -> None:

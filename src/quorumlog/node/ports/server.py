@@ -33,6 +33,7 @@ _READINESS: Final = (
     "quorumlog.tables.v1.Tables",
     "log.v1.Log",
 )
+"""The names under which the health service reports whether the node is ready for clients."""
 _ALL: Final = (*_READINESS, "liveness", "startup")
 
 
@@ -77,6 +78,12 @@ class NodeServer:
         name: str,
         problems: AskProblems,
     ) -> None:
+        """Create ``services``, and begin to answer calls.
+
+        Args:
+            peer_port, replication: handle the requests of other nodes, and their Raft messages.
+            problems: asks nodes for the problems that the status shows.
+        """
         server = self._endpoint.server
         limits = Limits(max_record_bytes=config.max_record_bytes)
         release = quorumlog.__version__

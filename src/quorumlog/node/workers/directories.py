@@ -1,6 +1,8 @@
 """The directories of the workers of a node.
 
-Worker 0 has the data directory itself. So a node gets further workers without any conversion.
+A node can run as several processes, its *workers*, which are numbered from 0. Worker 0 has the data
+directory itself, so a node gets more workers without any conversion. Each *further* worker has
+``workers/NUMBER`` in it.
 """
 
 from typing import Final
@@ -26,4 +28,7 @@ def further_workers_in(disk: Disk, data_dir: str) -> list[int]:
         names = disk.list_directory(f"{data_dir}/{WORKERS}")
     except OSError:
         return []
-    return sorted(int(it) for it in names if it.isascii() and it.isdigit() and it[0] != "0")
+    # Only names that `directory_of` returns count: not "01", and not "1.removed".
+    return sorted(
+        int(name) for name in names if name.isascii() and name.isdigit() and name[0] != "0"
+    )

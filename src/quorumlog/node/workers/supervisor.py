@@ -1,8 +1,15 @@
-"""Starts the workers of a node, starts them again when they end, and stops them.
+"""Runs a node as several processes, so that it can use several cores (decision 0060).
 
-It has no port and takes no part in the cluster. Worker 0 starts first, because it locks the data
-directory, and forms or joins the cluster. A new worker starts only after that. So
-``bootstrap_expect`` counts machines.
+Each process is a *worker*, and is a node of its own inside the cluster. The *supervisor* is the
+process of ``quorumlog serve``. It starts the workers, starts them again when they end, and stops
+them. It has no port and takes no part in the cluster: it knows only what the workers report
+(``messages.py``).
+
+1. Worker 0 starts first, because it locks the data directory, and forms or joins the cluster.
+2. A further worker that has a directory starts as soon as worker 0 has reported.
+3. A new worker starts only when worker 0 is ready. So ``bootstrap_expect`` counts machines.
+4. If the node is to have fewer workers, the surplus ones keep running until worker 0 has moved
+   their replicas, and has removed them from the cluster. Then their directories are deleted.
 """
 
 import asyncio
@@ -41,12 +48,13 @@ from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import SystemDisk
 
 RESTART_DELAYS_S: Final = (0.1, 30.0)
+"""The shortest and the longest delay before a worker that has ended starts again."""
 STEADY_S: Final = 60.0
 """After a worker has run for this time, the delay of its next start is the shortest again."""
 WATCHDOG_S: Final = 60.0
 """A worker that does not report for this time is killed, unless systemd names another time."""
 STOP_S: Final = 60.0
-"""The same after SIGTERM."""
+"""A worker that has not ended this long after SIGTERM is killed."""
 
 _REMOVED: Final = "removed"
 _WORKER_MODULE: Final = "quorumlog.node.workers.worker"
@@ -55,7 +63,8 @@ _log = get_logger(__name__)
 
 
 def supervise(config: NodeConfig, *, stop_at_eof: bool = False) -> int:
-    """As :func:`quorumlog.node.main.run`, for a node with several workers."""
+    """Run a node with several workers until it is stopped. The arguments and the exit code are
+    those of :func:`quorumlog.node.main.run`."""
     prepare_process(config)
 
     async def serve() -> int:
@@ -66,16 +75,27 @@ def supervise(config: NodeConfig, *, stop_at_eof: bool = False) -> int:
 
 @dataclass(slots=True)
 class _Worker:
-    """One number, whose processes run one after the other."""
+    """What the supervisor knows of the worker with one number, whose processes run one after the
+    other.
+
+    Attributes:
+        report: the last report of the present process. None: no process runs, or it has not
+            reported yet.
+        has_reported: some process has got as far as a report.
+        has_ended: some process has ended.
+        writer: sends lines to the present process.
+    """
 
     report: Report | None = None
-    """The last one of the present process."""
     has_reported: bool = False
     has_ended: bool = False
     writer: asyncio.StreamWriter | None = None
 
 
 class Supervisor:
+    """The parent of all workers of a node. It has a task for each, which keeps a process
+    running."""
+
     def __init__(self, config: NodeConfig, environ: Mapping[str, str], stop: asyncio.Event) -> None:
         """Raises ConfigError, UnusableDirectory."""
         self._disk = SystemDisk()
@@ -90,12 +110,16 @@ class Supervisor:
                 "start with an empty directory as a new node"
             )
         self._count = config.workers or max(present, default=0) + 1
+        """How many workers the node is to have. Without the setting, it keeps those that it has."""
         self._workers = {number: _Worker() for number in sorted({*range(self._count), *present})}
         check_ports(config, max(self._workers) + 1)
         self._first = self._workers[0]
         self._changed = asyncio.Condition()
+        """Notified when the report of any worker changes."""
         self._told: Others | None = None
+        """The health of the further workers, as worker 0 was last told it."""
         self._code = 0
+        """The exit code of the supervisor."""
 
     async def run(self) -> int:
         """Run until ``stop`` is set, or until no restart can help. Returns the exit code."""
@@ -110,11 +134,10 @@ class Supervisor:
     # -- one worker ----------------------------------------------------------------------------
 
     async def _keep(self, number: int) -> None:
-        worker, backoff, loop = (
-            self._workers[number],
-            Backoff(*RESTART_DELAYS_S),
-            asyncio.get_running_loop(),
-        )
+        """Run one process after the other for this worker, until it is not needed any more."""
+        worker = self._workers[number]
+        backoff = Backoff(*RESTART_DELAYS_S)
+        loop = asyncio.get_running_loop()
         while (assignment := await self._next_assignment(number)) is not None:
             began_s = loop.time()
             code = await self._run_process(worker, assignment)
@@ -122,6 +145,7 @@ class Supervisor:
                 return
             is_hopeless = code in (WRONG_CONFIGURATION, NOT_A_MEMBER) or not worker.has_reported
             if number == 0 and is_hopeless:
+                # The node ends, as one with a single process would. A negative code is a signal.
                 self._code = code if code > 0 else FAILED
                 self._stop.set()
                 return
@@ -129,7 +153,9 @@ class Supervisor:
                 backoff.reset()
             delay_s = backoff.next_s()
             if code == NOT_A_MEMBER:
-                delay_s = max(delay_s, 4 * REPORT_INTERVAL_S)  # until worker 0 has confirmed it
+                # The cluster has removed this worker. Wait for worker 0 to report that too, or the
+                # next process would start on the same directory.
+                delay_s = max(delay_s, 4 * REPORT_INTERVAL_S)
             else:
                 _log.error("worker_ended", worker=number, exit_code=code, restart_in_s=delay_s)
             await asyncio.sleep(delay_s)
@@ -137,34 +163,48 @@ class Supervisor:
 
     async def _next_assignment(self, number: int) -> Assignment | None:
         """Wait until the worker may start. None: it is not needed any more."""
-        config, machine = self._config, ""
+        config = self._config
+        machine = ""
         if number:
             first = await self._report_of_first(lambda report: True)
             await asyncio.to_thread(self._delete_if_removed, number, first)
             if number not in further_workers_in(self._disk, config.data_dir):
                 if number >= self._count:
                     return None
-                first = await self._report_of_first(lambda report: report.readiness)
-                if not first.allows_workers and number == 1:
-                    hint = "upgrade every node, then run `quorumlog cluster raise-level`"
-                    _log.warning("workers_wait_for_feature_level", hint=hint)
-                first = await self._report_of_first(lambda it: it.readiness and it.allows_workers)
-            config, machine = config_of(config, number, first.name), first.node_id
-        # Also for worker 0 after a restart: without other seeds, it would wait to be found.
-        seeds = [each.report.seed for each in self._workers.values() if each.report][:1]
+                first = await self._wait_for_room(number)
+            config = config_of(config, number, first.name)
+            machine = first.node_id
+        # One running worker is a seed of gossip. Worker 0 needs that too after a restart: without
+        # other seeds, it would wait to be found.
+        seeds = [worker.report.seed for worker in self._workers.values() if worker.report][:1]
         join = (*seeds, *config.join)[:MAX_SEEDS]
         settings = asdict(replace(config, join=join, bootstrap_expect=config.expect))
         return Assignment(settings, number, self._count, machine, os.getpid())
 
+    async def _wait_for_room(self, number: int) -> Report:
+        """Wait until the cluster can take a new worker, and return the report of worker 0."""
+        first = await self._report_of_first(lambda report: report.readiness)
+        if not first.allows_workers and number == 1:  # one warning for all workers
+            hint = "upgrade every node, then run `quorumlog cluster raise-level`"
+            _log.warning("workers_wait_for_feature_level", hint=hint)
+        return await self._report_of_first(
+            lambda report: report.readiness and report.allows_workers
+        )
+
     async def _report_of_first(self, is_enough: Callable[[Report], bool]) -> Report:
+        """Wait for a report of worker 0 that satisfies ``is_enough``, and return it."""
         async with self._changed:
-            while (report := self._first.report) is None or not is_enough(report):
+            while True:
+                report = self._first.report
+                if report is not None and is_enough(report):
+                    return report
                 await self._changed.wait()
-        return report
 
     def _delete_if_removed(self, number: int, first: Report) -> None:
-        """The cluster removes a worker only after all its replicas have moved. This blocks."""
-        disk, directory = self._disk, directory_of(self._config.data_dir, number)
+        """Delete a worker's directory if ``first``, the report of worker 0, says that the cluster
+        has removed it. That happens only after all its replicas have moved. This blocks."""
+        disk = self._disk
+        directory = directory_of(self._config.data_dir, number)
         # Renamed first, so that a crash leaves no part of a directory on which a worker starts.
         doomed = f"{directory}.{_REMOVED}"
         try:
@@ -181,7 +221,8 @@ class Supervisor:
             _log.error("worker_directory_kept", path=directory, error=str(error))
 
     async def _run_process(self, worker: _Worker, assignment: Assignment) -> int:
-        """Return the exit code. If this is cancelled, it stops the process, and waits for that."""
+        """Run one process of ``worker`` to its end, and return its exit code. If this is cancelled,
+        it stops the process, and waits for that."""
         own, theirs = socket.socketpair()
         reader, writer = await asyncio.open_connection(sock=own)
         try:
@@ -201,13 +242,15 @@ class Supervisor:
             writer.write(line_of(assignment))
             worker.writer = writer
             if worker is self._first:
-                self._told = None
+                self._told = None  # the new process has been told nothing
             if not await self._listen(worker, reader):
                 _log.error("worker_hangs", worker=assignment.number, pid=process.pid)
                 _send(process, signal.SIGKILL)
             return await process.wait()
         finally:
-            worker.report, worker.writer, worker.has_ended = None, None, True
+            worker.report = None
+            worker.writer = None
+            worker.has_ended = True
             self._tell_first()
             await _end(process)
             writer.close()
@@ -216,22 +259,26 @@ class Supervisor:
 
     async def _listen(self, worker: _Worker, reader: asyncio.StreamReader) -> bool:
         """Read the reports until the process ends. False: it has stopped to report."""
-        limit_s, silent_s = watchdog_s(self._environ) or WATCHDOG_S, 0
+        limit_s = watchdog_s(self._environ) or WATCHDOG_S
+        silent_s = 0
         # Counted in steps, so that a pause of the whole machine counts as one second.
         while silent_s < limit_s:
             try:
                 async with asyncio.timeout(1):
                     line = await reader.readline()
             except TimeoutError:
-                silent_s += worker.report is not None
+                if worker.report is not None:  # the start of a process has no time limit
+                    silent_s += 1
                 continue
             except OSError:
                 return True
             if not line.endswith(b"\n"):
                 return True
-            report, silent_s = Report(**json.loads(line)), 0
+            report = Report(**json.loads(line))
+            silent_s = 0
             if report != worker.report:
-                worker.report, worker.has_reported = report, True
+                worker.report = report
+                worker.has_reported = True
                 self._tell_first()
                 async with self._changed:
                     self._changed.notify_all()
@@ -240,31 +287,45 @@ class Supervisor:
     # -- the health of the node ----------------------------------------------------------------
 
     def _others(self) -> Others:
-        """A worker that has failed does not hold up the start: a restart of the node would not
-        help. One that is being removed, or cannot be added yet, is not needed for readiness."""
-        first = self._first.report
+        """Return the health of the further workers, from their last reports."""
         present = further_workers_in(self._disk, self._config.data_dir)
-        needed = range(1, self._count) if first and first.allows_workers else present
-        reports = {number: each.report for number, each in self._workers.items()}
-        return Others(
-            startup=all(
-                each.has_ended or (each.report is not None and each.report.startup)
-                for number, each in self._workers.items()
-                if number in present
-            ),
-            readiness=first is not None
-            and first.readiness
-            and all((it := reports.get(n)) and it.readiness for n in needed if n < self._count),
+        return Others(startup=self._have_started(present), readiness=self._are_ready(present))
+
+    def _have_started(self, present: list[int]) -> bool:
+        """Return whether the workers that have a directory have opened their partitions.
+
+        A worker that has failed does not hold up the start: a restart of the node would not help.
+        """
+        return all(
+            worker.has_ended or (worker.report is not None and worker.report.startup)
+            for number, worker in self._workers.items()
+            if number in present
         )
 
+    def _are_ready(self, present: list[int]) -> bool:
+        """Return whether all workers are ready for clients, including worker 0.
+
+        A worker that is being removed, or that cannot be added yet, is not needed for that.
+        """
+        first = self._first.report
+        if first is None or not first.readiness:
+            return False
+        possible = range(1, self._count) if first.allows_workers else present
+        needed = [self._workers.get(number) for number in possible if number < self._count]
+        return all(worker and worker.report and worker.report.readiness for worker in needed)
+
     def _tell_first(self) -> None:
+        """Send worker 0 the health of the others if it has changed. Worker 0 answers the health
+        checks for the whole node."""
         others = self._others()
         if others != self._told and self._first.writer is not None:
             self._first.writer.write(line_of(others))
         self._told = others
 
     def _health(self) -> Health:
-        first, others = self._first.report, self._told or Others()
+        """Return the health of the whole node, for systemd."""
+        first = self._first.report
+        others = self._told or Others()
         has_started = first is not None and first.startup and others.startup
         return Health(startup=has_started, readiness=others.readiness)
 
@@ -275,6 +336,7 @@ def _send(process: asyncio.subprocess.Process, number: int) -> None:
 
 
 async def _end(process: asyncio.subprocess.Process) -> None:
+    """Stop ``process`` with SIGTERM, or with SIGKILL after ``STOP_S``, and wait for its end."""
     _send(process, signal.SIGTERM)
     try:
         async with asyncio.timeout(STOP_S):

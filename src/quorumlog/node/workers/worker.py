@@ -1,4 +1,11 @@
-"""The process of one worker. Its argument is the descriptor of its socket to the supervisor."""
+"""The process of one worker. A node with several workers has one for each core that it uses.
+
+The supervisor (``supervisor.py``) runs this module. Its argument is the descriptor of a socket, on
+which the worker reads its assignment, and then reports its state (``messages.py``).
+
+Inside the cluster, each worker is a node. Worker 0, the :class:`FirstWorker`, also represents the
+whole machine to operators. All others are a :class:`FurtherWorker`.
+"""
 
 import asyncio
 import json
@@ -37,8 +44,10 @@ from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import SystemClock, ThreadExecutor
 
 _PR_SET_PDEATHSIG: Final = 1
+"""The option of prctl(2) that names the signal which a process gets when its parent ends."""
 _ID_DIGITS: Final = 12
-"""The gossip tags of a node have 512 bytes."""
+"""The random digits in the id of a further worker. They are few, because that id also has the id of
+worker 0, and all gossip tags of a node must fit into 512 bytes."""
 
 _log = get_logger(__name__)
 
@@ -54,11 +63,14 @@ class WorkerNode(Node):
         self._assignment = assignment
         self._channel = channel
         self._others = Others()
+        """The health of the other workers. Only worker 0 is told it."""
 
     def _begin(self) -> list[asyncio.Task[None]]:
         return [*super()._begin(), asyncio.create_task(self._talk())]
 
     async def _talk(self) -> None:
+        """Send reports, and read the supervisor's lines. When the supervisor has gone, stop this
+        process as an operator would."""
         # A duplicate, so that the socket stays open until the process ends.
         reader, writer = await asyncio.open_connection(sock=self._channel.dup())
         reporting = asyncio.create_task(self._report(writer))
@@ -74,33 +86,50 @@ class WorkerNode(Node):
     async def _report(self, writer: asyncio.StreamWriter) -> None:
         host, port = self._gossip.address
         seed = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        metadata, own = self._controller.metadata, self.node_id
         with suppress(OSError):
             while True:
-                health, level = Node._health(self), metadata.has_level(LEVEL_0_3)
-                gone = () if metadata.is_removed(own) else metadata.removed_nodes
-                removed: list[str] = sorted(each for each in gone if is_part_of(each, own))
-                report = Report(
-                    own, self.name, seed, health.startup, health.readiness, level, removed
-                )
+                report = self._present_report(seed)
                 writer.write(line_of(report))
                 await writer.drain()
                 await asyncio.sleep(REPORT_INTERVAL_S)
 
+    def _present_report(self, seed: str) -> Report:
+        metadata = self._controller.metadata
+        # The health of this worker alone. That of `FirstWorker` depends on the reports.
+        health = Node._health(self)
+        removed: list[str] = []
+        # If the whole machine was removed, its data stays, as that of any removed node does.
+        if not metadata.is_removed(self.node_id):
+            removed = sorted(
+                node for node in metadata.removed_nodes if is_part_of(node, self.node_id)
+            )
+        return Report(
+            node_id=self.node_id,
+            name=self.name,
+            seed=seed,
+            startup=health.startup,
+            readiness=health.readiness,
+            allows_workers=metadata.has_level(LEVEL_0_3),
+            removed=removed,
+        )
+
 
 class FirstWorker(WorkerNode):
-    """Has the addresses of the node, so its health and its metrics are those of all workers."""
+    """Worker 0. It has the addresses of the node, so its health and its metrics are those of all
+    workers."""
 
     async def _hold_directory(
         self, stack: AsyncExitStack, disk: Disk, threads: list[ThreadExecutor]
     ) -> DataDirectory:
-        """Unlike a node in a program, it may use a directory that has further workers."""
+        """Lock and open the data directory. Unlike a node in a program, a worker may use a
+        directory that has further workers."""
         return await hold_directory(stack, disk, threads, self.config.data_dir)
 
     def _begin(self) -> list[asyncio.Task[None]]:
         return [*super()._begin(), asyncio.create_task(self._keep_count())]
 
     async def _keep_count(self) -> None:
+        """Remove this machine's surplus workers from the cluster, if the node is to have fewer."""
         await self._ready.wait()
         try:
             await WorkerCount(self._broker, self._assignment.count, SystemClock()).run()
@@ -108,13 +137,15 @@ class FirstWorker(WorkerNode):
             self._fail(error)
 
     def _health(self) -> Health:
-        own, others = super()._health(), self._others
+        own = super()._health()
+        others = self._others
         return Health(
             own.liveness, own.startup and others.startup, own.readiness and others.readiness
         )
 
     async def _scrape(self) -> bytes:
-        further = [each.id for each in self._controller.metadata.parts_of(self.node_id)[1:]]
+        """Return the metrics of all workers of this machine as one scrape."""
+        further = [part.id for part in self._controller.metadata.parts_of(self.node_id)[1:]]
         own, replies = await asyncio.gather(
             super()._scrape(),
             self._calls.ask_nodes("Metrics", peer_pb2.MetricsRequest(), further, _SCRAPE_TIMEOUT_S),
@@ -128,6 +159,9 @@ class FirstWorker(WorkerNode):
 
 
 class FurtherWorker(WorkerNode):
+    """A worker other than worker 0. Its id begins with that of worker 0, so the cluster knows that
+    both are on one machine."""
+
     async def _hold_directory(
         self, stack: AsyncExitStack, disk: Disk, threads: list[ThreadExecutor]
     ) -> DataDirectory:
@@ -146,14 +180,14 @@ class FurtherWorker(WorkerNode):
 
 
 def _end_with(supervisor: int) -> None:
-    """Let Linux kill this process with the supervisor, even if its event loop hangs. Elsewhere it
-    stops at the end of the socket."""
+    """Let Linux kill this process when the process ``supervisor`` ends, even if the event loop
+    hangs. On other systems, the worker stops when its socket ends."""
     if sys.platform == "linux":
         import ctypes
 
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
     if os.getppid() != supervisor:
-        sys.exit(1)
+        sys.exit(1)  # the supervisor had ended before that call
 
 
 async def _serve(assignment: Assignment, config: NodeConfig, channel: socket.socket) -> int:
@@ -168,9 +202,11 @@ async def _serve(assignment: Assignment, config: NodeConfig, channel: socket.soc
 
 def main(descriptor: int) -> int:
     channel = socket.socket(fileno=descriptor)
+    # Without a buffer, which would swallow the lines that follow the assignment.
     with channel.makefile("rb", buffering=0) as lines:
-        if not (line := lines.readline()).endswith(b"\n"):
-            return 1
+        line = lines.readline()
+    if not line.endswith(b"\n"):
+        return 1  # the supervisor has ended
     assignment = Assignment(**json.loads(line))
     _end_with(assignment.supervisor)
     config = NodeConfig(**assignment.settings)
