@@ -246,8 +246,12 @@ LAG_SECONDS = _gauge(
     "Age of the oldest of these records, including delayed records of a queue.",
     *_GROUP,
 )
-MEMBERS = _gauge("quorumlog_group_members", "Consumers or workers that read the topic.", *_GROUP)
-DELIVERED = _gauge("quorumlog_queue_delivered_records", "Records that workers have.", *_GROUP)
+MEMBERS = _gauge(
+    "quorumlog_group_members", "Consumers of the group or queue that read the topic.", *_GROUP
+)
+DELIVERED = _gauge(
+    "quorumlog_queue_delivered_records", "Records that queue consumers have.", *_GROUP
+)
 WAITING = _gauge(
     "quorumlog_queue_waiting_records",
     "Records that wait for a retry, for their time, or for an earlier record of their key.",
