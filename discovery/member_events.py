@@ -27,7 +27,8 @@ class MemberEventKind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class MemberEvent:
-    """``member`` has the latest state, so with JOINED it can be suspected already."""
+    """A change of one member. ``member`` has the latest state, so with JOINED it can be suspected
+    already."""
 
     kind: MemberEventKind
     member: Member

@@ -15,7 +15,8 @@ _BUG: Final = QuorumlogError.reason
 
 
 class Rejections:
-    """``counts`` has the number of errors by their ``reason``.
+    """The counts of the messages that gossip has rejected. ``counts`` has the number of errors by
+    their ``reason``.
 
     - PROTOCOL_ERROR: the message is malformed.
     - FOREIGN_PEER: it has another label or key.

@@ -45,7 +45,8 @@ class SeedKind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Seed:
-    """``port`` is 0 for a service, because its records contain the ports."""
+    """An address at which other members may be found. ``port`` is 0 for a service, because its
+    records contain the ports."""
 
     kind: SeedKind
     host: str

@@ -1,0 +1,1 @@
+"""Raft: keeps the replicas of a log on several nodes equal. README.md is a guide to the code."""

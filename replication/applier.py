@@ -35,7 +35,8 @@ _READ_BYTES: Final = 64 * 1024
 
 
 class Applier:
-    """Owned by a replica. Called in the event loop. Its exceptions fence the replica.
+    """The part of a replica that passes committed batches to its state machine. Owned by a replica.
+    Called in the event loop. Its exceptions fence the replica.
 
     Attributes:
         applied_index: everything through here is in the state.

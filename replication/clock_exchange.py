@@ -46,7 +46,8 @@ class MajorityClock:
 
 
 class ClockExchange:
-    """Owned by a :class:`~quorumlog.replication.host.GroupHost`. Called in its event loop.
+    """The part of a node that asks its neighbours for their time, and answers them. Owned by a
+    :class:`~quorumlog.replication.host.GroupHost`. Called in its event loop.
 
     ``clock`` is the clock for the timestamps of batches.
     """

@@ -34,6 +34,8 @@ _MONOTONIC: Final = struct.Struct("<q")
 
 @dataclass(frozen=True, slots=True)
 class ClockMessage:
+    """A question for the time of a node, or its answer with the same ``token``."""
+
     is_answer: bool
     token: int
     wall_ms: int

@@ -10,6 +10,8 @@ from quorumlog.replication.core.config import RaftConfig
 
 @dataclass(frozen=True, slots=True)
 class ReplicationConfig:
+    """The settings that all replicas of one node share."""
+
     raft: RaftConfig = field(default_factory=RaftConfig)
     max_pending_bytes: int = 32 * 1024 * 1024
     """The limit of bytes that are appended and not committed, per replica. Above it, a leader

@@ -23,7 +23,8 @@ _MAX_PAUSE_S: Final = 60.0
 
 
 class FlushPlace:
-    """One per node, because its groups share the event loop and usually the disk.
+    """The judge of where small flushes run, by the average time that they have taken. There is one
+    per node, because its Raft groups share the event loop and usually the disk.
 
     The first flush runs on the executor, because the speed of the disk is not known yet.
     """
@@ -35,8 +36,11 @@ class FlushPlace:
         self._pause_factor = _PAUSE_FACTOR_ALONE if is_alone else _PAUSE_FACTOR
         self._mean_s: float | None = None
         self._on_executor = 0
+        """The number of flushes that are running on the executor."""
         self._paused_until_s = 0.0
+        """The end of the pause after a flush that hung."""
         self._free_at_s = 0.0
+        """When the event loop has had as much time for other work as its last flush took."""
         self._last_log_id = 0
         """Identifies the log of the last flush in the event loop, without keeping it in memory."""
 
@@ -60,7 +64,7 @@ class FlushPlace:
 
     def done_in_loop(self, began_s: float, ended_s: float, log: object = None) -> None:
         """A flush of ``log`` ran in the event loop between these times of the monotonic clock."""
-        self._free_at_s = 2 * ended_s - began_s
+        self._free_at_s = 2 * ended_s - began_s  # the end, plus the duration
         self._last_log_id = id(log)
         self._note(ended_s - began_s, ended_s)
 

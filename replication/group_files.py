@@ -83,7 +83,8 @@ class _ListedHardState(HardStateFile):
 
 
 class GroupFiles:
-    """``listed`` contains the groups that were on this node, including those that were lost."""
+    """The directories of all Raft groups of one node. ``listed`` contains the groups that were on
+    this node, including those that were lost."""
 
     def __init__(self, disk: Disk, directory: str, clock: Clock, node_id: NodeId) -> None:
         self._disk = disk

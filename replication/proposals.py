@@ -1,4 +1,13 @@
-"""The proposals of a leader that are not committed yet."""
+"""The proposals of a leader that are not committed yet.
+
+A *proposal* is a batch that the leader has appended to its log, and for which a caller waits with a
+future. The replica adds it here, and reports each batch that it has applied. A proposal ends in one
+of three ways:
+
+- Its batch is committed. The future gets the result of the state machine.
+- Another leader's batch is committed at its index. The future raises NotLeader.
+- The leader is deposed or closed before it knows. The future raises the error given to ``fail``.
+"""
 
 import asyncio
 from bisect import bisect_right
@@ -11,12 +20,16 @@ from quorumlog.log.format.batch import HEADER_SIZE, Batch, BatchHeader
 from quorumlog.types import Index
 
 _Proposal = tuple[Index, int, int, "asyncio.Future[Any]"]
-"""Index, term, size in bytes and outcome."""
+"""Index, term, size in bytes and outcome. It is a plain tuple, because each append makes one."""
 
 
 class Proposals:
-    """In log order. A proposal is identified by (term, index), because another leader may replace
-    it."""
+    """The queue of the waiting proposals, in log order. A proposal is identified by term and index,
+    because another leader may replace it.
+
+    Attributes:
+        pending_bytes: the size of their batches. The replica refuses proposals above a limit.
+    """
 
     def __init__(self) -> None:
         self.pending_bytes = 0
@@ -44,6 +57,7 @@ class Proposals:
             # A caller that gives up and tries again must not make the queue grow.
             waiting[after - 1] = (last_index, term, size_bytes, outcome)
         else:
+            # With size 0, because the batch is counted already.
             waiting.insert(after, (last_index, term, 0, outcome))
         return outcome
 

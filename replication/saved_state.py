@@ -309,8 +309,8 @@ class MachineState:
 
 @dataclass(frozen=True, slots=True)
 class FoundStates:
-    """``restored`` is the state that the state machine has, ``pending_state`` the one that it will
-    get."""
+    """The saved states with which a replica opens. ``restored`` is the state that the state machine
+    has, ``pending_state`` the one that it will get."""
 
     restored: StateSnapshot | None
     pending_state: StateSnapshot | None

@@ -27,7 +27,8 @@ WHOLE_LOG: Final = LogStart(Offset(0), Index(0))
 
 
 class StateMachine(Protocol):
-    """Owned by one :class:`~quorumlog.replication.replica.Replica`. Called in its event loop."""
+    """The state that the committed batches of a Raft group produce. Owned by one
+    :class:`~quorumlog.replication.replica.Replica`. Called in its event loop."""
 
     @property
     def needs_saved_state(self) -> bool:

@@ -14,6 +14,9 @@ from quorumlog.discovery.wire.serf_messages import Intent
 
 @dataclass(slots=True)
 class _LastIntent:
+    """The newest announcement of one member: it joins or it ``leaves``, at this Lamport
+    ``time``."""
+
     time: int
     leaves: bool
 

@@ -18,7 +18,8 @@ MAX_BYTES: Final = 256 * 1024
 
 
 class LamportClock:
-    """``time`` is greater than every witnessed time, up to ``MAX_LAMPORT``."""
+    """A counter that orders the messages of different members. ``time`` is greater than every
+    witnessed time, up to ``MAX_LAMPORT``."""
 
     def __init__(self) -> None:
         self.time = 1

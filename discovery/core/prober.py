@@ -50,6 +50,9 @@ _SECOND_PING_SHARE: Final = 0.4
 
 @dataclass(slots=True)
 class _Probe:
+    """A check in progress whether ``peer`` is alive. Without an ack by ``indirect_at``, other
+    members are asked to ping it. It fails at ``deadline``."""
+
     peer: Peer
     incarnation: int
     sequence: int
@@ -62,6 +65,8 @@ class _Probe:
 
 @dataclass(slots=True)
 class _RelayedPing:
+    """A ping that this member sends on behalf of the member at ``origin``."""
+
     origin: Address
     request: IndirectPing
     second_ping_at: float | None

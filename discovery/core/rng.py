@@ -9,6 +9,8 @@ _DRAWS_PER_ITEM: Final = 4
 
 
 class Rng(Protocol):
+    """The part of ``random.Random`` that the gossip core needs."""
+
     def randrange(self, stop: int, /) -> int: ...
 
     def random(self) -> float: ...

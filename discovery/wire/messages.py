@@ -88,6 +88,8 @@ class IndirectPing:
 
 @dataclass(frozen=True, slots=True)
 class Ack:
+    """The answer to the ping with this ``sequence``."""
+
     sequence: int
 
 
@@ -100,6 +102,9 @@ class Nack:
 
 @dataclass(frozen=True, slots=True)
 class Suspect:
+    """The news that ``accuser`` suspects ``name`` of having failed. A higher incarnation refutes
+    it."""
+
     name: str
     incarnation: int
     accuser: str

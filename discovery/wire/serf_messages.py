@@ -36,6 +36,8 @@ class SerfType(IntEnum):
 
 
 class QueryFlag(IntFlag):
+    """The options of a Serf query."""
+
     ACK = 1
     """Each member that gets the query acknowledges it at once."""
     NO_BROADCAST = 2
@@ -88,6 +90,8 @@ class Query:
 
 @dataclass(frozen=True, slots=True)
 class QueryResponse:
+    """The answer of the member ``source`` to the query with this Lamport ``time`` and ``id``."""
+
     time: int
     id: int
     source: str

@@ -129,6 +129,8 @@ class StreamDecoder:
 
 @dataclass(frozen=True, slots=True)
 class _Compressed:
+    """A message of a stream that still has to be decompressed."""
+
     data: bytes
 
 

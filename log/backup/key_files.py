@@ -1,7 +1,12 @@
 """Brings copies of logs that have different key files under one of them.
 
-Each node or log may have a key file of its own, and two files may have different keys of the same
-name. A node has one file. So the copies that this file cannot read are encrypted again.
+A *key file* has named encryption keys, one of which is *active*: new segments are encrypted with
+it. The header of a segment names its key. Each node or log may have a key file of its own, and two
+files may have different keys of the same name.
+
+A restore may take logs from several nodes, but the restored node has one key file. So the operator
+names all files, and that of the new node last. The restore reads with all of them, and
+:meth:`KeyFiles.adopt` encrypts the copied segments again that the last file cannot read.
 """
 
 from collections.abc import Mapping
@@ -20,7 +25,8 @@ from quorumlog.ports import Disk
 
 
 class KeyFiles(KeyRing):
-    """Reads with the keys of all files, and writes with the active key of the last one."""
+    """A key ring that is made of several key files. It reads with the keys of all files, and writes
+    with the active key of the last one."""
 
     __slots__ = ("_files", "_last")
 
@@ -29,7 +35,9 @@ class KeyFiles(KeyRing):
         self._files: Final = files
         *_, last = files.values()
         self._last: Final = last
-        self._active, self._keys, self._random_bytes = last._active, last._keys, last._random_bytes
+        self._active = last._active
+        self._keys = last._keys
+        self._random_bytes = last._random_bytes
 
     def _keys_named(self, name: str) -> list[bytes]:
         return [key for ring in self._files.values() for key in ring._keys_named(name)]
@@ -43,7 +51,8 @@ class KeyFiles(KeyRing):
         return self._last
 
     def adopt(self, disk: Disk, directory: str) -> None:
-        """Encrypt the segments with the active key that only the earlier files can read.
+        """Find the segments that only the earlier files can read, and encrypt them with the active
+        key.
 
         The log must be a closed copy that a crash discards, because it is changed in place. The
         changes are durable on return.
@@ -56,8 +65,10 @@ class KeyFiles(KeyRing):
                 self._encrypt_again(disk, path, header)
 
     def _encrypt_again(self, disk: Disk, path: str, header: SegmentHeader) -> None:
+        """Rewrite the batches of one segment in place, and then its header, which names the new
+        key."""
         old = SegmentCipher.open(self, header, path)
-        new, stamped = SegmentCipher.create(self._last, header)
+        new, new_header = SegmentCipher.create(self._last, header)
         if old is None or new is None:
             raise ConfigError(
                 f"{[*self._files][-1]} has no active key for the data of the other key files: "
@@ -65,28 +76,26 @@ class KeyFiles(KeyRing):
             )
         with closing(disk.open(path)) as file:
             # Each batch keeps its size, so the marks and the index remain valid.
-            for byte_position, found in Scan(file, DATA_START, header_before(header)):
-                raw = file.read_at(byte_position, found.size_bytes)
-                stored = Batch(found, raw[:HEADER_SIZE], raw[HEADER_SIZE:])
+            for byte_position, batch_header in Scan(file, DATA_START, header_before(header)):
+                raw = file.read_at(byte_position, batch_header.size_bytes)
+                stored = Batch(batch_header, raw[:HEADER_SIZE], raw[HEADER_SIZE:])
                 batch = new.encrypt(old.decrypt(stored, path, byte_position))
                 file.write_at(byte_position, [batch.head, batch.body])
-            file.write_at(0, [stamped.encode()])
+            file.write_at(0, [new_header.encode()])
             file.sync()
 
 
 def check_keys(
     disk: Disk, directory: str, keys: KeyFiles | None, *, only_last: bool = False
 ) -> None:
-    """Raise KeyMissing or WrongKey unless ``keys`` can read each segment of the log, or with
-    ``only_last``, the one without which the log does not open."""
+    """Raise KeyMissing or WrongKey unless ``keys`` can read each segment of the log. With
+    ``only_last``, check only the last segment, without which the log does not open."""
     segments = _segments(disk, directory)
     for path, header in segments[-1:] if only_last else segments:
         if header.key is None or _opens(keys, header):
             continue
-        name, advice = (
-            header.key.key_id,
-            "add the key file that it was written with, as --keys FILE",
-        )
+        name = header.key.key_id
+        advice = "add the key file that it was written with, as --keys FILE"
         if keys is not None and keys._keys_named(name):
             raise WrongKey(
                 f"{path} was encrypted with another key than {name!r} in {keys}: {advice}"
@@ -96,15 +105,17 @@ def check_keys(
 
 
 def _segments(disk: Disk, directory: str) -> list[tuple[str, SegmentHeader]]:
+    """The path and the header of each segment, oldest first."""
     paths, _ = segments_among(disk, directory, disk.list_directory(directory))
-    found = []
+    segments = []
     for _, path in sorted(paths.items()):
         with closing(disk.open_readonly(path)) as file:
-            found.append((path, decode_segment_header(file.read_at(0, HEADER_BYTES), path)))
-    return found
+            segments.append((path, decode_segment_header(file.read_at(0, HEADER_BYTES), path)))
+    return segments
 
 
 def _opens(ring: KeyRing | None, header: SegmentHeader) -> bool:
+    """Whether ``ring`` can read the segment with ``header``. Any ring reads an unencrypted one."""
     try:
         SegmentCipher.open(ring, header, "")
     except (KeyMissing, WrongKey):

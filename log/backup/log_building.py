@@ -1,4 +1,9 @@
-"""Builds a closed log from batches that another log has committed."""
+"""Builds a closed log from batches that another log has committed.
+
+A restore gets the batches of a log piece by piece, and calls :func:`extend_log` for each piece.
+Batches keep their indexes, terms and offsets. The first of them need not be batch 1: the *origin*
+says at which index and offset the log begins.
+"""
 
 from collections.abc import Sequence
 from contextlib import closing
@@ -29,12 +34,15 @@ def extend_log(
         StorageError, OSError
     """
     if not disk.exists(directory):
+        # Under another name first. After a crash, a directory without its first segment would open
+        # as a new log that begins at offset 0.
         draft = f"{directory}.new"
         if disk.exists(draft):
             disk.remove_directory(draft)
         disk.make_directory(draft)
         create_first_segment(disk, draft, clock, config, origin)
         disk.rename(draft, directory)
+    # Also if the directory exists, because an earlier call may have ended before this sync.
     disk.sync_directory(parent_of(directory))
     with closing(Log.open(disk, directory, config, clock, is_complete=True)) as log:
         log.append([batch for batch in batches if batch.header.next_index > log.next_index])

@@ -82,17 +82,25 @@ class _Source:
 
 @dataclass(slots=True)
 class _Copy:
+    """The copy of one segment in the target.
+
+    Attributes:
+        mark: the mark in the copy, which says where its batches end.
+        last: the header of its last batch, or a placeholder for the batch before the segment.
+        is_reused: it is a hard link to the file of the earlier copy.
+        index: its sparse index, only if it is an active segment with batches and so can grow.
+    """
+
     source: _Source
     mark: Mark
     last: BatchHeader
     size_bytes: int
     is_reused: bool
     index: SparseIndex | None = None
-    """Only of an active segment with batches, whose copy can be continued."""
 
 
 class LogCopy:
-    """Copies one log into an empty directory. All calls block."""
+    """A copy of one log that is being made in an empty directory. All calls block."""
 
     def __init__(self, disk: Disk, source: str, target: str, previous: str = "") -> None:
         """
@@ -153,7 +161,11 @@ class LogCopy:
                 self._read_source(path, is_last=first_index == last)
                 for first_index, path in sorted(paths.items())
             ]
-            sealed = (replace(one, last_term=two.header.prev_term) for one, two in pairwise(found))
+            # The header of a segment has the term of the last batch of the segment before it.
+            sealed = (
+                replace(source, last_term=following.header.prev_term)
+                for source, following in pairwise(found)
+            )
             return dict(zip(sorted(paths), (*sealed, found[-1]), strict=True))
         except FileNotFoundError as error:
             if not self._disk.exists(self._source):
@@ -256,12 +268,18 @@ class LogCopy:
 
     def _copy_file(self, source: _Source, begun: _Copy | None) -> _Copy:
         """Copy a segment, or what follows ``begun``."""
-        header, path = source.header, f"{self._target}/{segment_name(source.header.first_index)}"
-        byte_position, last = DATA_START, header_before(header)
+        header = source.header
+        path = f"{self._target}/{segment_name(header.first_index)}"
+        is_sealed = source.size_bytes > 0
+        byte_position = DATA_START
+        last = header_before(header)
         index = SparseIndex(LogConfig().index_interval_bytes)
         if begun is not None and begun.index is not None:
-            byte_position, last, index = begun.size_bytes, begun.last, begun.index
+            byte_position = begun.size_bytes
+            last = begun.last
+            index = begun.index
         with closing(self._open(source)) as read:
+            # The mark is read before the batches, so the copy must have all that it covers.
             mark = MarkPages().load(read)
             if mark is None:
                 raise Corrupt(source.path, MARKS_START, "a mark", "two damaged ones")
@@ -273,9 +291,8 @@ class LogCopy:
                 for byte_position, last in scan:
                     index.add(last, byte_position)
                 byte_position = scan.byte_position
-                if byte_position < mark.byte_position or (
-                    source.size_bytes and byte_position != end
-                ):
+                # Only an active segment may end with an incomplete batch, and only after its mark.
+                if byte_position < mark.byte_position or (is_sealed and byte_position != end):
                     self._check_unchanged(source, mark)
                     raise Corrupt(
                         source.path,
@@ -284,14 +301,16 @@ class LogCopy:
                         scan.damage or "the end",
                     )
                 written.truncate(byte_position)
-                mark = _mark_behind(mark, last, byte_position, is_closed=not source.size_bytes)
+                mark = _mark_behind(mark, last, byte_position, is_closed=not is_sealed)
                 _store_mark(written, mark)
         if len(index):
             write_index(
                 self._disk, path, index, seal_of(header, last.next_index - 1, byte_position)
             )
-        can_grow = len(index) and not source.size_bytes
-        return _Copy(source, mark, last, byte_position, False, index if can_grow else None)
+        can_grow = len(index) > 0 and not is_sealed
+        return _Copy(
+            source, mark, last, byte_position, is_reused=False, index=index if can_grow else None
+        )
 
     def _open(self, source: _Source) -> File:
         """Open a segment. Raise _Changed if it was replaced since it was listed."""
@@ -318,7 +337,8 @@ class LogCopy:
 
     def _finish(self) -> CopiedLog:
         """Check that the segments are consecutive, and sync the directory."""
-        disk, copies = self._disk, [self._copies[each] for each in sorted(self._copies)]
+        disk = self._disk
+        copies = [self._copies[first_index] for first_index in sorted(self._copies)]
         for before, copied in pairwise(copies):
             if before.last.next_index != copied.source.header.first_index:
                 raise IncompleteLog(
@@ -353,6 +373,7 @@ class LogCopy:
         )
 
     def _limit_cleaned(self, copied: _Copy, end_offset: Offset) -> None:
+        """Let the mark of ``copied`` say that it was compacted only up to ``end_offset``."""
         copied.mark = replace(
             copied.mark,
             cleaned_to=end_offset,
@@ -426,6 +447,7 @@ def _copy_bytes(read: File, written: File, byte_position: int) -> int:
 
 
 def _mark_behind(mark: Mark, last: BatchHeader, byte_position: int, *, is_closed: bool) -> Mark:
+    """``mark`` for a segment whose ``last`` batch ends at ``byte_position``."""
     return replace(
         mark,
         index=Index(last.next_index - 1),

@@ -53,6 +53,8 @@ class SteadyClock:
 
 
 class Aged(Protocol):
+    """A piece of a log that may be deleted by age, such as a segment."""
+
     @property
     def next_offset(self) -> Offset: ...
     @property

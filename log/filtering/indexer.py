@@ -1,7 +1,18 @@
-"""Extends the time indexes while history is loaded, so that even the first read of it skips.
+"""Extends the time indexes while history is loaded, so that even the first read of it is fast.
 
-That is cheap only for large batches, and is worth it only if producers give event times. All other
-batches are indexed by the first read that needs their times.
+A *time index* says which event times occur in which part of a segment, so that a read by event time
+can skip the rest. Normally the first read that needs the times of a batch adds it to the index.
+When a program imports old events, that first read would have to parse all of them.
+
+Indexing in advance is cheap only for large batches, and is worth it only if producers give event
+times. So the log calls :meth:`Indexer.flushed` after each flush, and the indexer guesses:
+
+1. It does nothing until the log has grown by ``_SAMPLE_BYTES``, or has a new segment.
+2. It takes the newest batch as a sample. If that is large and its first record has an event time,
+   history is *loading*.
+3. If this sample or the one before says so, it indexes the batches that were committed in between.
+
+A wrong guess only moves work between appends and reads. It never changes the result of a read.
 """
 
 import re
@@ -16,44 +27,54 @@ from quorumlog.log.reading.view import LogView
 
 _SAMPLE_BYTES: Final = 256 * 1024
 _MIN_RECORDS: Final = 64
+"""A batch with fewer records does not count as a sign of loading."""
 _FIRST_RECORD_BYTES: Final = 16 * 1024
+"""A sample whose first record is longer counts as one without event times."""
 _SKIPPED_SAMPLES: Final = 32
-"""After a compressed batch without times, because a sample has to be decompressed."""
+"""This many samples are left out after a compressed batch without event times, because each of them
+would have to be decompressed."""
 
 _MAX_BACKLOG_BYTES: Final = 32 * 1024 * 1024
-"""A flush does not wait for more. A replica that has caught up may commit much more at once."""
+"""More than this is left to the readers, because the flush waits for the indexer. A replica that
+has caught up may commit much more at once."""
 
 _TIME_AT_END: Final = bytes([TIME_TAG]) + rb"[\x80-\xff]{2,}[\x00-\x7f]\Z"
+"""The pattern of an event time at the end of a record: its tag and a varint of 3 bytes or more."""
 
 
 class Indexer:
-    """Runs on the thread that flushes."""
+    """The part of a log that indexes event times in advance. It runs on the thread that flushes."""
 
     def __init__(self, state: LogState, view: LogView) -> None:
         self._state = state
         self._view = view
         self._next_index: int = state.layout.next_index
+        """The first batch that was neither indexed nor left to the readers."""
         self._segment = state.layout.segments[-1]
         self._due_byte_position = self._segment.end + _SAMPLE_BYTES
-        self._to_skip = 0
+        """The next sample is taken when ``_segment`` has grown to here."""
+        self._samples_to_skip = 0
         self._is_loading = False
 
     def flushed(self) -> None:
+        """Take a sample if one is due, and index the new batches if history is loading."""
         layout = self._state.layout
         segment = layout.segments[-1]
         if segment.end < self._due_byte_position and segment is self._segment:
             return
-        self._segment, self._due_byte_position = segment, segment.end + _SAMPLE_BYTES
+        self._segment = segment
+        self._due_byte_position = segment.end + _SAMPLE_BYTES
         with self._state.lock:
             last_index = layout.next_index - 1
             sample = layout.tail.get(last_index) if last_index >= layout.tail.first_index else None
-        was_loading, self._is_loading = self._is_loading, False
-        if self._to_skip:
-            self._to_skip -= 1
+        was_loading = self._is_loading
+        self._is_loading = False
+        if self._samples_to_skip:
+            self._samples_to_skip -= 1
         elif sample is not None and sample.header.record_count >= _MIN_RECORDS:
             self._is_loading = _seems_timed(sample)
             if not self._is_loading and sample.header.codec != CODEC_NONE:
-                self._to_skip = _SKIPPED_SAMPLES
+                self._samples_to_skip = _SKIPPED_SAMPLES
         self._advance(was_loading or self._is_loading)
 
     def finish(self) -> None:
@@ -61,16 +82,22 @@ class Indexer:
         self._advance(self._is_loading)
 
     def _advance(self, is_wanted: bool) -> None:
-        first, last = self._next_index, self._state.commit_floor
-        if first <= last:
-            self._next_index = last + 1
-            if is_wanted and self._view.size_from(first)[1] <= _MAX_BACKLOG_BYTES:
-                self._view.scanner.index(first, last)
+        """Pass the newly committed batches, and index them if that ``is_wanted``."""
+        first_index = self._next_index
+        # Only committed batches, because a truncation could replace the others.
+        last_index = self._state.commit_floor
+        if first_index > last_index:
+            return
+        self._next_index = last_index + 1
+        if is_wanted:
+            _, backlog_bytes = self._view.size_from(first_index)
+            if backlog_bytes <= _MAX_BACKLOG_BYTES:
+                self._view.scanner.index(first_index, last_index)
 
 
 def _seems_timed(batch: Batch) -> bool:
-    """Whether the first record ends as one with an event time does. A wrong result only moves
-    work."""
+    """Whether the first record of ``batch`` ends with bytes that look like an event time. This is a
+    guess that needs no protobuf."""
     try:
         body = bytes(decompress(batch.body, batch.header.codec)[:_FIRST_RECORD_BYTES])
         _, end = cut_field(body, 0, len(body))

@@ -1,11 +1,20 @@
 """Removes the records that a filter does not match from batches. All functions are pure.
 
-What remains is a SPARSE batch, as after compaction, so readers need no other decoder.
+A filtered read calls :func:`matching` for each batch that it cannot skip. What remains is a SPARSE
+batch, as after compaction: it covers the same offsets, and lists the *deltas* (offset minus base
+offset) of the records that it still has. So readers need no other decoder.
+
+    batch     base offset 100, 4 offsets, records a b c d
+    filtered  base offset 100, 4 offsets, records b d, deltas 1 3
+
+Parsing a batch costs far more than any other step. So the cheap tests come first: the bounds of the
+event times, and then a search for the wanted bytes in the whole body.
 """
 
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from operator import itemgetter
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -35,10 +44,14 @@ Bounds = tuple[int, int]
 """The smallest and the largest event time of some records."""
 
 NO_TIMES: Final[Bounds] = (1 << 63) - 1, -(1 << 63)
-"""The bounds of no records."""
+"""The bounds of no records. They are reversed, so ``min`` and ``max`` with any other bounds give
+those other bounds."""
+
+_FASTEST_LEVEL: Final = 1
+"""The level of compression for filtered batches, which are sent once and never stored."""
 
 _MIN_MERGED: Final = 8
-"""With fewer records, it is faster to look at each."""
+"""With fewer records, it is faster to look at each than to parse the batch a second time."""
 
 
 def given_times(batch: Batch) -> tuple[list[int], int]:
@@ -51,15 +64,18 @@ def given_times(batch: Batch) -> tuple[list[int], int]:
         raise InvalidBatch(f"the body is not an encoded RecordBatch: {error}") from error
     count = len(message.records)
     if count < _MIN_MERGED:
-        return [each.time for each in message.records[:] if each.HasField("time")], count
-    # This creates no object for a record. Protobuf's own encoding has each time at most once.
+        return [record.time for record in message.records[:] if record.HasField("time")], count
+    # A MergedBatch joins the times of all records into one list, and creates no Python object for a
+    # record. It is parsed from protobuf's own encoding, because a producer may have repeated the
+    # field in a record, and then the length of the list would be wrong.
     message.DiscardUnknownFields()
     return MergedBatch.FromString(message.SerializeToString()).records.times[:], count
 
 
 def bounds_of(batch: Batch) -> Bounds:
-    """Errors as ``matching``."""
+    """The smallest and the largest event time in ``batch``. Raises as :func:`matching`."""
     times, count = given_times(batch)
+    # A record without an event time of its own has the time of its append.
     if len(times) < count:
         times.append(batch.header.timestamp_ms)
     return (min(times), max(times)) if times else NO_TIMES
@@ -75,38 +91,54 @@ def matching(batch: Batch, wanted: ReadFilter, bounds: Bounds | None = None) -> 
         InvalidBatch: the body does not match the header.
         CodecUnavailable: the library of the codec is not installed.
     """
-    header, key, text = batch.header, wanted.key, wanted.contains
+    header = batch.header
+    key = wanted.key
+    text = wanted.contains
     if header.kind is not Kind.RECORDS:
         return []
-    is_in_time = True
+    are_all_in_time = True
     if wanted.has_times:
         bounds = bounds or bounds_of(batch)
         if wanted.excludes(*bounds):
             return []
-        is_in_time = wanted.includes(*bounds)
-    if is_in_time and key is None and text is None:
+        are_all_in_time = wanted.includes(*bounds)
+    if are_all_in_time and key is None and text is None:
         return [batch]
     body = bytes(decompress(batch.body, header.codec))
+    # Keys and values are in the body as they are. If it lacks these bytes, so do all its records.
     if (key and key not in body) or (text and text not in body):
         return []
     plain = header if header.codec == CODEC_NONE else replace(header, codec=CODEC_NONE)
     deltas, _, message = parse_message(plain, body)
     kept = list(zip(deltas, message.records[:], strict=True))
+    # HasField tells an empty key or value from a missing one.
     if key is not None:
-        kept = [each for each in kept if each[1].key == key and each[1].HasField("key")]
+        kept = [
+            (delta, record)
+            for delta, record in kept
+            if record.key == key and record.HasField("key")
+        ]
     if text is not None:
-        kept = [each for each in kept if text in each[1].value and each[1].HasField("value")]
-    if not is_in_time:
-        times, appended_ms = wanted.times, header.timestamp_ms
+        kept = [
+            (delta, record)
+            for delta, record in kept
+            if text in record.value and record.HasField("value")
+        ]
+    if not are_all_in_time:
+        times = wanted.times
+        appended_ms = header.timestamp_ms
         kept = [
             (delta, record)
             for delta, record in kept
             if (record.event_time_ms if record.HasField("event_time_ms") else appended_ms) in times
         ]
-    if len(kept) in (0, len(deltas)):
-        return [batch] if kept else []
+    if not kept:
+        return []
+    if len(kept) == len(deltas):
+        return [batch]
+    # The versions of keys are a list beside the records, so that list has to be filtered too.
     keyed, numbers = versions_of(batch) if message.key_versions else ([], ())
-    versions = {record.delta: each for record, each in zip(keyed, numbers, strict=False)}
+    versions = {record.delta: version for record, version in zip(keyed, numbers, strict=False)}
     return list(_encoded(header, range(header.record_count), kept, versions))
 
 
@@ -120,6 +152,8 @@ def filtered_response(data: bytes, is_filtered: bool, wanted: ReadFilter | None)
     batches: list[Batch] = []
     for batch in iterate_batches(data):
         header = batch.header
+        # A gap takes the place of a batch without matches, so that the reader gets past its
+        # offsets.
         batches += matching(batch, wanted) or [
             gap_batch(header.index, 1, header.base_offset, header.record_count, header.term, 0)
         ]
@@ -129,7 +163,12 @@ def filtered_response(data: bytes, is_filtered: bool, wanted: ReadFilter | None)
 def _encoded(
     header: BatchHeader, deltas: range, kept: Sequence[tuple[int, Record]], versions: dict[int, int]
 ) -> Iterator[Batch]:
-    """Batches for the offsets ``deltas`` of ``header``, with the records ``kept``."""
+    """Batches for the offsets ``deltas`` of ``header``. There is one, unless it would be too large.
+
+    Args:
+        kept: the records to encode, each after its delta.
+        versions: the versions of the records with keys, by delta.
+    """
     is_sparse = len(kept) < len(deltas)
     body = RecordBatch(
         records=[record for _, record in kept],
@@ -139,13 +178,15 @@ def _encoded(
         offsets = RecordBatch(offset_deltas=[delta - deltas.start for delta, _ in kept])
         body = offsets.SerializeToString() + body
     if len(body) > MAX_BODY_BYTES and len(deltas) > 1:
-        # The list of offsets takes more bytes than the removed records did.
+        # The list of deltas takes more bytes than the removed records did. So split the batch.
         half = len(deltas) // 2
-        cut = bisect_left(kept, deltas[half], key=lambda each: each[0])
+        cut = bisect_left(kept, deltas[half], key=itemgetter(0))
         yield from _encoded(header, deltas[:half], kept[:cut], versions)
         yield from _encoded(header, deltas[half:], kept[cut:], versions)
         return
-    body, codec = (body, CODEC_NONE) if header.codec == CODEC_NONE else shrink(body, 1)
+    codec = CODEC_NONE
+    if header.codec != CODEC_NONE:
+        body, codec = shrink(body, _FASTEST_LEVEL)
     header = replace(
         header,
         body_crc=crc32c(body),

@@ -1,4 +1,11 @@
-"""The conditions of a filtered read."""
+"""The conditions of a filtered read: ``since``, ``before``, ``key`` and ``contains``.
+
+Clients and embedded logs make a :class:`ReadFilter` from the arguments of a read, and a node makes
+one from a request. :mod:`quorumlog.log.filtering.matching` applies it to records.
+
+The *event time* of a record is the time that its producer gave it, or else the time of its append.
+Event times need not increase with the offsets.
+"""
 
 from datetime import datetime
 from typing import Any, Final, NamedTuple
@@ -8,10 +15,13 @@ from quorumlog.scalars import as_bytes, datetime_of, event_time_in_ms
 
 MAX_CONTAINS_BYTES: Final = 1024
 
+_ALL_TIMES_MS: Final = range(-(1 << 63), 1 << 63)
+"""An event time is a signed number of 64 bits."""
+
 
 class ReadFilter(NamedTuple):
-    """A record matches if it meets all conditions that are not None. Requests have fields with
-    these names.
+    """The conditions of one read. A record matches if it meets all that are not None. The message
+    ``filter`` of a request has fields with the same names.
 
     Attributes:
         since_ms, before_ms: its event time is in ``[since_ms, before_ms)``.
@@ -51,22 +61,25 @@ class ReadFilter(NamedTuple):
 
     @staticmethod
     def in_request(request: Any) -> "ReadFilter | None":
-        """The field ``filter`` of a protobuf message. Raises InvalidArgument."""
+        """The filter in the field ``filter`` of a protobuf message, or None. Raises
+        InvalidArgument."""
         if not request.HasField("filter"):
             return None
+        # ListFields leaves out the fields that are not set, which then become None.
         given = {field.name: value for field, value in request.filter.ListFields()}
         return ReadFilter.of(*map(given.get, ReadFilter._fields))
 
     @property
     def has_times(self) -> bool:
+        """Whether the filter has a condition on the event time."""
         return self.since_ms is not None or self.before_ms is not None
 
     @property
     def times(self) -> range:
         """The event times that match."""
         return range(
-            -(1 << 63) if self.since_ms is None else self.since_ms,
-            1 << 63 if self.before_ms is None else self.before_ms,
+            _ALL_TIMES_MS.start if self.since_ms is None else self.since_ms,
+            _ALL_TIMES_MS.stop if self.before_ms is None else self.before_ms,
         )
 
     def excludes(self, min_ms: int, max_ms: int) -> bool:

@@ -1,4 +1,17 @@
-"""Filtered reads of one log, in steps of bounded work. They use and extend the time indexes."""
+"""Filtered reads of one log, in steps of bounded work.
+
+A filter may match nothing in gigabytes of records. So a reader does not ask for the next match, but
+calls ``forward`` or ``backward`` again and again. Each call does one of two things, and says where
+the next one begins:
+
+1. It skips offsets without reading them, if the time index shows that none of them can match.
+2. Otherwise it reads some batches, and returns their matching records.
+
+The *time index* of a segment has the smallest and the largest event time of ranges of its batches
+(:mod:`quorumlog.log.filtering.time_index`). A step that has parsed the times of a batch adds them
+to the index, so the next read is faster. The index is only a cache: a failure to save it is
+ignored.
+"""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -8,7 +21,13 @@ from typing import Final, NamedTuple, Protocol
 from quorumlog.errors import IndexOutOfRange, OffsetOutOfRange, QuorumlogError
 from quorumlog.log.filtering.matching import Bounds, bounds_of, matching
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.filtering.time_index import MAX_RANGES, TimeIndex, load_ranges, write_ranges
+from quorumlog.log.filtering.time_index import (
+    MAX_RANGES,
+    TimeIndex,
+    TimeRange,
+    load_ranges,
+    write_ranges,
+)
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.format.compression import first_batches
 from quorumlog.log.memory.state import LogState
@@ -22,7 +41,9 @@ from quorumlog.log.segments.segment import Segment
 from quorumlog.ports import Disk
 
 _STEP_BYTES: Final = 512 * 1024
+"""The most that one step forward reads, unless a single batch is larger."""
 _RANGE_BYTES: Final = 256 * 1024
+"""The usual size of a range in a time index, and of a step backward."""
 _SAVE_BYTES: Final = 16 * 1024 * 1024
 """An index is saved when it has grown by this much of its segment, or has reached its end."""
 
@@ -31,11 +52,24 @@ _MAX_INDEXES: Final = 64
 
 
 class Scanned(NamedTuple):
-    """The batches with the matching records of one step, oldest first, and the offset at which the
-    next step begins. The batches may extend beyond the requested offsets."""
+    """The result of one step.
+
+    Attributes:
+        batches: those with matching records, oldest first. They may extend beyond the requested
+            offsets.
+        offset: the ``start`` of the next step forward, or the ``end`` of the next step backward.
+    """
 
     batches: list[Batch]
     offset: int
+
+
+class _IndexedSegment(NamedTuple):
+    """A segment with its time index. ``last_index`` is the index of its last batch."""
+
+    segment: Segment
+    time_index: TimeIndex
+    last_index: int
 
 
 class View(Protocol):
@@ -49,7 +83,8 @@ class View(Protocol):
 
 
 class Scanner:
-    """Any thread may use it. All methods block, and may be called only for committed offsets.
+    """The reader for the filtered reads of one log, and the owner of its time indexes. Any thread
+    may use it. All methods block, and may be called only for committed offsets.
 
     Reads raise OffsetOutOfRange, and the errors of ``ReadableLog.slice`` and ``matching``.
     """
@@ -59,48 +94,56 @@ class Scanner:
         self._state = state
         self._view = view
         self._lookup = lookup
+        # The ranges of a very large segment are larger, so that its index can cover all of it.
         self._range_bytes = max(_RANGE_BYTES, 2 * state.config.segment_bytes // MAX_RANGES)
         self._mutex = RLock()
         """Held while an index is loaded, changed or saved."""
         self._indexes: dict[Segment, TimeIndex] = {}
-        """In the order of use."""
-        self._has_saved = self._is_closed = False
+        """The time indexes in memory, the least recently used one first."""
+        self._has_saved = False
+        self._is_closed = False
 
     def forward(
         self, start: int, end: int, wanted: ReadFilter, max_bytes: int = _STEP_BYTES
     ) -> Scanned:
         """Look at the first offsets of ``[start, end)``, at least at one. Reads about ``max_bytes``
         at most."""
-        max_bytes, known = min(max_bytes, _STEP_BYTES), None
+        max_bytes = min(max_bytes, _STEP_BYTES)
+        stop = end
         with self._reading(start, end):
             if wanted.has_times:
-                index, offset = self._index_at(start)[1], start
-                while (known := index.find(offset)) and wanted.excludes(*known.bounds):
+                time_index = self._index_at(start).time_index
+                offset = start
+                known = time_index.find(offset)
+                while known and wanted.excludes(*known.bounds):
                     offset = known.end
+                    known = time_index.find(offset)
                 if offset > start:
                     return Scanned([], min(offset, end))
                 if known:
+                    # Read no further than this range, because the next one may be skipped.
                     max_bytes = min(max_bytes, known.size_bytes)
+                    stop = min(end, known.end)
             read = self._view.committed_slice(self._view.index_of_offset(start), max_bytes)
-            stop = min(end, known.end) if known else end
-            batches = first_batches(each for each in read if each.header.base_offset < stop)
-            return Scanned(
-                self._matching(batches, wanted), min(batches[-1].header.next_offset, end)
-            )
+            batches = first_batches(batch for batch in read if batch.header.base_offset < stop)
+            next_start = min(batches[-1].header.next_offset, end)
+            return Scanned(self._matching(batches, wanted), next_start)
 
     def backward(self, start: int, end: int, wanted: ReadFilter) -> Scanned:
         """Look at the last offsets of ``[start, end)``, at least at one."""
         with self._reading(end - 1, end):
             if wanted.has_times:
-                index, offset = self._index_at(end - 1)[1], end
-                while (known := index.find(offset - 1)) and wanted.excludes(*known.bounds):
+                time_index = self._index_at(end - 1).time_index
+                offset = end
+                known = time_index.find(offset - 1)
+                while known and wanted.excludes(*known.bounds):
                     offset = known.start
+                    known = time_index.find(offset - 1)
                 if offset < end:
                     return Scanned([], offset)
             read = self._view.batches_before(self._view.index_of_offset(end - 1) + 1, _RANGE_BYTES)
-            return Scanned(
-                self._matching(read, wanted), read[0].header.base_offset if read else start
-            )
+            next_end = read[0].header.base_offset if read else start
+            return Scanned(self._matching(read, wanted), next_end)
 
     def index(self, first_index: int, last_index: int) -> None:
         """Add these batches to the indexes, as far as they can be read."""
@@ -128,46 +171,57 @@ class Scanner:
 
     @contextmanager
     def _reading(self, offset: int, end: int) -> Iterator[None]:
+        """Report batches that are deleted during a step in terms of offsets, which the reader
+        knows."""
         try:
             yield
         except IndexOutOfRange as error:
             raise OffsetOutOfRange(offset, self._state.start_offset, end) from error
 
     def _matching(self, batches: Sequence[Batch], wanted: ReadFilter) -> list[Batch]:
-        batches = [each for each in batches if each.header.next_offset > self._state.start_offset]
+        """What remains of ``batches`` with the filter, without batches whose records are all
+        deleted."""
+        batches = [
+            batch for batch in batches if batch.header.next_offset > self._state.start_offset
+        ]
         bounds = self._bounds(batches, wanted) if wanted.has_times else {}
         return [
-            found
+            filtered
             for batch in batches
-            for found in matching(batch, wanted, bounds.get(batch.header.index))
+            for filtered in matching(batch, wanted, bounds.get(batch.header.index))
         ]
 
     def _bounds(self, batches: Sequence[Batch], wanted: ReadFilter) -> dict[int, Bounds]:
-        """Bounds of the event times of each batch with offsets, by its index. A batch is parsed and
-        indexed unless it is in a range that ``wanted`` includes."""
-        found: dict[int, Bounds] = {}
+        """Bounds of the event times of each batch with offsets, by the index of the batch.
+
+        If all times of its range match ``wanted``, the bounds of that range are enough. Any other
+        batch is parsed, and added to the time index.
+        """
+        bounds_by_index: dict[int, Bounds] = {}
         last_index = 0
         for batch in batches:
             header = batch.header
             if not header.record_count:
                 continue
+            # The first batch, or the first one of the next segment.
             if header.last_index > last_index:
                 segment, index, last_index = self._index_at(header.next_offset - 1)
             known = index.find(header.base_offset)
             if known and wanted.includes(*known.bounds):
-                found[header.index] = known.bounds
+                bounds_by_index[header.index] = known.bounds
                 continue
-            bounds = found[header.index] = bounds_of(batch)
+            bounds = bounds_by_index[header.index] = bounds_of(batch)
             size_bytes = header.size_bytes if segment.key_id is None else encrypted_size(header)
             with self._mutex:
                 index.add(header, size_bytes, *bounds)
                 is_complete = header.last_index == last_index and segment.is_sealed
                 if is_complete or index.unsaved_bytes >= _SAVE_BYTES:
                     self._save(segment, index)
-        return found
+        return bounds_by_index
 
-    def _index_at(self, offset: int) -> tuple[Segment, TimeIndex, int]:
-        """The segment with ``offset``, its index, and the index of its last batch."""
+    def _index_at(self, offset: int) -> _IndexedSegment:
+        """The segment with ``offset``. Its time index is loaded if necessary, and counts as used
+        last."""
         segment, last_index = self._lookup.segment_at(offset)
         with self._mutex:
             indexes = self._indexes
@@ -176,39 +230,47 @@ class Scanner:
                 oldest = next(iter(indexes))
                 self._save(oldest, indexes.pop(oldest))
             indexes[segment] = index
-        return segment, index, last_index
+        return _IndexedSegment(segment, index, last_index)
 
     def _load(self, segment: Segment) -> TimeIndex:
+        """The time index that is saved for ``segment``, or an empty one."""
         # After this batch, the files may lack batches, or have some that are being truncated.
-        written_index, ranges = self._state.layout.written_index, []
-        if segment.first_index <= written_index and (opened := self._lookup.acquire(segment)):
-            with opened:
-                ranges = load_ranges(self._disk, opened)
-        ranges = [each for each in ranges if each.last_index <= written_index]
+        written_index = self._state.layout.written_index
+        ranges: list[TimeRange] = []
+        if segment.first_index <= written_index:
+            opened = self._lookup.acquire(segment)
+            if opened is not None:
+                with opened:
+                    saved = load_ranges(self._disk, opened)
+                ranges = [part for part in saved if part.last_index <= written_index]
         return TimeIndex(ranges, self._range_bytes)
 
     def _save(self, segment: Segment, index: TimeIndex) -> None:
-        """Write the ranges of synced batches: after a power failure, other records can get the
-        offsets of the rest."""
+        """Write the file of a time index, if possible. It gets only the ranges of synced batches,
+        because after a power failure other records can get the offsets of the rest."""
         if index.is_saved or self._is_closed:
             return
         index.unsaved_bytes = 0
         layout = self._state.layout
         with _optional():
-            if (opened := self._lookup.acquire(segment)) is None:
+            opened = self._lookup.acquire(segment)
+            if opened is None:
                 return
             with opened:
                 mark = MarkPages().load(opened.file)
             synced_index = min(mark.index, layout.written_index) if mark else 0
-            ranges = [each for each in index.ranges if each.last_index <= synced_index]
+            ranges = [part for part in index.ranges if part.last_index <= synced_index]
             if not ranges:
                 return
             opened, where = self._lookup.at_index(ranges[-1].last_index)
             with opened:
                 if opened.header != segment.header:
-                    return
-                write_ranges(self._disk, opened, ranges, next(read_headers(opened, where))[0])
+                    return  # compaction has replaced the segment
+                last_byte_position, _ = next(read_headers(opened, where))
+                write_ranges(self._disk, opened, ranges, last_byte_position)
             index.is_saved = len(ranges) == len(index.ranges)
+            # The segment may have been removed during the write, which would leave this file
+            # behind.
             if segment not in layout.segments:
                 self._disk.remove(times_path_of(segment.path))
             if not self._has_saved:
@@ -216,7 +278,8 @@ class Scanner:
                 self._remove_lone_files()
 
     def _remove_lone_files(self) -> None:
-        """A crash leaves them, and so does release 0.2 when it removes segments."""
+        """Remove time indexes without a segment. A crash leaves them, and so does release 0.2 when
+        it removes segments."""
         directory = self._state.directory
         for name in lone_time_indexes(self._disk.list_directory(directory)):
             self._disk.remove(f"{directory}/{name}")
@@ -224,7 +287,8 @@ class Scanner:
 
 @contextmanager
 def _optional() -> Iterator[None]:
-    """For work on a cache. The disk may be full or read-only, and reads report damage."""
+    """Ignore the errors of work on a time index, which is only a cache. The disk may be full or
+    read-only, and the reads themselves report damage."""
     try:
         with suppress(QuorumlogError):
             yield

@@ -1,8 +1,14 @@
 """The time index of a segment: the smallest and the largest event time of ranges of its batches.
 
-It is a cache, and may know any part of the segment. Its file is next to the segment, and is never
-synced. The file contains one COMMAND batch with index 0, so it has the checksums of a batch, and is
-encrypted with the key of the segment. Its body, little-endian:
+The event time of a record is given by its producer, so it need not increase with the offsets, and a
+read cannot search for it. With this index the scanner skips the ranges that cannot match:
+
+    offsets       [0, 900)      [900, 2000)    (not indexed)   [2500, 3000)
+    event times   09:00-09:40   09:35-11:00                    08:00-08:10
+
+The index is a cache, and may know any part of the segment. Its file is next to the segment, and is
+never synced. The file contains one COMMAND batch with index 0, so it has the checksums of a batch,
+and is encrypted with the key of the segment. Its body, little-endian:
 
 ======  ====  ==========  ======================================================================
 offset  size  field       meaning
@@ -44,13 +50,21 @@ _MAGIC: Final = b"QLT\x01"
 _HEAD: Final = struct.Struct(f"<4s{HEADER_BYTES}sQ{HEADER_SIZE}s")
 _RANGE: Final = struct.Struct("<6q")
 _END: Final = itemgetter(1)
+"""``TimeRange.end``, the key by which ranges are searched."""
 
 MAX_RANGES: Final = 4096
+"""The limit of ranges in one index. At the limit, the existing ranges grow instead."""
 
 
 class TimeRange(NamedTuple):
-    """Whole batches with the offsets ``[start, end)``. No event time in them is outside of
-    ``[min_ms, max_ms]``."""
+    """A run of whole batches, with the bounds of their event times.
+
+    Attributes:
+        start, end: the batches have the offsets ``[start, end)``.
+        min_ms, max_ms: no event time in them is outside of ``[min_ms, max_ms]``.
+        size_bytes: their size in the segment file.
+        last_index: the index of the last batch.
+    """
 
     start: int
     end: int
@@ -65,7 +79,8 @@ class TimeRange(NamedTuple):
 
 
 class TimeIndex:
-    """One thread at a time may add, while others search.
+    """The time ranges of one segment in memory, sorted by offset. One thread at a time may add,
+    while others search.
 
     Attributes:
         unsaved_bytes: the size of the batches that were added since the last attempt to save.
@@ -82,27 +97,39 @@ class TimeIndex:
         self.is_saved = True
 
     def find(self, offset: int) -> TimeRange | None:
-        at = bisect_right(self.ranges, offset, key=_END)
-        if at < len(self.ranges) and (found := self.ranges[at]).start <= offset < found.end:
-            return found
-        return None
+        """The range that contains ``offset``. None: its batch is not indexed."""
+        number = bisect_right(self.ranges, offset, key=_END)
+        if number == len(self.ranges):
+            return None
+        candidate = self.ranges[number]
+        # Its end is checked too, because another thread may have inserted a range meanwhile.
+        return candidate if candidate.start <= offset < candidate.end else None
 
     def add(self, header: BatchHeader, size_bytes: int, min_ms: int, max_ms: int) -> None:
         """Add a committed batch with its size in the file, unless it is known."""
-        ranges, start, end = self.ranges, header.base_offset, header.next_offset
-        at = bisect_right(ranges, start, key=_END)
-        if start == end or (at < len(ranges) and ranges[at].start < end):
+        ranges = self.ranges
+        start, end = header.base_offset, header.next_offset
+        ranges_before = bisect_right(ranges, start, key=_END)
+        is_known = ranges_before < len(ranges) and ranges[ranges_before].start < end
+        if start == end or is_known:
             return
         self.unsaved_bytes += size_bytes
         self.is_saved = False
         is_full = len(ranges) >= MAX_RANGES
-        last = ranges[at - 1] if at else None
+        last = ranges[ranges_before - 1] if ranges_before else None
         if last and last.end == start and (last.size_bytes < self._range_bytes or is_full):
-            bounds = min(min_ms, last.min_ms), max(max_ms, last.max_ms)
-            size_bytes += last.size_bytes
-            ranges[at - 1] = TimeRange(last.start, end, *bounds, size_bytes, header.last_index)
+            # The batch extends the range before it.
+            ranges[ranges_before - 1] = TimeRange(
+                last.start,
+                end,
+                min(min_ms, last.min_ms),
+                max(max_ms, last.max_ms),
+                last.size_bytes + size_bytes,
+                header.last_index,
+            )
         elif not is_full:
-            ranges.insert(at, TimeRange(start, end, min_ms, max_ms, size_bytes, header.last_index))
+            added = TimeRange(start, end, min_ms, max_ms, size_bytes, header.last_index)
+            ranges.insert(ranges_before, added)
 
 
 def load_ranges(disk: Disk, opened: OpenSegment) -> list[TimeRange]:
@@ -123,10 +150,9 @@ def load_ranges(disk: Disk, opened: OpenSegment) -> list[TimeRange]:
     with suppress(ProtocolError, Corrupt, struct.error, StopIteration):
         batch = next(iterate_batches(raw))
         body = (batch if opened.cipher is None else opened.cipher.decrypt(batch, path, 0)).body
-        byte_position = _HEAD.unpack_from(body)[2]
-        if byte_position < opened.file.size_bytes() and body[: _HEAD.size] == _head(
-            opened, byte_position
-        ):
+        _, _, byte_position, _ = _HEAD.unpack_from(body)
+        is_in_segment = byte_position < opened.file.size_bytes()
+        if is_in_segment and body[: _HEAD.size] == _head(opened, byte_position):
             return list(map(TimeRange._make, _RANGE.iter_unpack(body[_HEAD.size :])))
     return []
 
@@ -135,7 +161,9 @@ def write_ranges(
     disk: Disk, opened: OpenSegment, ranges: Sequence[TimeRange], byte_position: int
 ) -> None:
     """Write the file. The last batch of ``ranges`` is at ``byte_position``. Raises OSError."""
-    body = _head(opened, byte_position) + b"".join([_RANGE.pack(*each) for each in ranges])
+    body = _head(opened, byte_position) + b"".join(
+        [_RANGE.pack(*time_range) for time_range in ranges]
+    )
     batch = Draft.of(body, kind=Kind.COMMAND).stamp(0, 0, 0, 0)
     if opened.cipher is not None:
         batch = opened.cipher.encrypt(batch)
@@ -145,5 +173,6 @@ def write_ranges(
 
 
 def _head(opened: OpenSegment, byte_position: int) -> bytes:
+    """The first four fields of the file, from what the segment has now at ``byte_position``."""
     head = opened.file.read_at(byte_position, HEADER_SIZE)
     return _HEAD.pack(_MAGIC, opened.header.encode(), byte_position, head)

@@ -62,6 +62,8 @@ _CRC_AT = HEADER_SIZE - _CRC.size
 
 
 class Kind(IntEnum):
+    """What a batch contains."""
+
     RECORDS = 0
     NOOP = 1
     """The first batch of a new leader (Raft §8)."""

@@ -22,7 +22,8 @@ _MIN_MERGED: Final = 16
 
 
 class RecordColumns:
-    """The records ``[start, end)`` of a batch. All lists have the order of ``offsets``.
+    """The records ``[start, end)`` of a batch, as one list for each field. All lists have the order
+    of ``offsets``.
 
     Raises:
         InvalidBatch: the body does not match its header.
@@ -34,6 +35,8 @@ class RecordColumns:
     def __init__(self, header: BatchHeader, body: Buffer, start: int, end: int) -> None:
         deltas, self._data, self._batch = parse_message(header, body)
         base_offset = header.base_offset
+        # A delta is an offset minus the base offset. After compaction some are missing, so the
+        # records are found by a search.
         self._wanted = slice(
             bisect_left(deltas, start - base_offset), bisect_left(deltas, end - base_offset)
         )
@@ -61,7 +64,8 @@ class RecordColumns:
     ]:
         """The values, the keys, the headers, and the event times that producers gave. The last list
         is empty if there are none."""
-        count, wanted = len(self.offsets), self._wanted
+        count = len(self.offsets)
+        wanted = self._wanted
         merged = _merged(self._data) if count >= _MIN_MERGED else None
         if merged is not None and _is_uniform(merged, self._data, self._batch):
             return (
@@ -70,34 +74,40 @@ class RecordColumns:
                 self.headers() if merged.headers else [NO_HEADERS] * count,
                 merged.times[wanted],
             )
+        # The records differ in their fields, or are few: look at each of them.
         messages = self._batch.records[wanted]
         return (
             _values(messages),
-            [each.key if each.HasField("key") else None for each in messages],
+            [record.key if record.HasField("key") else None for record in messages],
             _headers(messages),
             _times(messages) if merged is None or merged.times else (),
         )
 
 
 def _values(messages: Sequence[Record]) -> Sequence[bytes | None]:
-    return [each.value or (b"" if each.HasField("value") else None) for each in messages]
+    return [record.value or (b"" if record.HasField("value") else None) for record in messages]
 
 
 def _headers(messages: Sequence[Record]) -> Sequence[Mapping[str, bytes]]:
     return [
-        {item.key: item.value for item in items} if (items := each.headers) else NO_HEADERS
-        for each in messages
+        {header.key: header.value for header in headers}
+        if (headers := record.headers)
+        else NO_HEADERS
+        for record in messages
     ]
 
 
 def _times(messages: Sequence[Record]) -> Sequence[int | None]:
-    for each in messages:
-        if each.HasField("event_time_ms"):
+    """The event time or None for each record. Empty if no record has one."""
+    for record in messages:
+        if record.HasField("event_time_ms"):
             return list(map(time_of, messages))
     return ()
 
 
 def _merged(data: bytes) -> Columns | None:
+    """The batch ``data`` parsed as one record, whose fields are lists. None: that is not
+    possible."""
     try:
         return MergedBatch.FromString(data).records
     except DecodeError:

@@ -1,6 +1,15 @@
-"""Decodes the usual encodings of records without protobuf.
+"""Decodes the usual encodings of records without protobuf, by cutting slices out of a batch.
 
-Other valid encodings (another order of fields, unknown fields, long varints) raise
+Readers use it because protobuf makes an object for each record, and parses the whole batch first.
+The usual record has these fields in this order, and each may be missing:
+
+    0A size | 0A size key | 12 size value | 48 time
+    record  | key         | value         | event time
+
+A size is a *varint*: seven bits in each byte, the lowest first, and the high bit set in all bytes
+but the last. The time is a varint too, with its sign in the lowest bit (zigzag).
+
+Other valid encodings (headers, another order of fields, unknown fields, long varints) raise
 :class:`Unusual`. Then protobuf decodes them.
 """
 
@@ -40,6 +49,7 @@ def cut_record(
         high = data[at]
         if high > 0x7F:
             raise Unusual
+        # The second byte of the varint. 0x80 was the bit of the first one that announced it.
         size += (high << 7) - 0x80
         at += 1
     end = at + size
@@ -83,8 +93,12 @@ def cut_time(rest: bytes) -> int:
     Raises:
         Unusual: ``rest`` is not exactly this field.
     """
-    if not 2 <= len(rest) <= MAX_TIME_BYTES or rest[0] != TIME_TAG or (number := rest[-1]) > 0x7F:
+    if not 2 <= len(rest) <= MAX_TIME_BYTES or rest[0] != TIME_TAG:
         raise Unusual
+    number = rest[-1]
+    if number > 0x7F:
+        raise Unusual
+    # From the highest bits to the lowest, without the tag.
     for byte in rest[-2:0:-1]:
         if byte < 0x80:
             raise Unusual

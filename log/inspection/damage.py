@@ -8,6 +8,8 @@ from quorumlog.types import Index, Offset, Term
 
 
 class Severity(StrEnum):
+    """How serious a finding is."""
+
     DAMAGE = "damage"
     """Written data cannot be read, or cannot be trusted."""
     REPAIRABLE = "repairable"

@@ -68,11 +68,15 @@ class CutTail(Action):
 
 @dataclass(frozen=True, slots=True)
 class WriteHeader(Action):
+    """The action that writes the header of a segment again."""
+
     header: SegmentHeader | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class WriteMark(Action):
+    """The action that writes the mark of a segment again."""
+
     mark: Mark | None = None
 
 

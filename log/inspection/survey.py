@@ -173,6 +173,9 @@ class _Stop:
 
 
 class _Walk:
+    """One pass over a range of bytes in a segment. It follows the valid batches, and searches for
+    the next one after damage."""
+
     def __init__(
         self, reader: SafeReader, byte_position: int, end: int, bound: Point | None, visit: Visit
     ) -> None:

@@ -1,8 +1,23 @@
 """Assigns versions to new records, and checks the conditions of appends.
 
-Both refer to the end of the log, including batches that are not committed or not in the index yet.
-Only the writer of the log, or the leader of the partition, uses this. The leader also finds the
-newest records of a key here, so that a read need not wait for the index.
+The records of a key have the *versions* 0, 1, 2 and so on. An append may have *conditions*, such as
+"the newest version of this key is 4", and its records may have ids that must be new. All of this
+refers to the very end of the log. But the key index has only committed batches, and even those with
+a delay. So :class:`KeyedAppends` keeps the rest in memory:
+
+    batches   1 ............ covered_index | ............ last_index
+              in the key index             | recent: in KeyedAppends
+
+The writer of the log, or the leader of the partition, does this for each append:
+
+1. ``prepare`` drops the recent batches that the index has by now, and reads those that it has not
+   seen. It checks ids and conditions, and adds the versions to the batch.
+2. The writer appends the batch to the log.
+3. ``appended`` adds the batch to the recent ones.
+
+The leader also finds the newest records of a key here, so that a read need not wait for the index.
+A *tombstone* is a record without a value, which deletes the earlier records of its key. A
+*truncation* is a command that deletes the older records of a key.
 """
 
 from bisect import bisect_left, bisect_right
@@ -36,9 +51,9 @@ _OFFSET: Final = attrgetter("offset")
 
 
 class IndexBehind(Exception):
-    """Conditions cannot be checked, because the index is more than ``max_gap`` batches behind the
-    log. This happens while a new or damaged index is being built. Call :meth:`KeyIndex.advance`,
-    then try again."""
+    """A signal that conditions cannot be checked, because the index is more than ``max_gap``
+    batches behind the log. This happens while a new or damaged index is being built. Call
+    :meth:`KeyIndex.advance`, then try again."""
 
 
 class KnownRecordId(Exception):
@@ -62,7 +77,8 @@ class PreparedBatch(NamedTuple):
 
 
 class KeyedAppends:
-    """The owner calls it from one thread at a time, in the order of the log. Any thread may call
+    """The keys, versions and record ids at the end of one log, with the checks for its next append.
+    The owner calls it from one thread at a time, in the order of the log. Any thread may call
     ``versions_of`` and ``held_records``."""
 
     def __init__(
@@ -83,10 +99,13 @@ class KeyedAppends:
         self._index = index
         self._max_gap = max_gap
         self._compression_level = compression_level
-        self._known_index = self._released_index = Index(0)
+        self._known_index = Index(0)
         """The batches after those in the index, through here, are in ``_batches``."""
+        self._released_index = Index(0)
+        """The batches through here were dropped from ``_batches``, because the index has them."""
         self._batches: dict[Index, tuple[BatchHeader, Sequence[KeyedRecord], Sequence[int]]] = {}
-        """By index, in the order of the log: what :func:`versions_of` returns for each batch."""
+        """The recent batches with records, by index, in the order of the log: the header of each,
+        its records with keys, and their versions. Plain tuples, because each append makes one."""
         self._first_offset = 0
         """The offset at which ``_batches`` begins."""
         self._entries: dict[bytes, list[Entry]] = {}
@@ -97,11 +116,14 @@ class KeyedAppends:
         self._truncated_index = Index(0)
         """The newest known batch that truncates a key."""
         self._prepared: PreparedBatch | None = None
+        """The last result of ``prepare``, so that its batch is not parsed again when it is
+        appended."""
         self._found: dict[bytes, Entry | None] = {}
         """The results of ``_find`` during the present call, since the last batch was added."""
         self._oldest_offsets: dict[bytes, Offset] = {}
         """Of some keys, the oldest record in the index after ``_seen_deletions`` deletions."""
         self._seen_deletions = 0
+        """``KeyIndex.deletions`` when ``_oldest_offsets`` was last emptied."""
 
     @property
     def held_records(self) -> int:
@@ -126,7 +148,8 @@ class KeyedAppends:
         if draft.kind is not Kind.RECORDS:
             return PreparedBatch(draft, (), ())
         self._found.clear()
-        plain, level = decompress(draft.body, draft.codec), self._compression_level
+        plain = decompress(draft.body, draft.codec)
+        level = self._compression_level
         try:
             self._follow_log()
         except IndexBehind:
@@ -152,9 +175,12 @@ class KeyedAppends:
     def versions_of(self, batch: Batch) -> tuple[Sequence[KeyedRecord], Sequence[int]]:
         """As :func:`versions_of`, but a batch that is known here is not parsed again."""
         known = self._batches.get(batch.header.index)
-        if known is None or known[0] is not batch.header:
-            return versions_of(batch)
-        return known[1:]
+        if known is not None:
+            header, records, versions = known
+            # After a truncation of the log, another batch may have the same index.
+            if header is batch.header:
+                return records, versions
+        return versions_of(batch)
 
     def entries(
         self, key: bytes, version: int, limit: int, offsets: range, *, reverse: bool
@@ -172,8 +198,10 @@ class KeyedAppends:
         """
         self._found.clear()
         self._follow_log()
-        index, recent = self._index, self._entries.get(key)
-        if self._truncated_index > self._released_index or (recent and recent[0].is_tombstone):
+        index = self._index
+        recent = self._entries.get(key)
+        is_truncation_pending = self._truncated_index > self._released_index
+        if is_truncation_pending or (recent and recent[0].is_tombstone):
             return None
         if not recent:
             return index.entries(key, version, limit, reverse=reverse, min_offset=offsets.start)
@@ -181,13 +209,15 @@ class KeyedAppends:
         # Another thread may be adding the recent entries to the index. So the index is asked only
         # for lower versions, and not at all if the result cannot have any.
         first_version = recent[0].version
+        # Only `recent[begin:end]` are committed and not deleted.
         begin = bisect_left(recent, max(offsets.start, index.start_offset), key=_OFFSET)
         end = bisect_left(recent, offsets.stop, key=_OFFSET)
         if reverse:
             end = min(end, bisect_right(recent, version, key=_VERSION))
             found = recent[max(begin, end - limit) : end][::-1]
             if first_version > 0 and len(found) < limit:
-                version, limit = min(version, first_version - 1), limit - len(found)
+                version = min(version, first_version - 1)
+                limit -= len(found)
                 found += index.entries(key, version, limit, reverse=True, min_offset=offsets.start)
             return found
         found = []
@@ -208,8 +238,10 @@ class KeyedAppends:
     # -- the end of the log ---------------------------------------------------------------------
 
     def _follow_log(self) -> None:
-        """Bring ``_entries`` and ``_record_ids`` to the end of the log."""
-        last_index, covered_index = self._log.last_index, self._index.covered_index
+        """Make the recent batches those between the end of the index and the end of the log. Raises
+        IndexBehind if that would take too long, or too much memory."""
+        last_index = self._log.last_index
+        covered_index = self._index.covered_index
         if self._known_index > last_index or covered_index < self._released_index:
             # The log was truncated, or the index was lost.
             self.reset()
@@ -219,6 +251,7 @@ class KeyedAppends:
             return
         first = self._index.first_needed(max(self._known_index, covered_index) + 1)
         if first is None:
+            # The next batches are only in object storage, from where the index has to get them.
             self.reset()
             raise IndexBehind
         self._known_index = Index(first - 1)
@@ -250,9 +283,11 @@ class KeyedAppends:
     def _add_records(
         self, base_offset: int, records: Sequence[KeyedRecord], versions: Sequence[int]
     ) -> None:
+        """Add the records of one batch to ``_entries`` and ``_record_ids``."""
         for (delta, key, is_tombstone, record_id), version in zip(records, versions, strict=True):
             offset = Offset(base_offset + delta)
-            entry, entries = Entry(version, offset, is_tombstone), self._entries.get(key)
+            entry = Entry(version, offset, is_tombstone)
+            entries = self._entries.get(key)
             if entries is None or is_tombstone:
                 self._entries[key] = [entry]
             else:
@@ -293,6 +328,8 @@ class KeyedAppends:
         return found[key]
 
     def _next_versions(self, records: Sequence[KeyedRecord]) -> tuple[int, ...]:
+        """The versions that ``records`` get at the end of the log. A key may occur several
+        times."""
         newest: dict[bytes, int] = {}
         versions = []
         for record in records:
@@ -305,16 +342,20 @@ class KeyedAppends:
         return tuple(versions)
 
     def _check_record_ids(self, records: Sequence[KeyedRecord]) -> None:
+        """Raise KnownRecordId if a record that is not deleted has the id of one of ``records``."""
         for record in records:
             if record.record_id:
                 offset = self._record_ids.get(record.record_id)
                 if offset is None or offset < self._index.start_offset:
                     offset = self._index.offset_of(record.record_id)
                 if offset is not None:
+                    # If this append repeats an earlier one, the record has the same place in both.
                     first = max(offset - record.delta, self._index.start_offset)
                     raise KnownRecordId(record.record_id, Offset(first), offset)
 
     def _check(self, expected: ExpectedVersions) -> None:
+        """Raise ConditionFailed with all conditions that are not met. A condition is a ``KeyState``
+        (absent or present), a ``KeySpan`` (still exactly these records), or the newest version."""
         failed = []
         for key, wanted in expected.items():
             known = self._find(key)
@@ -325,6 +366,7 @@ class KeyedAppends:
                 is_newest = known is not None and known.offset == wanted.last_offset
                 is_met = is_newest and self._still_has(key, wanted.first_offset)
             else:
+                # A tombstone has a version too, which a writer may expect.
                 is_met = known is not None and known.version == wanted
             if not is_met:
                 failed.append(FailedCondition(key, shown_expectation(wanted), actual))
@@ -345,7 +387,8 @@ class KeyedAppends:
     def _oldest_offset(self, key: bytes) -> Offset | None:
         """The offset of the oldest record of ``key`` in the index. The last results are kept,
         because each append to a stream asks again."""
-        index, known = self._index, self._oldest_offsets
+        index = self._index
+        known = self._oldest_offsets
         deletions = index.deletions
         if deletions != self._seen_deletions or len(known) >= _MAX_OLDEST_KEYS:
             known.clear()

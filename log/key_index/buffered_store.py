@@ -1,7 +1,17 @@
 """Keeps the newest entries of a key index in memory, until ``flush`` writes all of them at once.
 
-A read by key first brings the index to the end of the log. Without this, each read after an append
-would be a transaction of the database. And on a full disk, the index could not be read at all.
+A key index has one *entry* for each record with a key: its version and its offset. A read by key
+first brings the index to the end of the log. Without this buffer, each read after an append would
+be a transaction of the database. And on a full disk, the index could not be read at all.
+
+A query joins the two layers. For one key, the memory has the newer versions:
+
+    versions   0 1 2 3 4 | 5 6
+               the store | memory
+
+The memory may also know that versions below some number are deleted (``first_versions``), while the
+store still has them. A crash loses the memory, and the index then reads those batches from the log
+again.
 """
 
 from contextlib import suppress
@@ -27,6 +37,7 @@ from quorumlog.log.key_index.store import (
 from quorumlog.types import Offset
 
 _FLUSH_ENTRIES: Final = 10_000
+"""``write`` flushes by itself when the memory has this many entries."""
 
 _MAX_ENTRIES: Final = 200_000
 """While the other store cannot be written, ``write`` fails if the memory has this number."""
@@ -34,14 +45,15 @@ _MAX_ENTRIES: Final = 200_000
 
 @dataclass(slots=True)
 class _Recent:
-    """What is not in the other store yet: as a store for reads, and as the changes to write."""
+    """The changes that are not in the other store yet, in two forms: as a store for reads, and as
+    the changes to write."""
 
     store: MemoryKeyStore = field(default_factory=MemoryKeyStore)
     changes: Changes = field(default_factory=Changes)
 
 
 class BufferedKeyStore:
-    """Implements :class:`KeyStore` with another store.
+    """A :class:`KeyStore` that is a buffer in front of another one, usually a SQLite file.
 
     A read looks into the memory first. So if a flush ends in between, it finds entries twice, and
     never misses one.
@@ -53,6 +65,7 @@ class BufferedKeyStore:
         self._writes_through = writes_through
         self._recent = _Recent()
         self._filter = KeyFilter(store)
+        """Knows of most new keys that the other store lacks them, which saves a query."""
         self._writing = Lock()
 
     def flush(self) -> None:
@@ -66,9 +79,11 @@ class BufferedKeyStore:
             self._filter.fill()
 
     def _flush(self) -> None:
+        """The caller holds ``_writing``. After an error the memory is unchanged."""
         covered = self._recent.store.covered()
         if covered != NOTHING_COVERED:
             changes = self._recent.changes
+            # First the filter, so that it never denies a key that the store has.
             self._filter.add({key for key, _ in changes.entries})
             self._store.write(changes, covered)
             self._recent = _Recent()
@@ -88,34 +103,39 @@ class BufferedKeyStore:
     def entries(
         self, key: bytes, start_offset: int, version: int, limit: int, *, reverse: bool
     ) -> list[Entry]:
+        # Taken once, because a flush in another thread replaces it.
         recent = self._recent
         first_version = recent.changes.first_versions.get(key, 0)
         oldest = recent.store.entries(key, start_offset, 0, 1, reverse=False)
+        # The memory knows nothing of this key.
         if not oldest and not first_version:
             if not self._filter.may_have(key):
                 return []
             return self._store.entries(key, start_offset, version, limit, reverse=reverse)
-        found = recent.store.entries(key, start_offset, version, limit, reverse=reverse)
+        # Of the other store, only the versions from `first_version` up to the oldest one in memory
+        # count. Lower ones are deleted, and higher ones are duplicates or were replaced.
+        newer = recent.store.entries(key, start_offset, version, limit, reverse=reverse)
         if reverse:
-            if len(found) < limit:
+            if len(newer) < limit:
                 if oldest:
                     version = min(version, oldest[0].version - 1)
                 older = self._store.entries(
-                    key, start_offset, version, limit - len(found), reverse=True
+                    key, start_offset, version, limit - len(newer), reverse=True
                 )
-                found += [entry for entry in older if entry.version >= first_version]
-            return found
+                newer += [entry for entry in older if entry.version >= first_version]
+            return newer
         older = self._store.entries(
             key, start_offset, max(version, first_version), limit, reverse=False
         )
         if oldest:
             older = [entry for entry in older if entry.version < oldest[0].version]
-        return (older + found)[:limit]
+        return (older + newer)[:limit]
 
     def keys(self, prefix: bytes, after: bytes | None, limit: int) -> list[bytes]:
         recent = self._recent.store.keys(prefix, after, limit)
-        found = merge(recent, self._store.keys(prefix, after, limit))
-        return [key for key, _ in islice(groupby(found), limit)]
+        # Both lists are sorted. `groupby` drops the second copy of a key that is in both.
+        merged = merge(recent, self._store.keys(prefix, after, limit))
+        return [key for key, _ in islice(groupby(merged), limit)]
 
     def offset_of(self, record_id: bytes) -> Offset | None:
         offset = self._recent.store.offset_of(record_id)
@@ -123,9 +143,11 @@ class BufferedKeyStore:
 
     def write(self, changes: Changes, covered: Covered) -> None:
         with self._writing:
+            # This flush raises if the other store still fails, so that the memory has a limit.
             if len(self._recent.changes.entries) >= _MAX_ENTRIES:
                 self._flush()
             if self._writes_through:
+                # After an error, such as a full disk, the changes go into the memory below.
                 with suppress(StorageError):
                     self._flush()
                     self._filter.add({key for key, _ in changes.entries})
@@ -133,16 +155,13 @@ class BufferedKeyStore:
                     return
             recent = self._recent
             merged = recent.changes
-            for key, entry in changes.entries:
-                merged.add(key, entry)
-            merged.first_versions.update(changes.first_versions)
-            merged.record_ids += changes.record_ids
-            merged.tracks_deleted |= changes.tracks_deleted
-            merged.holes += changes.holes
+            merged.extend(changes)
             recent.store.write(changes, covered)
             if len(merged.entries) >= _FLUSH_ENTRIES and not self._writes_through:
                 with suppress(StorageError):
                     self._flush()
+
+    # The next four methods concern all entries, so these are first brought into one store.
 
     def forget_compacted(self, removals: Removals) -> None:
         self.flush()
@@ -162,7 +181,8 @@ class BufferedKeyStore:
 
     def clear(self) -> None:
         with self._writing:
-            self._recent, self._filter = _Recent(), KeyFilter(self._store)
+            self._recent = _Recent()
+            self._filter = KeyFilter(self._store)
             self._store.clear()
 
     def close(self) -> None:

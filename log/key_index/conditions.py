@@ -1,4 +1,10 @@
-"""Checks the conditions that a program passes to an append, and reports those that fail."""
+"""Checks the conditions that a program passes to an append, and reports those that fail.
+
+An append can be conditional on three things: the newest versions of keys (``expected``), the end of
+the log (``expected_end``), and the position of a checkpoint. Clients and embedded logs check the
+form of ``expected`` with :func:`checked_versions`. The writer of the log then decides with
+:func:`prepare_if_met`, which reports all failed conditions in one error.
+"""
 
 from collections.abc import Callable, Mapping
 from operator import index
@@ -28,6 +34,8 @@ def prepare_if_met(
         WrongExpectedOffset: only the end is not as expected.
     """
     wrong_end = None if expected_end in (None, end) else FailedOffset(argument(expected_end), end)
+    # Even if another condition has failed: `prepare` also recognises a repeated append, whose first
+    # attempt has moved the end, and the error is to name all failed conditions.
     try:
         prepared = prepare()
     except ConditionFailed as error:
@@ -64,7 +72,8 @@ def shown_expectation(expected: Expectation) -> int | str:
 
 
 def checked_version(version: object) -> int | KeyState:
-    """One value of :func:`checked_versions`."""
+    """Return one expected version as a plain number, or ABSENT or PRESENT. Raises
+    InvalidArgument."""
     if type(version) is KeyState:
         return version
     try:

@@ -1,4 +1,18 @@
-"""Finds the records of a key in one log."""
+"""Finds the records of a key in one log.
+
+The records of a key have the *versions* 0, 1, 2 and so on. The index maps each key to the versions
+and offsets of its records, and each record id to an offset. It keeps these *entries* in a store
+(:mod:`quorumlog.log.key_index.store`).
+
+The owner, an embedded log or the replica of a partition, calls :meth:`KeyIndex.advance` when more
+batches are committed. That reads them from the log, and writes their entries together with the
+index of the last batch. So after a crash the index continues from where its store ends, and a
+damaged store is simply built again.
+
+Entries go away in four ways: a *tombstone* (a record without a value) deletes the earlier records
+of its key, a *truncation* command deletes the older ones, compaction removes records, and retention
+moves the start of the log.
+"""
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -29,14 +43,18 @@ _log = get_logger(__name__)
 _ATTEMPTS: Final = 3
 
 _MANY_RECORDS: Final = 100_000
+"""The entries of fewer deleted records are not worth a pass through the whole store."""
 
 _IDENTITY: Final = Struct("<QQQ")
+"""Term, base offset and timestamp of a batch."""
 
 Parse = Callable[[Batch], tuple[Sequence[KeyedRecord], Sequence[int]]]
+"""Returns the records with keys in a batch, and their versions if the batch has any."""
 
 
 class OlderRecords(Protocol):
-    """Records that the log no longer has, although they are not deleted."""
+    """The records that the log no longer has, although they are not deleted: those in object
+    storage."""
 
     @property
     def start_offset(self) -> Offset:
@@ -80,12 +98,13 @@ class KeyIndex:
         self._covered = NOTHING_COVERED
         self._is_stopped = False
         self._forgotten_to = Offset(0)
+        """The entries before this offset were removed from the store."""
         self._missed_through = Index(0)
         """The store was closed while the log got, and perhaps compacted, the batches through
         here."""
 
     def open(self) -> None:
-        """Compare the store with the log. Blocks."""
+        """Continue with the store if it belongs to this log, and otherwise clear it. Blocks."""
         try:
             covered = self._store.covered()
             is_ours = covered == NOTHING_COVERED or self._has(covered)
@@ -100,6 +119,8 @@ class KeyIndex:
             self._discard(f"the log has no such batch {covered.last_index}")
 
     def _has(self, covered: Covered) -> bool:
+        """Whether the last batch in the store is a batch of this log, as far as that can be
+        told."""
         log = self._log
         if covered.last_index > log.last_index:
             return False
@@ -111,8 +132,10 @@ class KeyIndex:
         return batch.header.kind is Kind.GAP or _identity(batch) == covered.identity
 
     def _discard(self, cause: str) -> None:
+        """Empty the store, so that ``advance`` builds it again. ``cause`` is logged."""
         _log.warning("key_index_discarded", error=cause)
-        self._covered, self._missed_through = NOTHING_COVERED, Index(0)
+        self._covered = NOTHING_COVERED
+        self._missed_through = Index(0)
         try:
             self._store.clear()
         except DamagedIndex as error:
@@ -172,18 +195,19 @@ class KeyIndex:
         if first is None or first > through_index:
             return
         for batches in self._log.stream(first):
-            due = [each for each in batches if each.header.index <= through_index]
+            due = [batch for batch in batches if batch.header.index <= through_index]
             if self._is_stopped or not due:
                 return
             self._write(due, parse, _holes_in(due))
         self._forget_deleted()
 
     def _write(self, batches: Sequence[Batch], parse: Parse, holes: list[range]) -> None:
+        """Write the entries of ``batches`` to the store in one atomic step."""
         tracks_deleted = self._older is not None and self._older.needs_deletions
         changes = Changes(tracks_deleted=tracks_deleted, holes=holes)
-        numbered: dict[bytes, int] = {}
+        newest_versions: dict[bytes, int] = {}
         for batch in batches:
-            self._add(batch, parse, changes, numbered)
+            self._add(batch, parse, changes, newest_versions)
         if batches:
             covered = Covered(batches[-1].header.last_index, _identity(batches[-1]))
             self._store.write(changes, covered)
@@ -226,11 +250,18 @@ class KeyIndex:
                 changes.record_ids.append((record.record_id, offset))
 
     def _truncate(self, command: Truncation | None, changes: Changes) -> None:
+        """Note in ``changes`` the first version of the key that ``command`` leaves. The command
+        names an offset, and its record may be in the store or in ``changes``."""
         if command is None:
             return
-        key, offset = command.key, max(command.before_offset, self.start_offset)
+        key = command.key
+        offset = max(command.before_offset, self.start_offset)
         stored = self._store.entries(key, offset, 0, 1, reverse=False)
-        added = (entry for each, entry in changes.entries if each == key and entry.offset >= offset)
+        added = (
+            entry
+            for entry_key, entry in changes.entries
+            if entry_key == key and entry.offset >= offset
+        )
         first = next(chain(stored, added), None)
         if first is not None and first.version > changes.first_versions.get(key, 0):
             changes.first_versions[key] = first.version
@@ -252,8 +283,12 @@ class KeyIndex:
         """
         removals = Removals()
         for batch, rest in changed:
-            kept = set() if rest is None else {record.delta for record in versions_of(rest)[0]}
-            for record in versions_of(batch)[0]:
+            records, _ = versions_of(batch)
+            kept: set[int] = set()
+            if rest is not None:
+                kept_records, _ = versions_of(rest)
+                kept = {record.delta for record in kept_records}
+            for record in records:
                 if record.delta not in kept:
                     offset = Offset(batch.header.base_offset + record.delta)
                     removals.last_offsets[record.key] = offset
@@ -274,7 +309,7 @@ class KeyIndex:
         record in it. Blocks. Raises as :meth:`forget_compacted`."""
         with self._advancing:
             is_behind = self._covered.last_index + 1 < before_index
-            return [is_behind or self._store.may_have_deleted(each) for each in ranges]
+            return [is_behind or self._store.may_have_deleted(offsets) for offsets in ranges]
 
     def forget_deleted(self, before_index: int, *, with_holes: bool) -> None:
         """Forget which records the batches before ``before_index`` have deleted, because they are
@@ -306,9 +341,10 @@ class KeyIndex:
         """The command that deletes the records of ``key`` before ``before_version``, except its
         newest one. None: there are no such records."""
         oldest = self.entries(key, 0, 1)
-        kept = self.entries(key, before_version, 1) or self.entries(
-            key, MAX_VERSION, 1, reverse=True
-        )
+        kept = self.entries(key, before_version, 1)
+        if not kept:
+            # The newest record stays, because the next one continues its version.
+            kept = self.entries(key, MAX_VERSION, 1, reverse=True)
         return Truncation(key, kept[0].offset) if kept and kept != oldest else None
 
     def version_at(self, key: bytes, offset: int) -> int:
@@ -348,14 +384,15 @@ def _holes_in(batches: Sequence[Batch]) -> list[range]:
     """One range with all records that compaction has removed from these batches, or none. Another
     replica may still have such a record, and upload it."""
     compacted = [
-        each.header
-        for each in batches
-        if each.header.record_count and (each.header.kind is Kind.GAP or each.header.flags & SPARSE)
+        header
+        for header in (batch.header for batch in batches)
+        if header.record_count and (header.kind is Kind.GAP or header.flags & SPARSE)
     ]
     return [range(compacted[0].base_offset, compacted[-1].next_offset)] if compacted else []
 
 
 def _identity(batch: Batch) -> bytes:
-    """What compaction does not change."""
+    """Bytes that tell ``batch`` from the batch with the same index in another log. Compaction does
+    not change them."""
     header = batch.header
     return _IDENTITY.pack(header.term, header.base_offset, header.timestamp_ms)

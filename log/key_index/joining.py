@@ -2,6 +2,15 @@
 
 If no two appends have a key or a record id in common, none can change the outcome of another. So
 one check of all their conditions says that each of them would succeed.
+
+The writer of a log does this with the appends that are waiting:
+
+1. :func:`joined` makes one append of them.
+2. ``KeyedAppends.prepare`` checks the conditions, and assigns the versions.
+3. :func:`shares_of` checks that the appends are independent, and gives each its part of the result.
+
+If a check fails, nothing is appended, and the writer handles the appends one by one. Independence
+is checked last, because only step 2 parses the records and finds their keys.
 """
 
 from collections.abc import Sequence
@@ -26,31 +35,40 @@ def joined(appends: Sequence[tuple[Draft, ExpectedVersions]]) -> tuple[Draft, Ex
     for draft, expected in appends:
         conditions.update(expected)
         count += draft.record_count
+    # In protobuf, messages that follow each other are one message with all their records.
     return Draft.of(b"".join([draft.body for draft, _ in appends]), count), conditions
 
 
 def shares_of(
     appends: Sequence[tuple[Draft, ExpectedVersions]], prepared: PreparedBatch
 ) -> list[tuple[int, tuple[int, ...]]]:
-    """Where each of ``appends`` begins in their joined batch, and the versions of its records.
-    Raises NotIndependent: then the batch must not be appended."""
-    _, records, versions = prepared
+    """For each of ``appends``: the number of records before it in the joined batch, and the
+    versions of its records with keys.
+
+    Raises:
+        NotIndependent: the batch must not be appended.
+    """
+    records = prepared.records
+    versions = prepared.versions
+    # The number of the first append that has each key, in a record or a condition, and each id.
     by_key: dict[bytes, int] = {}
     by_id: dict[bytes, int] = {}
     shares = []
-    begin = at = 0
+    begin = 0  # counts all records of the batch
+    next_keyed = 0  # counts those in `records`, which lacks the records without a key
     for number, (draft, expected) in enumerate(appends):
         for key in expected:
             if by_key.setdefault(key, number) != number:
                 raise NotIndependent
-        first, end = at, begin + draft.record_count
-        while at < len(records) and records[at].delta < end:
-            _, key, _, record_id = records[at]
+        first_keyed = next_keyed
+        end = begin + draft.record_count
+        while next_keyed < len(records) and records[next_keyed].delta < end:
+            _, key, _, record_id = records[next_keyed]
             if by_key.setdefault(key, number) != number:
                 raise NotIndependent
             if record_id and by_id.setdefault(record_id, number) != number:
                 raise NotIndependent
-            at += 1
-        shares.append((begin, versions[first:at]))
+            next_keyed += 1
+        shares.append((begin, versions[first_keyed:next_keyed]))
         begin = end
     return shares

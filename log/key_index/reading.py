@@ -1,4 +1,18 @@
-"""Reads records together with their versions."""
+"""Reads records together with their versions.
+
+In a log with a key index, the records of each key have the *versions* 0, 1, 2 and so on. A batch
+stores them as a list beside its records, with one number for each record that has a key. A record
+without a stored version is read with the version -1. Clients, nodes and embedded logs use this
+module in two ways:
+
+- To read a log in order, :class:`EncodedRecords` takes whole batches.
+- To read one key, :func:`read_entries` and :func:`read_page` take entries of the key index, and
+  pick single records out of their batches.
+
+Both leave each record as bytes until it is needed, because parsing is the expensive step. After
+compaction a batch is SPARSE: it lists the *deltas* (offset minus base offset) of the records that
+it still has.
+"""
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
@@ -38,15 +52,23 @@ _MAX_PARSED_BYTES: Final = 32 * 1024 * 1024
 many large batches would take longer than a client waits."""
 
 
+_NO_VERSION: Final = -1
+
+_Part = tuple[Sequence[bytes], Sequence[int], int, Sequence[int]]
+"""Of one batch: its records, their offsets, the time of the append, and their versions."""
+
+
 class EncodedRecords(Sequence[VersionedRecord]):
-    """The records of some batches. They are decoded on demand, so a reader that needs only some
-    fields can take them from ``encoded``. It equals their list, which release 0.2 returned."""
+    """A sequence of the records of some batches. They are decoded on demand, so a reader that needs
+    only some fields can take them from ``encoded``. It equals their list, which release 0.2
+    returned."""
 
     __slots__ = ("_list", "_parts")
 
     def __init__(self) -> None:
-        self._parts: list[tuple[Sequence[bytes], Sequence[int], int, Sequence[int]]] = []
+        self._parts: list[_Part] = []
         self._list: list[VersionedRecord] = []
+        """The decoded records. It is filled only for access by index."""
 
     def add(self, header: BatchHeader, body: Buffer, start: int) -> None:
         """Add the records of a batch from offset ``start``. Errors as :func:`decode_versioned`."""
@@ -57,11 +79,14 @@ class EncodedRecords(Sequence[VersionedRecord]):
         if header.flags & SPARSE:
             offsets = [base_offset + delta for delta in message.offset_deltas[:]]
         if not versions:
-            versions = [-1] * len(records)
+            versions = [_NO_VERSION] * len(records)
         elif len(versions) != len(records):
+            # Some records have no key. Only parsing shows to which ones the versions belong.
             stored = iter(versions)
-            has_keys = (parse_record(each).HasField("key") for each in records)
-            versions = [next(stored, -1) if has_key else -1 for has_key in has_keys]
+            has_keys = (parse_record(record).HasField("key") for record in records)
+            versions = [
+                next(stored, _NO_VERSION) if has_key else _NO_VERSION for has_key in has_keys
+            ]
         if start > base_offset:
             first = bisect_left(offsets, start)
             records, offsets, versions = records[first:], offsets[first:], versions[first:]
@@ -79,7 +104,7 @@ class EncodedRecords(Sequence[VersionedRecord]):
         return bool(self._parts)
 
     def __len__(self) -> int:
-        return sum(len(part[0]) for part in self._parts)
+        return sum(len(records) for records, _, _, _ in self._parts)
 
     def __iter__(self) -> Iterator[VersionedRecord]:
         return starmap(decoded, self.encoded)
@@ -102,10 +127,12 @@ def decode_versioned(header: BatchHeader, body: Buffer, start: int = 0) -> list[
 
 def decoded(encoded: bytes, offset: int, timestamp_ms: int, version: int) -> VersionedRecord:
     """Decode an :data:`EncodedRecord`. Raises InvalidBatch."""
-    record, headers = parse_record(encoded), {}
+    record = parse_record(encoded)
+    headers = {}
     # A slice of a repeated field is faster to iterate, because the field ends with an IndexError.
-    for each in record.headers[:]:
-        headers[each.key] = each.value
+    for header in record.headers[:]:
+        headers[header.key] = header.value
+    # HasField tells an empty value from a missing one. It is slow, so it is asked only then.
     fields = (
         offset,
         record.value or (b"" if record.HasField("value") else None),
@@ -115,25 +142,32 @@ def decoded(encoded: bytes, offset: int, timestamp_ms: int, version: int) -> Ver
         version,
     )
     # Takes half the time of the constructor.
-    found = tuple.__new__(VersionedRecord, fields)
+    result = tuple.__new__(VersionedRecord, fields)
     if record.HasField("event_time_ms"):
-        return with_event_time(found, record.event_time_ms)
-    return found
+        return with_event_time(result, record.event_time_ms)
+    return result
 
 
 def earlier_versions(batch: Batch, offset: Offset, draft: Draft) -> tuple[int, ...] | None:
     """If ``batch`` has the records of ``draft`` from ``offset`` on, return their versions,
-    otherwise None. Records that compaction has removed have the version -1."""
+    otherwise None. Records that compaction has removed have the version -1.
+
+    The writer calls this when a record id of ``draft`` is already in the log, to tell a repeated
+    append from one that reuses the id for other records.
+    """
     if offset + draft.record_count > batch.header.next_offset:
         return None
-    found = {each.offset: each for each in decode_versioned(batch.header, batch.body, offset)}
+    by_offset = {
+        record.offset: record for record in decode_versioned(batch.header, batch.body, offset)
+    }
     versions = []
+    # The stamp only gives the records their offsets. Its index, term and time do not matter.
     for wanted in decode_records(draft.stamp(1, 1, offset, 0).header, draft.body):
-        stored = found.get(wanted.offset)
+        stored = by_offset.get(wanted.offset)
         if stored is not None and _content(stored) != _content(wanted):
             return None
         if wanted.key is not None:
-            versions.append(-1 if stored is None else stored.version)
+            versions.append(_NO_VERSION if stored is None else stored.version)
     return tuple(versions)
 
 
@@ -177,28 +211,33 @@ def read_page(
 def _stored(
     find: Callable[[int], Batch], entries: Sequence["Entry"]
 ) -> Iterator[tuple[EncodedRecord | None, int]]:
-    """The record of each entry, and the size of all batches that were read so far."""
+    """For each entry: its record, or None if compaction has removed it, and the size of all batches
+    that were read so far."""
     records: Sequence[bytes] = ()
     deltas: Sequence[int] = ()
     begin = end = timestamp_ms = parsed_bytes = 0
     for version, offset, _ in entries:
+        # The batch that was read last has the offsets `[begin, end)`.
         if not begin <= offset < end:
             batch = find(offset)
             header = batch.header
-            begin, timestamp_ms = header.base_offset, header.timestamp_ms
+            begin = header.base_offset
+            timestamp_ms = header.timestamp_ms
             end = begin + header.record_count
             plain = decompress(batch.body, header.codec)
             body = _split(plain)
-            records, deltas = body.records, body.offset_deltas if header.flags & SPARSE else ()
+            records = body.records
+            deltas = body.offset_deltas if header.flags & SPARSE else ()
             parsed_bytes += len(plain)
-        number = delta = offset - begin
-        if deltas:
-            number = bisect_left(deltas, delta)
+        delta = offset - begin
+        number = bisect_left(deltas, delta) if deltas else delta
         exists = number < len(records) and (not deltas or deltas[number] == delta)
-        yield (records[number], offset, timestamp_ms, version) if exists else None, parsed_bytes
+        record = (records[number], offset, timestamp_ms, version) if exists else None
+        yield record, parsed_bytes
 
 
 def _split(plain: Buffer) -> EncodedBatch:
+    """Split the body of a batch into its records, without parsing them."""
     try:
         return EncodedBatch.FromString(bytes(plain))
     except DecodeError as error:

@@ -1,4 +1,13 @@
-"""Finds the readers that wait for a record, at a cost that does not depend on their number."""
+"""Finds the readers that wait for a record, at a cost that does not depend on their number.
+
+Thousands of subscriptions may wait at the end of one log, each for other records. A *selector* says
+which ones: those of a key, of a prefix of keys, or with a value in a header. Waking all readers at
+each append, or testing each selector, would make appends slow.
+
+So the selectors are the keys of a dictionary. For each new record, :class:`SelectorIndex` forms the
+few selectors that could select it, and looks them up. With prefixes of the lengths 2 and 5 in use,
+the key ``order-7`` takes three lookups: the key itself, and the prefixes ``or`` and ``order``.
+"""
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Generic, NamedTuple, TypeVar
@@ -12,8 +21,8 @@ T = TypeVar("T")
 
 
 class Selector(NamedTuple):
-    """Selects the records whose key is ``value``, or begins with it. With ``header``, it selects
-    those in which that header is ``value``."""
+    """A description of the records that a reader waits for: those whose key is ``value``, or with
+    ``is_prefix`` begins with it. With ``header``, those in which that header is ``value``."""
 
     value: bytes
     is_prefix: bool = False
@@ -35,13 +44,17 @@ def selected(
 
 
 class SelectorIndex(Generic[T]):
-    """Selectors and their owners. One thread at a time may change it, and any may search."""
+    """A map from selectors to their *owners*, which are the waiting readers. One thread at a time
+    may change it, and any may search."""
 
     def __init__(self) -> None:
         self._owners: dict[tuple[bytes, bool, str], dict[T, None]] = {}
+        """The owners of each selector. The inner dictionaries are sets that keep their order. A
+        search uses plain tuples, which equal a ``Selector`` and are faster to make."""
         self._prefix_lengths: dict[int, int] = {}
         """The number of prefixes of each length. A key needs one lookup for each length."""
         self._header_selectors = 0
+        """Their number. Without any, a search need not look at headers."""
 
     def __len__(self) -> int:
         return len(self._owners)
@@ -66,11 +79,13 @@ class SelectorIndex(Generic[T]):
                 self._count(selector, -1)
 
     def _count(self, selector: Selector, change: int) -> None:
+        """Count a selector that is added (``change`` is 1) or removed (-1)."""
         if selector.header:
             self._header_selectors += change
         elif selector.is_prefix:
             length = len(selector.value)
-            if count := self._prefix_lengths.get(length, 0) + change:
+            count = self._prefix_lengths.get(length, 0) + change
+            if count:
                 self._prefix_lengths[length] = count
             else:
                 del self._prefix_lengths[length]
@@ -79,30 +94,35 @@ class SelectorIndex(Generic[T]):
         self, key: bytes | None, headers: Iterable[tuple[str, bytes]] = ()
     ) -> dict[T, None]:
         """The owners of the selectors that select a record."""
-        owners, found = self._owners, dict[T, None]()
+        owners = self._owners
+        selecting: dict[T, None] = {}
         if key is not None:
-            found.update(owners.get((key, False, ""), ()))
+            selecting.update(owners.get((key, False, ""), ()))
+            # A copy, because another thread may change the dictionary.
             for length in [*self._prefix_lengths]:
                 if length <= len(key):
-                    found.update(owners.get((key[:length], True, ""), ()))
+                    selecting.update(owners.get((key[:length], True, ""), ()))
         if self._header_selectors:
             for name, value in headers:
                 if name:
-                    found.update(owners.get((value, False, name), ()))
-        return found
+                    selecting.update(owners.get((value, False, name), ()))
+        return selecting
 
     def owners_in(self, batch: Batch) -> dict[T, None]:
         """The owners of the selectors that select any record of ``batch``."""
-        found: dict[T, None] = {}
+        selecting: dict[T, None] = {}
         if batch.header.kind is not Kind.RECORDS:
-            return found
-        owners, has_only_keys = self._owners, not (self._prefix_lengths or self._header_selectors)
+            return selecting
+        owners = self._owners
+        has_only_keys = not (self._prefix_lengths or self._header_selectors)
         for record in parse_body(decompress(batch.body, batch.header.codec)).records[:]:
             key = record.key
+            # The usual case, which is decided without a call.
             if has_only_keys and (key, False, "") not in owners:
                 continue
             headers = record.headers[:] if self._header_selectors else ()
-            found |= self.owners_of(
-                key if record.HasField("key") else None, [(one.key, one.value) for one in headers]
+            selecting |= self.owners_of(
+                key if record.HasField("key") else None,
+                [(header.key, header.value) for header in headers],
             )
-        return found
+        return selecting

@@ -3,10 +3,21 @@
 The file is written in WAL mode, and SQLite syncs it only at its checkpoints. After a power failure
 it contains the transactions up to some point, and the rest comes from the log again.
 
-SQLite does not detect damaged values. So each entry has a check value of 16 bits:
+==========  =====================================================================================
+table       one row for each
+==========  =====================================================================================
+entries     record with a key: the key, its version, and its ``place``
+record_ids  record with an id: the id and its offset
+covered     store: the last batch of the log whose records are in it
+deleted     entry that was deleted, while its record may still have to be erased in object storage
+holes       range of offsets in which any record may have been deleted
+==========  =====================================================================================
 
-``place`` = offset << 17 | is_tombstone << 16 | the low half of the CRC-32C of key, version and the
-rest of ``place``.
+SQLite does not detect damaged values. So ``place`` is one number with a check value of 16 bits:
+
+    bits 17 and up   the offset, so that places are ordered as offsets are
+    bit 16           whether the record is a tombstone
+    bits 0 to 15     the low half of the CRC-32C of key, version and the bits above
 """
 
 import sqlite3
@@ -37,6 +48,15 @@ FORMAT: Final = 1
 _CACHE_KIB: Final = 8192
 
 _NO_VERSION: Final = (1 << 63) - 1
+"""Higher than any version. It is the largest integer of SQLite."""
+
+_CHECK_BITS: Final = 16
+_CHECK_MASK: Final = (1 << _CHECK_BITS) - 1
+_OFFSET_SHIFT: Final = _CHECK_BITS + 1
+"""``offset << _OFFSET_SHIFT`` is the lowest ``place`` of a record at that offset."""
+
+_PRIMARY_CODE_MASK: Final = 0xFF
+"""The low byte of an extended result code of SQLite is its primary result code."""
 
 _ROWS_PER_STATEMENT: Final = (256, 16, 1)
 """Few sizes, so that the statements stay compiled. Older releases of SQLite allow 999 values."""
@@ -78,8 +98,8 @@ _TRACKS_DELETED: Final = "SELECT 1 FROM sqlite_master WHERE name = 'deleted'"
 
 
 class _UnusedIds(NamedTuple):
-    """The store had no record id in ``[begin, end)`` after this number of ``writes``. Without an
-    ``end``, it had none from ``begin`` on."""
+    """A range of record ids that needs no query: the store had no id in ``[begin, end)`` after this
+    number of ``writes``. Without an ``end``, it had none from ``begin`` on."""
 
     writes: int
     begin: bytes
@@ -87,7 +107,8 @@ class _UnusedIds(NamedTuple):
 
 
 class SqliteKeyStore:
-    """See :class:`quorumlog.log.key_index.store.KeyStore`.
+    """A :class:`~quorumlog.log.key_index.store.KeyStore` in a SQLite file. That class documents the
+    methods.
 
     One connection writes, and another one reads. So reads do not wait for a long transaction.
     """
@@ -104,8 +125,11 @@ class SqliteKeyStore:
         """
         self._path = path
         self._before_use_of_path = before_use_of_path
-        self._read_lock, self._write_lock = Lock(), Lock()
+        self._read_lock = Lock()
+        self._write_lock = Lock()
+        """A caller that needs both locks takes this one first."""
         self._connections: list[sqlite3.Connection] = []
+        """Empty while the file is closed. The next call opens it again."""
         self._is_closed = False
         self._writes = 0
         self._unused_ids = _UnusedIds(0, b"", b"")
@@ -132,15 +156,17 @@ class SqliteKeyStore:
             self._connect(is_alone=True)
 
     def _connect(self, *, is_alone: bool) -> None:
+        """Open the file, and create its tables if it is new. With ``is_alone``, one connection both
+        reads and writes."""
         try:
             with self._errors():
                 self._before_use_of_path()
                 self._writer = self._new_connection("EXCLUSIVE" if is_alone else "NORMAL")
                 self._reader = self._writer if is_alone else self._new_connection("NORMAL")
-                found = self._writer.execute("PRAGMA user_version").fetchone()[0]
-                if found not in (0, FORMAT):
-                    raise sqlite3.DatabaseError(f"the format is {found}, not {FORMAT}")
-                if not found:
+                stored_format = self._writer.execute("PRAGMA user_version").fetchone()[0]
+                if stored_format not in (0, FORMAT):
+                    raise sqlite3.DatabaseError(f"the format is {stored_format}, not {FORMAT}")
+                if not stored_format:
                     self._writer.executescript(f"BEGIN; {_SCHEMA}; COMMIT")
         except BaseException:
             self._disconnect()
@@ -169,16 +195,21 @@ class SqliteKeyStore:
             raise self._translated(error) from error
 
     def _translated(self, error: sqlite3.Error | OSError) -> DamagedIndex | StorageError:
+        """The error to raise. After DamagedIndex the caller deletes the file and builds it again,
+        so that is only for errors that concern its contents."""
         code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)
         if code in _NO_SPACE:
             return DiskFull(f"the key index {self._path} cannot be written: the disk is full")
         # A block that cannot be read stays so, until the file is written again.
-        is_intact = code & 0xFF in _OF_THE_SURROUNDINGS and code != sqlite3.SQLITE_IOERR_READ
+        is_intact = (
+            code & _PRIMARY_CODE_MASK in _OF_THE_SURROUNDINGS and code != sqlite3.SQLITE_IOERR_READ
+        )
         if is_intact or isinstance(error, OSError) or self._is_closed:
             return StorageError(f"the key index {self._path} cannot be used: {error}")
         return DamagedIndex(f"{self._path}: {error}")
 
     def _rows(self, query: str, *parameters: Any) -> list[Any]:
+        """Run a query, and return all its rows. Opens the file if it is closed."""
         # Not ``_errors``, which takes a quarter of the time of a query.
         try:
             while True:
@@ -191,14 +222,17 @@ class SqliteKeyStore:
 
     def covered(self) -> Covered:
         rows = self._rows("SELECT last_index, identity FROM covered")
-        return Covered(Index(rows[0][0]), rows[0][1]) if rows else NOTHING_COVERED
+        if not rows:
+            return NOTHING_COVERED
+        last_index, identity = rows[0]
+        return Covered(Index(last_index), identity)
 
     def newest(self, key: bytes, start_offset: int) -> Entry | None:
         rows = self._rows(
             "SELECT version, place FROM entries WHERE key = ? AND place >= ? "
             "ORDER BY version DESC LIMIT 1",
             key,
-            start_offset << 17,
+            start_offset << _OFFSET_SHIFT,
         )
         return self._entry(key, *rows[0]) if rows else None
 
@@ -211,7 +245,7 @@ class SqliteKeyStore:
             f"AND place >= ? ORDER BY version {order} LIMIT ?",
             key,
             min(version, _NO_VERSION),
-            start_offset << 17,
+            start_offset << _OFFSET_SHIFT,
             limit,
         )
         return [self._entry(key, *row) for row in rows]
@@ -236,13 +270,17 @@ class SqliteKeyStore:
         known_writes, begin, end = self._unused_ids
         if known_writes == writes and begin <= record_id and (end is None or record_id < end):
             return None
+        # This finds the id, or else the next higher one, up to which all ids are unused.
         rows = self._rows(
             "SELECT CAST(id AS BLOB), offset FROM record_ids WHERE id >= ? ORDER BY id LIMIT 1",
             record_id,
         )
-        if rows and rows[0][0] == record_id:
-            return Offset(rows[0][1])
-        self._unused_ids = _UnusedIds(writes, record_id, rows[0][0] if rows else None)
+        next_id = None
+        if rows:
+            next_id, offset = rows[0]
+            if next_id == record_id:
+                return Offset(offset)
+        self._unused_ids = _UnusedIds(writes, record_id, next_id)
         return None
 
     def write(self, changes: Changes, covered: Covered) -> None:
@@ -253,12 +291,15 @@ class SqliteKeyStore:
         newest = {key: entry.version for key, entry in changes.entries}
         with self._transaction() as writer:
             _for_rows(writer, "INSERT OR REPLACE INTO entries {}", rows)
+            # When all records of a key were deleted, its versions begin again. Then older entries
+            # with higher versions must go. SQLite calls the columns of VALUES column1 and column2.
             _for_rows(
                 writer,
                 "DELETE FROM entries WHERE (key, version) IN (SELECT key, version FROM ({}) "
                 "CROSS JOIN entries ON key = column1 AND version > column2)",
                 list(newest.items()),
             )
+            # Before the deletion below, because it reads the entries that are deleted.
             if changes.tracks_deleted or changes.first_versions or changes.holes:
                 _track_deleted(writer, changes, covered.last_index)
             if changes.first_versions:
@@ -273,7 +314,9 @@ class SqliteKeyStore:
         self._writes += 1
 
     def forget_compacted(self, removals: Removals) -> None:
-        ends = [(key, offset + 1 << 17) for key, offset in removals.last_offsets.items()]
+        ends = [
+            (key, (offset + 1) << _OFFSET_SHIFT) for key, offset in removals.last_offsets.items()
+        ]
         with self._transaction() as writer:
             # The limit of the version ends the search, because a key can have a million versions.
             writer.executemany(
@@ -289,7 +332,7 @@ class SqliteKeyStore:
 
     def forget_before(self, start_offset: int) -> None:
         with self._transaction() as writer:
-            writer.execute("DELETE FROM entries WHERE place < ?", (start_offset << 17,))
+            writer.execute("DELETE FROM entries WHERE place < ?", (start_offset << _OFFSET_SHIFT,))
             writer.execute("DELETE FROM record_ids WHERE offset < ?", (start_offset,))
 
     def may_have_deleted(self, offsets: range) -> bool:
@@ -312,6 +355,7 @@ class SqliteKeyStore:
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
+        """The writing connection in a transaction, which is committed unless the block raises."""
         with self._errors(), self._write_lock:
             if not self._connections:
                 with self._read_lock:
@@ -339,7 +383,8 @@ class SqliteKeyStore:
 
     @contextmanager
     def disconnected(self) -> Iterator[None]:
-        """Close the file, and let all other calls wait. The first one after that opens it."""
+        """Close the file, and let all other calls wait. The first one after that opens it. This is
+        for a fork, because a child process must not inherit a connection."""
         with self._write_lock, self._read_lock:
             self._disconnect()
             yield
@@ -360,7 +405,9 @@ class SqliteKeyStore:
             self._disconnect()
 
     def _entry(self, key: bytes, version: int, place: int) -> Entry:
-        offset, is_tombstone = place >> 17, bool(place >> 16 & 1)
+        """Decode a row of ``entries``. Raises DamagedIndex if its check value is wrong."""
+        offset = place >> _OFFSET_SHIFT
+        is_tombstone = bool(place >> _CHECK_BITS & 1)
         if _place_of(key, version, offset, is_tombstone) != place:
             raise DamagedIndex(f"{self._path}: the entry of a key has a wrong check value")
         return Entry(version, Offset(offset), is_tombstone)
@@ -380,12 +427,12 @@ def _track_deleted(writer: sqlite3.Connection, changes: Changes, last_index: Ind
         )
     writer.executemany(
         "INSERT OR REPLACE INTO deleted "
-        "SELECT place >> 17, ? FROM entries WHERE key = ? AND version < ?",
+        f"SELECT place >> {_OFFSET_SHIFT}, ? FROM entries WHERE key = ? AND version < ?",
         [(last_index, key, version) for key, version in changes.first_versions.items()],
     )
     writer.executemany(
         "INSERT INTO holes VALUES (?, ?, ?)",
-        [(each.start, each.stop, last_index) for each in changes.holes],
+        [(hole.start, hole.stop, last_index) for hole in changes.holes],
     )
 
 
@@ -406,6 +453,7 @@ def _for_rows(
 
 
 def _place_of(key: bytes, version: int, offset: int, is_tombstone: bool) -> int:
+    """The column ``place`` of an entry, as the docstring of this module lays it out."""
     high = offset << 1 | is_tombstone
     check = crc32c(b"%d %d " % (version, high) + key)
-    return high << 16 | check & 0xFFFF
+    return (high << _CHECK_BITS) | (check & _CHECK_MASK)

@@ -1,4 +1,14 @@
-"""The interface of the stores that hold a key index, and the one in memory."""
+"""The interface of the stores that hold a key index, and the store in memory.
+
+A store maps each key to its *entries*: the version and the offset of each of its records. It also
+maps record ids to offsets, and knows up to which batch of the log it is complete (*covered*).
+:class:`~quorumlog.log.key_index.index.KeyIndex` reads the log, and writes the :class:`Changes`.
+
+A *tombstone*, a record without a value, deletes the earlier entries of its key. If the records of
+the log are also in object storage, they have to be erased there too. For that a store can *track*
+the offsets of the entries that it deletes. A *hole* is a range of offsets for which it cannot tell,
+because it never saw all records in it.
+"""
 
 from bisect import bisect_left, bisect_right, insort
 from dataclasses import field
@@ -43,12 +53,22 @@ class Changes:
     """Offsets among which compaction had removed records before the index saw them."""
 
     def add(self, key: bytes, entry: Entry) -> None:
+        """Add the next record of ``key``. A tombstone also deletes the versions before it."""
         self.entries.append((key, entry))
         if entry.is_tombstone:
             self.first_versions[key] = entry.version
         elif self.first_versions and self.first_versions.get(key, 0) > entry.version:
             # All records of the key were deleted, and its versions begin again.
             del self.first_versions[key]
+
+    def extend(self, later: "Changes") -> None:
+        """Add the changes of the batches that follow."""
+        for key, entry in later.entries:
+            self.add(key, entry)
+        self.first_versions.update(later.first_versions)
+        self.record_ids += later.record_ids
+        self.tracks_deleted |= later.tracks_deleted
+        self.holes += later.holes
 
 
 @dataclass(slots=True)
@@ -65,7 +85,7 @@ class DamagedIndex(Exception):
 
 
 class KeyStore(Protocol):
-    """Holds the entries of an index. Any thread may call it.
+    """The storage of one key index. Any thread may call it.
 
     ``write`` is atomic: after a crash, the store contains all changes of a call or none, and then
     none of the later calls either. It need not be durable when it returns.
@@ -74,7 +94,9 @@ class KeyStore(Protocol):
     raise StorageError instead: the store is intact, and the call has changed nothing.
     """
 
-    def covered(self) -> Covered: ...
+    def covered(self) -> Covered:
+        """The last batch whose changes were written, or ``NOTHING_COVERED``."""
+        ...
 
     def newest(self, key: bytes, start_offset: int) -> Entry | None:
         """The newest record of ``key`` that is not before ``start_offset``."""
@@ -139,11 +161,13 @@ class MemoryKeyStore:
         self._entries: dict[bytes, list[Entry]] = {}
         """Of each key, both versions and offsets increase."""
         self._keys: list[bytes] = []
+        """The keys of ``_entries``, sorted."""
         self._record_ids: dict[bytes, Offset] = {}
         self._tracks_deleted = False
         self._deleted: dict[int, Index] = {}
+        """The offsets of deleted entries, each with the last batch of the write that deleted it."""
         self._holes: dict[range, Index] = {}
-        """Both have the last batch of the write that added the item."""
+        """The holes, each with the last batch of the write that added it."""
 
     def covered(self) -> Covered:
         return self._covered
@@ -176,6 +200,7 @@ class MemoryKeyStore:
         if changes.tracks_deleted and not self._tracks_deleted:
             self._tracks_deleted = True
             if self._covered != NOTHING_COVERED:
+                # Earlier batches may have deleted any record.
                 self._holes[ALL_OFFSETS] = self._covered.last_index
         for key, entry in changes.entries:
             entries = self._entries.get(key)
@@ -190,7 +215,9 @@ class MemoryKeyStore:
             entries = self._entries.get(key, [])
             count = bisect_left(entries, first_version, key=_version_of)
             if self._tracks_deleted:
-                self._deleted.update((each.offset, covered.last_index) for each in entries[:count])
+                self._deleted.update(
+                    (entry.offset, covered.last_index) for entry in entries[:count]
+                )
             del entries[:count]
         if self._tracks_deleted:
             self._holes.update(dict.fromkeys(changes.holes, covered.last_index))
@@ -222,14 +249,18 @@ class MemoryKeyStore:
     def may_have_deleted(self, offsets: range) -> bool:
         return (
             not self._tracks_deleted
-            or any(each in offsets for each in self._deleted)
-            or any(each.start < offsets.stop and offsets.start < each.stop for each in self._holes)
+            or any(offset in offsets for offset in self._deleted)
+            or any(hole.start < offsets.stop and offsets.start < hole.stop for hole in self._holes)
         )
 
     def forget_deleted(self, before_index: int, *, with_holes: bool) -> None:
-        self._deleted = {at: index for at, index in self._deleted.items() if index >= before_index}
+        self._deleted = {
+            offset: index for offset, index in self._deleted.items() if index >= before_index
+        }
         if with_holes:
-            self._holes = {at: index for at, index in self._holes.items() if index >= before_index}
+            self._holes = {
+                hole: index for hole, index in self._holes.items() if index >= before_index
+            }
 
     def close(self) -> None:
         """There is nothing to release."""

@@ -1,4 +1,14 @@
-"""Reads a log: from memory near its end, otherwise from the files."""
+"""Reads a log: from memory near its end, otherwise from the files.
+
+A log keeps its newest batches in memory, as its *tail*. Any thread may read while the owner
+appends, and while old segments are deleted. So most methods have the same two steps:
+
+1. Under the lock of the log: check the range, and answer from the tail if it has the batch.
+2. Without the lock, so that appends never wait for a read from the disk: let ``Lookup`` open the
+   segment and find the batch. It raises if the batch was deleted in the meantime.
+
+Batches are numbered by *index*, and their records by *offset*.
+"""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -24,7 +34,8 @@ STREAM_BYTES: Final = 1024 * 1024
 
 
 class LogView:
-    """Implements ``ReadableLog`` of ``readable.py``, which documents the methods."""
+    """The reading half of an open log. ``ReadableLog`` passes its calls on to this class, and
+    documents the methods."""
 
     def __init__(self, state: LogState, files: SegmentFiles) -> None:
         self._state = state
@@ -32,10 +43,12 @@ class LogView:
         self._files = files
         self._lookup = Lookup(state, files)
         self.used_scanner: Scanner | None = None
+        """The scanner for filtered reads, if one was needed so far."""
 
     @property
     def scanner(self) -> "Scanner":
-        """Created when it is first needed, because it imports protobuf."""
+        """The scanner for filtered reads. It is created when it is first needed, because it imports
+        protobuf."""
         if self.used_scanner is None:
             from quorumlog.log.filtering.scanner import Scanner
 
@@ -49,6 +62,7 @@ class LogView:
         return self._files.indexes_rebuilt
 
     def forget_hints(self) -> None:
+        """Drop what is cached about the places and times of batches, after a truncation."""
         self._files.forget_hints()
         if self.used_scanner is not None:
             self.used_scanner.forget()
@@ -87,12 +101,12 @@ class LogView:
         # Estimate from the nearest known byte position at or before ``index``, as if all batches
         # had the same size.
         known = next(each for each in reversed(segments[: number + 1]) if each.is_loaded)
-        place = (known.first_index, known.base_offset)
+        known_index, known_offset = known.first_index, known.base_offset
         if known is segments[number] and known.index is not None and len(known.index):
             entry = known.index.at_index(index)
-            place = Index(entry.index), Offset(entry.base_offset)
+            known_index, known_offset = Index(entry.index), Offset(entry.base_offset)
         lacked = next_index - index
-        records = round((end_offset - place[1]) * lacked / (next_index - place[0]))
+        records = round((end_offset - known_offset) * lacked / (next_index - known_index))
         ends = [*(each.first_index for each in segments[1:]), next_index]
         loaded = [
             (each.end - DATA_START, end - each.first_index)
@@ -115,7 +129,8 @@ class LogView:
                 return layout.tail.slice(first_index, layout.next_index - 1, max_bytes)
         opened, where = self._lookup.at_index(first_index)
         with opened:
-            return read_batches(opened, where, max_bytes)[0]
+            batches, _ = read_batches(opened, where, max_bytes)
+            return batches
 
     def committed_slice(self, first_index: int, max_bytes: int) -> list[Batch]:
         """As ``slice``, from a committed batch on. It ends at the commit floor, so the owner may
@@ -126,7 +141,8 @@ class LogView:
         opened, where = self._lookup.at_index(first_index)
         with opened:
             where = replace(where, last_index=min(where.last_index, last_index))
-            return read_batches(opened, where, max_bytes)[0]
+            batches, _ = read_batches(opened, where, max_bytes)
+            return batches
 
     def fetch(
         self, offset: int, max_bytes: int, end_offset: int, max_records: int | None

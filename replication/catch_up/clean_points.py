@@ -44,6 +44,8 @@ _log = get_logger(__name__)
 
 
 class CleanType(IntEnum):
+    """The types of the messages of this module."""
+
     CLEAN_QUESTION = FIRST_CLEAN_TYPE
     CLEAN_ANSWER = 71
     EMPTY_REQUEST = 72

@@ -81,6 +81,9 @@ class EndQuestion:
 
 @dataclass(frozen=True, slots=True)
 class EndAnswer:
+    """The leader's answer to the ``EndQuestion`` with this ``nonce``: its log ends at
+    ``last_index``."""
+
     term: Term
     nonce: int
     last_index: Index

@@ -34,8 +34,8 @@ class _Copy:
 
 @dataclass(slots=True)
 class _Transfer:
-    """``byte_position`` is the start of the chunk in flight. At the end of the state, the follower
-    has all of it."""
+    """A state on its way to one follower. ``byte_position`` is the start of the chunk in flight. At
+    the end of the state, the follower has all of it."""
 
     copy: _Copy
     byte_position: int

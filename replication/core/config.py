@@ -12,8 +12,8 @@ _LARGEST_LEASE_FRACTION: Final = 0.75
 
 @dataclass(frozen=True, slots=True)
 class RaftConfig:
-    """All members of a group should have the same settings. A difference can cost liveness, but not
-    safety, except for the lease: see ``lease_fraction``."""
+    """The timeouts and limits of a Raft core. All members of a group should have the same settings.
+    A difference can cost liveness, but not safety, except for the lease: see ``lease_fraction``."""
 
     election_timeout_s: float = 0.3
     """A follower without contact to a leader starts an election after this time, multiplied by a

@@ -34,6 +34,9 @@ class ColdRead:
 
 
 class Leadership:
+    """The state of a leader during one term: what it knows of its followers, and what it has to
+    send them."""
+
     def __init__(
         self,
         *,

@@ -44,7 +44,8 @@ _MAX_COUNT: Final = 0xFFFF
 
 @dataclass(frozen=True, slots=True)
 class Members:
-    """All tuples are sorted and have no duplicates. No voter is a learner.
+    """The configuration of a Raft group: its voters and its learners. All tuples are sorted and
+    have no duplicates. No voter is a learner.
 
     With ``outgoing``, the configuration is *joint*: the group changes from those voters to
     ``voters``, and every decision needs a majority of both (Raft §6). Without voters, the

@@ -30,7 +30,8 @@ class VoteRequest:
 
 @dataclass(frozen=True, slots=True)
 class VoteResponse:
-    """``term`` is that of the voter, or for a granted pre-vote that of the request."""
+    """The answer to a request for a vote. ``term`` is that of the voter, or for a granted pre-vote
+    that of the request."""
 
     term: Term
     granted: bool

@@ -22,6 +22,8 @@ from quorumlog.types import Index, NodeId
 
 
 class Progress:
+    """The leader's view of one follower: how far their logs agree, and what is on its way to it."""
+
     __slots__ = (
         "_ended_at",
         "_last_index",

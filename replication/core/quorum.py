@@ -15,6 +15,8 @@ Value = TypeVar("Value", Index, int, float)
 
 
 class Tally(Enum):
+    """The state of an election after the votes so far."""
+
     PENDING = "pending"
     WON = "won"
     LOST = "lost"

@@ -31,6 +31,9 @@ _NEVER: Final = float("-inf")
 
 @dataclass(frozen=True, slots=True)
 class _Read:
+    """A read that waits until a majority has answered ``round``. It may then be served at
+    ``index``."""
+
     number: int
     round: int
     index: Index

@@ -93,6 +93,8 @@ class Ready:
 
 
 class Outbox:
+    """The outputs that a core collects until its driver takes them as a ``Ready``."""
+
     def __init__(self, commit_index: Index) -> None:
         self.messages: list[tuple[NodeId, Message]] = []
         """Sent at once: they rely on nothing that is not durable."""

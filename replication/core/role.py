@@ -18,6 +18,8 @@ from typing import Final
 
 
 class Role(Enum):
+    """The role of a member in its present term."""
+
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
     CANDIDATE = "candidate"

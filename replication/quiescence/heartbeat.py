@@ -56,6 +56,9 @@ _NO_ECHO: Final = _U64
 
 @fast_dataclass(frozen=True, slots=True)
 class QuiescedGroup:
+    """The announcement that a Raft group is quiesced, with the term and the last index of its
+    leader."""
+
     group: RaftGroupId
     term: Term
     last_index: Index
@@ -63,12 +66,16 @@ class QuiescedGroup:
 
 @fast_dataclass(frozen=True, slots=True)
 class UnquiescedGroup:
+    """The announcement that a Raft group is no longer quiesced."""
+
     group: RaftGroupId
     announced_in: int = 0
 
 
 @fast_dataclass(frozen=True, slots=True)
 class Heartbeat:
+    """The message that one node sends to another for all their Raft groups."""
+
     incarnation: int
     sequence: int
     count: int = 0

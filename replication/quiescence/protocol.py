@@ -74,6 +74,8 @@ class _Announcements:
 
 
 class _Peer:
+    """What this node knows of another node from their heartbeats."""
+
     def __init__(self) -> None:
         self.incarnation: int | None = None
         self.last_sequence = -1
@@ -103,6 +105,9 @@ class _Peer:
 
 
 class QuiescenceProtocol:
+    """One node's side of the heartbeats: which Raft groups are quiesced with which nodes, and which
+    nodes are alive. It does no input or output."""
+
     def __init__(self, incarnation: int, contact_timeout_s: float, groups: LocalGroups) -> None:
         """A node has failed when no heartbeat of it has arrived for ``contact_timeout_s``."""
         self._incarnation = incarnation

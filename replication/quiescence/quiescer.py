@@ -39,7 +39,8 @@ class _ActiveGroup:
 
 
 class Quiescer:
-    """Called in the event loop.
+    """The part of a node that exchanges heartbeats, and quiesces and unquiesces its Raft groups.
+    Called in the event loop.
 
     Per heartbeat interval it costs one message to each node that shares groups with this one, and
     one check of each active group.

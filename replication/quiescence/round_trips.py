@@ -27,6 +27,8 @@ _MAX_UNANSWERED: Final = 256
 
 
 class _Peer:
+    """The heartbeats that were exchanged with one node, and the time of their round trip."""
+
     def __init__(self) -> None:
         self.incarnation: int | None = None
         self.last_sequence: int | None = None

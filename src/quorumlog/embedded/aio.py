@@ -3,6 +3,16 @@
 Threads of the log do the blocking work: one flushes, one reads, one deletes and compacts, and one
 compresses large batches. The event loop appends in memory. All appends of one turn of the event
 loop, and all that arrive during a flush, share the next flush.
+
+:class:`AsyncLog` wraps an ``EmbeddedLog``, which does the work. An append takes these steps:
+
+1. ``_append`` makes a batch of the records, and compresses it if the log does so.
+2. ``_enter`` waits while too many bytes wait for the disk, appends the batch in memory, and starts
+   the task ``_flush_all`` if that is not running.
+3. That task has the flush thread write and sync everything that waits.
+4. ``_settle`` completes the appends, and wakes the readers that follow the log.
+
+A read fetches lists of batches on the read thread, and decodes their records in the event loop.
 """
 
 import asyncio
@@ -78,6 +88,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _Read = Callable[[int | str | None], AsyncIterator[Any]]
+"""Begins a read at an offset, at "earliest" or "latest", or with None at the start of the log."""
 
 _COMPRESSED_HERE_BYTES = 4096
 """Smaller bodies are compressed in the event loop, because that takes less time than a switch to
@@ -144,6 +155,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         self._turn = asyncio.Lock()
         """Held by the append that is being compressed, so that later appends do not overtake it."""
         self._waiting: deque[_Append] = deque()
+        """The appends that wait for a flush, in the order of the log."""
         self._flushing: asyncio.Task[None] | None = None
         self._closing: asyncio.Task[None] | None = None
         self._grown = asyncio.Event()
@@ -154,10 +166,11 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         ] = log._commits.submit
         self._flush = log._commits.flush
         if log._has_key_index:
-            self._submit, self._flush = (
-                log._require_keyed().enqueue,
-                log._require_keyed().append_all,
-            )
+            # Checking the conditions of an append may read the index from the disk. So the event
+            # loop only queues the append, and the flush thread does the rest.
+            keyed = log._require_keyed()
+            self._submit = keyed.enqueue
+            self._flush = keyed.append_all
         log._on_fenced = self._wake_from_thread
 
     @property
@@ -241,7 +254,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
     async def _append_events(
         self, records: Sequence[RecordData], conditions: ExpectedVersions
     ) -> Receipt:
-        """For an event store, whose log has no codec."""
+        """Append the records of an event store. Its log has no codec, so they are not encoded."""
         self._log._require_keyed()
         body, count = self._log._drafter.joined(records)
         done = await self._append(body, count, None, conditions)
@@ -304,12 +317,13 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
     async def _parts(
         self, start: Start | None, end: int | None, wanted: ReadFilter | None
     ) -> AsyncIterator[list[Part]]:
+        """The stored batches of a read, for its Arrow stream."""
         first = await self._run_read(partial(resolved, start, self._log.offset_for_time))
-        log_range = self.start_offset, self.end_offset
-        begin, stop = checked_range(first, end, log_range, follow=False, reverse=False)
-        lists = parts(Cursor(self._log._source, begin, wanted), stop, log_range[1])
-        while (found := await self._run_read(partial(next, lists, None))) is not None:
-            yield found
+        log_start, log_end = self.start_offset, self.end_offset
+        begin, stop = checked_range(first, end, (log_start, log_end), follow=False, reverse=False)
+        lists = parts(Cursor(self._log._source, begin, wanted), stop, log_end)
+        while (next_parts := await self._run_read(partial(next, lists, None))) is not None:
+            yield next_parts
 
     def _records(
         self,
@@ -319,6 +333,8 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         wanted: ReadFilter | None,
         start: int | str | None,
     ) -> AsyncIterator[Record]:
+        """Check the range of a read at once, and return its records. ``start`` comes last, because
+        ``_read_from`` supplies it."""
         log_range = self.start_offset, self.end_offset
         begin, stop = checked_range(start, end, log_range, follow=follow, reverse=reverse)
         if reverse and stop is not None:
@@ -340,7 +356,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         return self._read_versioned(self._reader(self._log._open_chunks(None), begin), stop, follow)
 
     async def _open_reader(self, start: Start, key: bytes | None = None) -> "AsyncRecordReader":
-        """See :meth:`quorumlog.EmbeddedLog._open_reader`."""
+        """A reader of all records from ``start`` on, or of those of ``key``. For event stores."""
         start = argument(start)
         chunks = self._log._open_chunks(key)
         find = partial(self._log._offset_of_start, start, chunks.end_offset)
@@ -395,8 +411,10 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         if closing is None:
             if self._loop.is_closed():
                 # The tasks that waited ended with their event loop.
-                self._loop, self._affinity = asyncio.get_running_loop(), Affinity("this log")
-                self._waiting_bytes, self._flushing = ByteSemaphore(0), None
+                self._loop = asyncio.get_running_loop()
+                self._affinity = Affinity("this log")
+                self._waiting_bytes = ByteSemaphore(0)
+                self._flushing = None
             self._check_loop()
             closing = self._closing = self._loop.create_task(self._close())
         elif not closing.done():
@@ -422,6 +440,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         expected_end: int | None,
         conditions: ExpectedVersions | None = None,
     ) -> "Ticket | KeyedAppend":
+        """Append ``count`` encoded records, and return the result when they are durable."""
         self._check_loop()
         drafter = self._log._drafter
         if not drafter.is_compressed:
@@ -499,6 +518,8 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         return records if self._coder is None else self._coder.decode_async(records)
 
     def _read_from(self, start: Start | None, read: _Read) -> AsyncIterator[Any]:
+        """The decoded records of ``read(start)``. A time is turned into an offset only when the
+        iteration begins, because that reads the disk."""
         start = argument(start)
         if isinstance(start, datetime):
             return self._decoded(self._read_since(time_in_ms(start), read))
@@ -518,6 +539,8 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         grown.set()
 
     async def _read(self, cursor: Cursor, end: int | None, follow: bool) -> AsyncIterator[Record]:
+        """The records from ``cursor`` up to ``end``. With ``follow`` it waits for more, and ends
+        without an error when the log is closed."""
         while end is None or cursor.offset < end:
             limit = self.end_offset
             if cursor.offset >= limit:
@@ -586,7 +609,8 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
 
     async def _read_pages(self, items: Iterator[Item]) -> AsyncIterator[Item]:
         """``items``, which are read on the read thread, in growing lists."""
-        count, has_more = _FIRST_PAGE, True
+        count = _FIRST_PAGE
+        has_more = True
         while has_more:
             page, has_more = await self._run_read(partial(take_page, items, count))
             for item in page:

@@ -1,8 +1,15 @@
-"""``quorumlog.open_async``. The thread that later flushes the log also opens it."""
+"""``quorumlog.open_async``: opens an embedded log for asyncio.
+
+Opening reads the disk, and may take long after a crash. So ``open_async`` only checks some
+arguments and returns an :class:`Opening`. When the program awaits that, it starts the threads of
+the log, and the thread that later flushes the log opens it. The result is an ``AsyncLog`` around an
+ordinary ``EmbeddedLog``.
+"""
 
 import asyncio
 import os
 from collections.abc import Callable, Generator, Iterable
+from dataclasses import fields
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Generic, Unpack
 
@@ -22,6 +29,7 @@ if TYPE_CHECKING:
     from quorumlog.embedded.coder import Coder
 
 DEFAULT_MAX_WAITING_BYTES: Final = 8 * 1024 * 1024
+_WAITING_BYTES_LIMITS: Final = 4096, 16 * 1024**3
 
 
 def open_async(
@@ -41,7 +49,7 @@ def open_async(
             Further appends wait.
     """
     max_waiting_bytes = argument(max_waiting_bytes)
-    check_whole("max_waiting_bytes", max_waiting_bytes, 4096, 16 * 1024**3)
+    check_whole("max_waiting_bytes", max_waiting_bytes, *_WAITING_BYTES_LIMITS)
     if path is not None:
         refuse_address("path", path)
     # Resolved now, because the working directory may change before the thread opens the log.
@@ -84,13 +92,14 @@ class Opening(Generic[V]):
 
     async def _open(self) -> AsyncLog[V]:
         check_threads("this log")
-        threads = [ThreadExecutor(1) for _ in range(4)]
+        threads = [ThreadExecutor(1) for _ in fields(Executors)]
         executors = Executors(*threads)
+        # The thread stores the log here, because a cancellation would lose its result.
         opened: list[EmbeddedLog] = []
         try:
             await executors.flush.run(lambda: opened.append(self._opener()))
         except asyncio.CancelledError:
-            # The log may still be opened on its thread: close it there.
+            # The thread cannot be stopped. It closes the log next, so that its lock is released.
             _ = executors.flush.run(lambda: _close_all(opened))
             raise
         except BaseException:

@@ -1,4 +1,12 @@
-"""The record reader of :class:`quorumlog.AsyncLog`."""
+"""Reads the records of an :class:`quorumlog.AsyncLog` with their versions, and waits for new ones.
+
+Event stores, their subscriptions and ``read_versioned`` use it. It is the twin for asyncio of
+``record_reader.py``, and shares the disk work with it: ``Chunks.read`` takes a *place* in the log,
+and returns some records and the next place. That call runs on the read thread of the log.
+
+A reader with *selectors* wants only the records of certain keys, prefixes or headers. It waits with
+a *watch* (``watches.py``), which wakes it only for such a record, and lets it skip all others.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
@@ -17,7 +25,7 @@ Chunk = tuple[Sequence[VersionedRecord], Place]
 
 
 class AsyncRecordReader:
-    """As :class:`quorumlog.embedded.record_reader.RecordReader`, for one task at a time.
+    """A reader of one log, for one task at a time.
 
     A ``read`` that is cancelled has read nothing, and the next one continues.
     """
@@ -47,10 +55,13 @@ class AsyncRecordReader:
         self._selectors = chunks.selectors
 
     def filter_by(self, wanted: ReadFilter) -> None:
+        """Read only the matching records, and end at ``end_offset``. For readers of all keys."""
         self._chunks.wanted = wanted
         self._limit = partial(Offset, self.end_offset)
 
     def wait_only_for(self, selectors: Collection[Selector]) -> None:
+        """Let ``read`` with ``wait`` skip the records that none of ``selectors`` selects. A reader
+        of one key keeps that key as its selector."""
         self._selectors = self._selectors or selectors
 
     def release(self) -> None:
@@ -58,22 +69,35 @@ class AsyncRecordReader:
 
     @property
     def offset(self) -> int:
+        """All records before this offset were read, or are not to be read."""
         return self._place.offset
 
     @property
     def end_offset(self) -> int:
+        """The end of the log when the reader was opened."""
         return self._chunks.end_offset
 
     async def read(
         self, *, wait: bool, timeout_s: float | None = None
     ) -> Sequence[VersionedRecord]:
+        """The next records. Empty at the end of the log.
+
+        With ``wait``, wait there for new records. Then empty means that the log was closed.
+
+        Raises:
+            TimeoutError: the log had no new records for ``timeout_s``.
+            OffsetOutOfRange: the next records were deleted.
+            Corrupt, StorageError, LogFenced, Closed
+        """
         timeout_s = argument(timeout_s)
         if wait and self._selectors:
-            loop, woken = asyncio.get_running_loop(), asyncio.Event()
-            with self._watches.watch(self._selectors, partial(_set, loop, woken)) as watch:
+            woken = asyncio.Event()
+            wake = partial(_set_from_any_thread, asyncio.get_running_loop(), woken)
+            with self._watches.watch(self._selectors, wake) as watch:
                 return await self._read_selected(watch, woken, timeout_s)
         while True:
-            place, limit = self._place, self._limit()
+            place = self._place
+            limit = self._limit()
             if place.offset < limit:
                 try:
                     records, self._place = await self._run(partial(self._chunks.read, place, limit))
@@ -93,6 +117,7 @@ class AsyncRecordReader:
     async def _read_selected(
         self, watch: Watch, woken: asyncio.Event, timeout_s: float | None
     ) -> Sequence[VersionedRecord]:
+        """Return the next selected records, and wait for them if necessary."""
         deadline_s = None if timeout_s is None else asyncio.get_running_loop().time() + timeout_s
         while True:
             limit = self._limit()
@@ -107,6 +132,8 @@ class AsyncRecordReader:
                 continue
             try:
                 async with asyncio.timeout_at(deadline_s):
+                    # If the watch is not idle, a batch that may be selected is in the log, and is
+                    # not durable yet. A watch never becomes idle again, so `woken` needs no reset.
                     if watch.is_idle(place.offset):
                         await woken.wait()
                     elif not await self._wait_beyond(place.offset):
@@ -116,7 +143,7 @@ class AsyncRecordReader:
                 self._place = place.skipped(watch, self._limit())
 
 
-def _set(loop: asyncio.AbstractEventLoop, event: asyncio.Event) -> None:
+def _set_from_any_thread(loop: asyncio.AbstractEventLoop, event: asyncio.Event) -> None:
     # If the event loop is closed, no task waits.
     with suppress(RuntimeError):
         loop.call_soon_threadsafe(event.set)

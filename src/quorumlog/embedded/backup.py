@@ -1,4 +1,12 @@
-"""``quorumlog.backup`` and ``quorumlog.restore``: copies of a log that may be in use."""
+"""``quorumlog.backup`` and ``quorumlog.restore``: copies of a log that may be in use.
+
+:mod:`quorumlog.log.backup` copies the files. This module adds what two kinds of logs need:
+
+- The replica of a node may have its older records only in object storage. They are not copied, so
+  both functions report them as ``left_out``.
+- The log of a table has given out revisions, which programs use as fencing tokens. After a restore
+  the table must not give out the same ones again, so it skips those that may have been lost.
+"""
 
 import os
 from collections.abc import Sequence
@@ -102,13 +110,16 @@ def restore(
 
 
 def _is_place_of_table(path: str) -> bool:
-    """``open_tables`` keeps a table in ``NUMBER-NAME``, next to the file ``NUMBER.used``."""
+    """Whether ``path`` is where ``open_tables`` keeps a table: in ``NUMBER-NAME``, next to the file
+    ``NUMBER.used``. For an empty log, only this shows that it is a table."""
     parent, name = os.path.split(path)
     return SystemDisk().exists(f"{parent}/{name.partition('-')[0]}.used")
 
 
 def _continue_table(target: str, directory: str, copied: CopiedLog, backup_ms: int) -> CopiedLog:
-    """Skip the lost revisions, if the log is that of a table."""
+    """Skip the lost revisions, if the log is that of a table, and return what the copy contains
+    then. The copy is still in ``directory``, and will be renamed to ``target``. ``backup_ms`` is
+    the time of the backup."""
     # Not at the top: a backup does not need the engine of tables.
     from quorumlog.tables.restoring import LostTime, is_table, skip_lost_revisions
 
@@ -118,7 +129,8 @@ def _continue_table(target: str, directory: str, copied: CopiedLog, backup_ms: i
     except KeyMissing:
         return copied  # embedded tables are not encrypted
     with closing(log):
-        if not (is_table(log) if log.end_offset else _is_place_of_table(target)):
+        has_table = is_table(log) if log.end_offset else _is_place_of_table(target)
+        if not has_table:
             return copied
         skip_lost_revisions(log, log.last_term, LostTime(backup_ms, clock.wall_ms()))
         log.advance_commit_floor(log.last_index)

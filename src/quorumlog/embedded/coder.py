@@ -1,4 +1,11 @@
-"""The codec of an embedded log. Only logs with a codec import this module."""
+"""Applies the codec of an embedded log, which turns the values of a program into bytes and back.
+
+The log itself stores only bytes. If it was opened with ``codec=``, its public methods pass values
+through a :class:`Coder` on the way in and out. Only such logs import this module.
+
+A value that cannot be decoded raises UndecodableValue, and the program may continue with the next
+record. A generator ends with its first exception, so the iterators here are classes.
+"""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterable, Iterator
 from typing import Any, Generic, Self, TypeVar, cast
@@ -11,7 +18,7 @@ R = TypeVar("R", Record[Any], VersionedRecord[Any])
 
 
 class Coder:
-    """Encodes the values of appends, and decodes those of reads."""
+    """The codec of one log, with the functions that apply it to records."""
 
     def __init__(self, codec: Codec[Any]) -> None:
         if not all(callable(getattr(codec, name, None)) for name in ("encode", "decode")):
@@ -26,24 +33,28 @@ class Coder:
     def encode_all(self, records: Iterable[object]) -> Iterator[RecordLike]:
         if isinstance(records, str | bytes | dict) or not isinstance(records, Iterable):
             raise InvalidArgument(f"records must be a list, not {type(records).__name__}")
-        return (encoded_item(self._codec, each) for each in records)
+        return (encoded_item(self._codec, record) for record in records)
 
     def decode(self, record: R) -> R:
-        """Raises UndecodableValue."""
+        """A copy of ``record`` with the decoded value. A tombstone stays as it is. Raises
+        UndecodableValue."""
         if record.value is None:
             return record
         try:
             value = self._codec.decode(record.value)
         except Exception as error:
+            # A signal handler can raise any exception inside the codec. Only an error that occurs a
+            # second time is caused by the value.
             try:
                 self._codec.decode(record.value)
             except Exception:
                 raise UndecodableValue(record, type(error).__name__) from error
-            raise  # the exception of a signal handler
+            raise
         kind = type(record)
         decoded = tuple.__new__(kind, (record.offset, value) + record[2:])  # noqa: RUF005  # faster
+        # A record with an event time has a subclass, which keeps that time in an attribute.
         if kind is not Record and kind is not VersionedRecord:
-            decoded.__dict__ = record.__dict__  # the event time
+            decoded.__dict__ = record.__dict__
         return decoded
 
     def decode_all(self, records: Iterator[R]) -> Iterator[R]:
@@ -58,6 +69,9 @@ class Coder:
 
 
 class _Decoded(map):  # type: ignore[type-arg]  # `map` takes no type argument at run time
+    """An iterator over decoded records. It is a ``map``, so it adds no Python code to each step.
+    ``close`` ends the read of ``_records``, as it does for a log without a codec."""
+
     _records: Iterator[Any]
 
     def close(self) -> None:
@@ -65,6 +79,8 @@ class _Decoded(map):  # type: ignore[type-arg]  # `map` takes no type argument a
 
 
 class _AsyncDecoded(Generic[R]):
+    """An asynchronous iterator over decoded records."""
+
     def __init__(self, coder: Coder, records: AsyncIterator[R]) -> None:
         self._coder = coder
         self._records: AsyncIterator[R] = records

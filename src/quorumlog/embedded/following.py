@@ -1,4 +1,9 @@
-"""``quorumlog.follow``: reads a log that another process may be writing."""
+"""``quorumlog.follow``: reads a log that another process may be writing.
+
+Only one process can open a log. Any number of others can follow it, also the replica of a running
+node. The writer does not know of them, so a follower polls: ``FollowedLog.refresh`` reads how far
+the writer has synced its files. This module is the public interface around that class.
+"""
 
 import os
 from collections.abc import Iterator
@@ -116,17 +121,17 @@ class LogFollower(Generic[V]):
         """
         self._log.refresh_listing()
         first = resolved(start, self.offset_for_time)
-        log_range = self._log.start_offset, self._log.end_offset
-        begin, stop = checked_range(first, end, log_range, follow=follow, reverse=reverse)
+        log_start, log_end = self._log.start_offset, self._log.end_offset
+        begin, stop = checked_range(
+            first, end, (log_start, log_end), follow=follow, reverse=reverse
+        )
         wanted = ReadFilter.of(since, before, key, contains)
         if reverse and stop is not None:
             return log_read(self._decoded(backward(self._log, begin, stop, wanted)))
         records = self._decoded(self._read(Cursor(self._log, begin, wanted), stop, follow))
         if follow:
             return log_read(records)
-        return log_read(
-            records, lambda: parts(Cursor(self._log, begin, wanted), stop, log_range[1])
-        )
+        return log_read(records, lambda: parts(Cursor(self._log, begin, wanted), stop, log_end))
 
     def offset_for_time(self, timestamp_ms: int | datetime) -> Offset:
         """The offset of the first record with a timestamp of at least ``timestamp_ms``
@@ -157,13 +162,17 @@ class LogFollower(Generic[V]):
         return records if self._coder is None else self._coder.decode_all(records)
 
     def _read(self, cursor: Cursor, end: int | None, follow: bool) -> Iterator[Record]:
+        """The records from ``cursor`` up to ``end``. With ``follow`` it polls for more until the
+        follower is closed."""
         while end is None or cursor.offset < end:
             limit = self._log.end_offset
             try:
                 if cursor.offset < limit:
                     yield from cursor.records(limit if end is None else min(limit, end))
-                elif not self._log.refresh() and (not follow or self._stop.wait(self._poll_s)):
-                    return
+                elif not self._log.refresh():
+                    is_over = not follow or self._stop.wait(self._poll_s)
+                    if is_over:
+                        return
             except Closed:
                 if follow:
                     return

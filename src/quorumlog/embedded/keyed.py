@@ -1,4 +1,19 @@
-"""The key index of an embedded log: appends with versions, and reads by key."""
+"""The key index of an embedded log: appends with versions, and reads by key.
+
+With ``key_index=True``, the records of each key get the *versions* 0, 1, 2 and so on, and an append
+can have conditions on them. :class:`KeyedLog` connects the parts of :mod:`quorumlog.log.key_index`
+to the log. A thread writes the index shortly after each append. The index is derived from the log,
+so a call that finds it damaged clears it, builds it again and repeats its work.
+
+An append takes one of three ways:
+
+- A thread that finds the log idle, and always the main thread, appends its own batch (``append``).
+- Other threads wait until the running flush ends. One of them then carries out all their appends.
+- The tasks of an ``AsyncLog`` call ``enqueue``, and its flush thread calls ``append_all``.
+
+In the last two ways, appends that have no key in common become one batch, which is cheaper. If that
+is not possible, each gets its own batch, and they still share one flush.
+"""
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
@@ -18,7 +33,7 @@ from quorumlog.errors import (
     StorageError,
 )
 from quorumlog.log.format.batch import Batch, Draft
-from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, KnownRecordId
+from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, KnownRecordId, PreparedBatch
 from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.joining import MAX_JOINED_BYTES, NotIndependent, joined, shares_of
@@ -50,7 +65,9 @@ _FIRST_PAGE: Final = 32
 _MAX_PAGE: Final = 512
 """Each page of entries is twice as large as the one before."""
 _NOTHING: Final = Appended(Offset(0), ())
+"""The result of an append that has none yet."""
 _ATTEMPTS: Final = 3
+"""How often a call is tried, with a repair of the index in between."""
 
 _NOT_JOINED: Final = (
     ConditionFailed,
@@ -60,11 +77,13 @@ _NOT_JOINED: Final = (
     DamagedIndex,
     StorageError,
 )
+"""After these errors of a joined batch, the appends are tried one by one. So each gets its own
+result."""
 
 
 @dataclass(slots=True, eq=False)
 class KeyedAppend:
-    """An append that waits for :meth:`KeyedLog.append_all`.
+    """An append that another thread carries out, and then its result.
 
     Attributes:
         is_done: it has succeeded, and ``appended`` is the result.
@@ -89,7 +108,8 @@ class KeyedAppend:
 
 
 class KeyedLog:
-    """Any thread may call any method. All of them block.
+    """The part of an embedded log that deals with keys. Any thread may call any method. All of them
+    block, except ``enqueue``.
 
     Reads first bring the index to the end of the log, so they see every append that has returned.
     """
@@ -105,10 +125,15 @@ class KeyedLog:
         self._appends = KeyedAppends(log, self._index, compression_level=compression_level)
         commits.keyed = self._appends
         self._queue: deque[KeyedAppend] = deque()
+        """The appends of ``enqueue``."""
         self._of_threads: deque[KeyedAppend] = deque()
         """The appends of ``_append_with_others``. Their threads wait at ``_gate``."""
-        self._gate, self._appending = Lock(), Lock()
+        self._gate = Lock()
+        """Shared by the threads that arrive during one flush. Each round replaces it."""
+        self._appending = Lock()
+        """Held by the thread that carries out the appends of the others."""
         self._thread = Syncer(self._advance_quietly, _ADVANCE_S)
+        # The store may be behind the log, or new.
         self._thread.written()
 
     def written(self) -> None:
@@ -156,7 +181,12 @@ class KeyedLog:
 
     def _append_with_others(self, append: KeyedAppend) -> KeyedAppend:
         """Wait for the present flush. Then one thread carries out the appends of all that have
-        waited. The gate works as in :meth:`GroupCommit.commit`."""
+        waited.
+
+        The threads pass their gate one after the other. The first one does the work, and each of
+        the others finds its append settled. So they do not all wake at once and compete for the
+        interpreter.
+        """
         self._of_threads.append(append)
         with self._gate:
             if not append.is_settled:
@@ -168,15 +198,18 @@ class KeyedLog:
         return append
 
     def _append_for_threads(self) -> None:
+        """Carry out all waiting appends. Each of them has a result or an error afterwards."""
+        # Wait for the running flush, during which more appends gather. Later ones get a new gate.
         with self._commits.flush_mutex:
             self._gate = Lock()
         appends = _take_all(self._of_threads)
         try:
             self._carry_out(appends)
         except BaseException as error:
-            for each in appends:
-                if not each.is_settled:
-                    each.error = copy(error) if isinstance(error, QuorumlogError) else error
+            # Each thread raises its own error, this one too. Copies keep their tracebacks apart.
+            for append in appends:
+                if not append.is_settled:
+                    append.error = copy(error) if isinstance(error, QuorumlogError) else error
 
     def enqueue(
         self, draft: Draft, expected_end: int | None, conditions: ExpectedVersions | None
@@ -195,58 +228,66 @@ class KeyedLog:
         self._carry_out(_take_all(self._queue))
 
     def _carry_out(self, appends: Sequence[KeyedAppend]) -> None:
+        """Append and flush ``appends``, and store the result or the error in each."""
         if len(appends) > 1 and self._append_together(appends):
             return
         tickets: list[tuple[KeyedAppend, Ticket]] = []
         repeated: list[tuple[KeyedAppend, KnownRecordId]] = []
-        for each in appends:
+        for append in appends:
             try:
-                ticket = self.submit(each.draft, each.expected_end, each.conditions)
-                tickets.append((each, ticket))
+                ticket = self.submit(append.draft, append.expected_end, append.conditions)
+                tickets.append((append, ticket))
             except KnownRecordId as known:
-                repeated.append((each, known))
+                repeated.append((append, known))
             except QuorumlogError as error:
-                each.error = error
+                append.error = error
         try:
             if tickets:
                 self._commits.flush()
         finally:  # another thread may have flushed, and then closed the log
-            for each, ticket in tickets:
-                each.appended, each.error = ticket.appended, ticket.error
-                each.timestamp_ms, each.is_done = ticket.timestamp_ms, ticket.is_done
-        for each, earlier in repeated:
+            for append, ticket in tickets:
+                append.appended = ticket.appended
+                append.timestamp_ms = ticket.timestamp_ms
+                append.error = ticket.error
+                append.is_done = ticket.is_done
+        # After the flush, because the earlier append may be one of this round.
+        for append, earlier in repeated:
             try:
-                each.appended = self._earlier(each.draft, earlier)
-                each.is_done = True
+                append.appended = self._earlier(append.draft, earlier)
+                append.is_done = True
             except QuorumlogError as error:
-                each.error = error
+                append.error = error
 
     def _append_together(self, appends: Sequence[KeyedAppend]) -> bool:
         """Append one batch for all. False: nothing was appended, and each needs its own check."""
         parts: list[tuple[Draft, ExpectedVersions]] = []
         size_bytes = 0
-        for each in appends:
-            size_bytes += len(each.draft.body)
-            if each.conditions is None or each.expected_end is not None:
+        for append in appends:
+            size_bytes += len(append.draft.body)
+            if append.conditions is None or append.expected_end is not None:
                 return False
-            parts.append((each.draft, each.conditions))
+            parts.append((append.draft, append.conditions))
         if size_bytes > MAX_JOINED_BYTES or self._appends.held_records > _MAX_HELD_RECORDS:
             return False
         draft, conditions = joined(parts)
         shares: list[tuple[int, tuple[int, ...]]] = []
+
+        def divide(prepared: PreparedBatch) -> None:
+            """Runs before the batch is appended, so that NotIndependent prevents that."""
+            shares.extend(shares_of(parts, prepared))
+
         try:
-            ticket = self._commits.submit(
-                draft, None, conditions, lambda it: shares.extend(shares_of(parts, it))
-            )
+            ticket = self._commits.submit(draft, None, conditions, divide)
         except _NOT_JOINED:
             return False
         try:
             self._commits.flush()
         finally:
-            for each, (delta, versions) in zip(appends, shares, strict=True):
-                each.appended = Appended(Offset(ticket.base_offset + delta), versions)
-                each.timestamp_ms = ticket.timestamp_ms
-                each.error, each.is_done = ticket.error and copy(ticket.error), ticket.is_done
+            for append, (delta, versions) in zip(appends, shares, strict=True):
+                append.appended = Appended(Offset(ticket.base_offset + delta), versions)
+                append.timestamp_ms = ticket.timestamp_ms
+                append.error = None if ticket.error is None else copy(ticket.error)
+                append.is_done = ticket.is_done
         return True
 
     def _earlier(self, draft: Draft, known: KnownRecordId) -> Appended:
@@ -280,7 +321,7 @@ class KeyedLog:
         return next(self.read(key, MAX_VERSION, reverse=True, page=1), None)
 
     def oldest(self, key: bytes) -> KeyStart | None:
-        """Reads only the index."""
+        """The version and offset of the oldest record of ``key``. Reads only the index."""
         entries = self._query(partial(self._index.entries, key, 0, 1))
         return KeyStart(*entries[0]) if entries else None
 
@@ -319,6 +360,8 @@ class KeyedLog:
             after = found[-1]
 
     def _query(self, query: Callable[[], T]) -> T:
+        """Bring the index to the end of the log, and return ``query()``. A damaged index is built
+        again."""
         for _ in range(_ATTEMPTS):
             self._advance()
             try:
@@ -331,6 +374,7 @@ class KeyedLog:
         self._index.advance(self._commits.durable_index, self._appends.versions_of)
 
     def _advance_quietly(self) -> None:
+        """The work of the thread: add the new batches to the index, and write it to its store."""
         try:
             self._advance()
             self._store.flush()
@@ -344,5 +388,6 @@ class KeyedLog:
 
 
 def _take_all(queue: deque[KeyedAppend]) -> list[KeyedAppend]:
-    """Other threads may add to ``queue`` meanwhile."""
+    """Remove and return the appends that are in ``queue`` now. Other threads may add more
+    meanwhile."""
     return [queue.popleft() for _ in range(len(queue))]

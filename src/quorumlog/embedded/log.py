@@ -1,4 +1,10 @@
-"""The log that ``quorumlog.open`` returns, for any number of threads of one process."""
+"""The log that ``quorumlog.open`` returns, for any number of threads of one process.
+
+:class:`EmbeddedLog` is the public interface. It checks arguments, holds the lock of the directory,
+and owns the parts that do the work: ``GroupCommit`` lets concurrent appends share one fdatasync,
+``KeyedLog`` keeps the key index, ``reading`` reads, and the threads of ``background`` sync, delete,
+compact and scrub. Below all of them is the same ``Log`` that stores a replica on a node.
+"""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace

@@ -1,4 +1,10 @@
-"""The result of ``read``: an iterator over records that is also an Arrow stream."""
+"""The result of ``read``: an iterator over records that is also an Arrow stream.
+
+A program either loops over the result, or passes it to Polars, DuckDB or pandas. The second way
+must not create a Python object for each record. So the result has two sources for the same records:
+an iterator of decoded records, and a function that reads the stored batches from the start of the
+read again, as *parts*. :mod:`quorumlog.arrow.frames` turns the parts into columns.
+"""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from itertools import chain
@@ -16,16 +22,22 @@ if TYPE_CHECKING:
 
 
 class Part(NamedTuple):
+    """A stored batch, of which only the records with offsets in ``[start, next_offset)`` belong to
+    the read."""
+
     batch: Batch
     start: int
     next_offset: int
 
 
 def parts(cursor: Cursor, end: int | None, log_end: int) -> Iterator[list[Part]]:
-    """The batches from ``cursor`` on, in lists that may be empty. Blocks."""
-    start, limit = cursor.offset, log_end if end is None else min(end, log_end)
+    """The batches from ``cursor`` on, in lists that may be empty. Blocks. They stop at ``end``, if
+    it is given, and at the latest at ``log_end``."""
+    start = cursor.offset
+    limit = log_end if end is None else min(end, log_end)
     for batches in cursor.lists(limit):
-        yield [Part(each, start, limit) for each in batches if each.header.kind is Kind.RECORDS]
+        yield [Part(batch, start, limit) for batch in batches if batch.header.kind is Kind.RECORDS]
+        # No record is decoded here, which would move the cursor.
         if batches:
             cursor.offset = batches[-1].header.next_offset
 
@@ -70,9 +82,11 @@ class LogRead(chain[Record[V]]):
 def log_read(
     records: Iterator[Record[V]], lists: Callable[[], Iterator[list[Part]]] | None = None
 ) -> LogRead[V]:
-    """``lists`` reads the same records again. None: they cannot be an Arrow stream."""
+    """Create the result of a read. ``lists`` reads the same records again, as parts. None: they
+    cannot be an Arrow stream."""
     read = LogRead(records)
-    read._records, read._parts = records, lists
+    read._records = records
+    read._parts = lists
     return read
 
 
@@ -109,6 +123,7 @@ class AsyncLogRead(Generic[V]):
 
 
 def _frames(json: bool, schema: Any) -> "Frames":
+    # Not at the top, because pyarrow is optional and slow to import.
     from quorumlog.arrow.frames import Frames
 
     return Frames((), json, schema)

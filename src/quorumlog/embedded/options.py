@@ -1,4 +1,9 @@
-"""The settings of an embedded log."""
+"""The settings of an embedded log, and the functions that check and convert its arguments.
+
+``quorumlog.open`` and its relatives call them before they touch the disk. Several functions import
+what they need themselves: a program that uses no retention, codec or encryption then starts faster
+without those modules.
+"""
 
 import os
 from collections.abc import Sequence
@@ -70,7 +75,12 @@ class Options:
 def retention_of(
     retention: "Retention | None", age_ms: int | None, size_bytes: int | None, records: int | None
 ) -> "Retention | None":
-    """``retention``, or one with the limits that a topic would have. Raises ConfigError."""
+    """The retention of a log, which a program gives in one of two ways: as ``retention``, or as the
+    three limits that a topic has. For these, None and -1 mean no limit.
+
+    Raises:
+        ConfigError: a limit is out of range, or both ways were used.
+    """
     given = {"retention_ms": age_ms, "retention_bytes": size_bytes, "retention_records": records}
     limits = {name: argument(limit) for name, limit in given.items() if limit not in (None, -1)}
     if not limits:
@@ -81,12 +91,13 @@ def retention_of(
         if retention is not None:
             raise ConfigError(f"retention and {name} must not both be set: remove one of them")
         check_whole(name, limit, 1, 2**63 - 1)
-    age_ms, size_bytes, records = map(limits.get, given)
-    return Retention(None if age_ms is None else age_ms / 1000, size_bytes, records)
+    age_s = limits["retention_ms"] / 1000 if "retention_ms" in limits else None
+    return Retention(age_s, limits.get("retention_bytes"), limits.get("retention_records"))
 
 
 def coder_of(codec: "Codec[Any] | None") -> "Coder | None":
-    """Raises ConfigError if ``codec`` is not a codec."""
+    """The coder that applies ``codec``, or None without one. Raises ConfigError if it is not a
+    codec."""
     if codec is None:
         return None
     from quorumlog.embedded.coder import Coder
@@ -112,13 +123,18 @@ def key_ring(keys: "KeyRing | PathArgument | None") -> "KeyRing | None":
 def key_files(
     keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None",
 ) -> "KeyFiles | None":
-    """As :func:`key_ring`, but ``keys`` can also be a list of rings and paths."""
+    """As :func:`key_ring`, but ``keys`` can also be a list of rings and paths. A restore needs
+    that, because its logs may come from nodes with different key files."""
     from quorumlog.log.backup.key_files import KeyFiles
 
     files: dict[str, KeyRing] = {}
-    for number, each in enumerate(keys if isinstance(keys, list | tuple) else [keys], start=1):
-        if (ring := key_ring(each)) is not None:
-            name = f"key ring {number}" if ring is each else f"key file {each}"
-            files.pop(name, None)  # the last place of a file counts
-            files[name] = ring
+    sources = keys if isinstance(keys, list | tuple) else [keys]
+    for number, source in enumerate(sources, start=1):
+        ring = key_ring(source)
+        if ring is None:
+            continue
+        name = f"key ring {number}" if ring is source else f"key file {source}"
+        # The last file has the key for writing. So a file that is named twice moves to the end.
+        files.pop(name, None)
+        files[name] = ring
     return KeyFiles(files) if files else None

@@ -1,4 +1,13 @@
-"""Reads the records of a log, oldest or newest first."""
+"""Reads the records of a log, oldest or newest first.
+
+``read`` of an embedded log, of an ``AsyncLog`` and of a follower all use this module. A log stores
+its records in *batches*, and numbers batches by *index* and records by *offset*. Reading has two
+steps: fetching a list of batches, which blocks on the disk, and decoding their records. The steps
+are separate functions, so that an ``AsyncLog`` can run only the first on a thread.
+
+Forwards these are :meth:`Cursor.lists` and :meth:`Cursor.of_batch`. Backwards they are
+:func:`lists_backward` and :func:`newest_first`.
+"""
 
 from collections.abc import Callable, Generator, Iterator
 from datetime import datetime
@@ -81,13 +90,15 @@ def resolved(start: Start | None, offset_for_time: Callable[[datetime], int]) ->
 
 
 class Cursor:
-    """The position of one reader. It continues from there without a search."""
+    """The place of one reader that goes forwards. It continues from there without a search."""
 
     def __init__(self, source: Source, offset: int, wanted: ReadFilter | None = None) -> None:
         self._source = source
         self._wanted = wanted
         self._index: Index | None = None
+        """The index of the batch with ``offset``. None: it has to be searched."""
         self._read_bytes = 0
+        """The size of all batches so far, which is the size of the next read."""
         self.offset = offset
         """The offset of the next record to read."""
 
@@ -135,6 +146,7 @@ class Cursor:
                 yield from records
             else:
                 yield from until(records, limit)
+                # The batch continues beyond the limit, so its index stays for the next call.
                 self.offset = limit
                 return
         self.offset = max(self.offset, header.next_offset)
@@ -186,7 +198,10 @@ def lists_backward(
     may be empty. Blocks.
     """
     if wanted is not None:
-        while max(start, log_start := source.start_offset) < end:
+        while True:
+            log_start = source.start_offset
+            if max(start, log_start) >= end:
+                return
             try:
                 batches, end = source.scan_backward(start, end, wanted)
             except OffsetOutOfRange:
@@ -194,7 +209,6 @@ def lists_backward(
                     raise
                 continue  # some records of this step were deleted, perhaps not all
             yield batches
-        return
     if start >= end:
         return
     index = Index(source.index_of_offset(end - 1) + 1)

@@ -1,4 +1,17 @@
-"""Reads records with their versions: all of them, or those of one key."""
+"""Reads the records of an embedded log with their versions: all of them, or those of one key.
+
+Event stores and their subscriptions read through this module, and so does ``read_versioned``. A
+*version* numbers the records of one key. The work is divided so that threads and asyncio can share
+most of it:
+
+- A :class:`Place` is the whole state of a reader.
+- :class:`Chunks` takes a place, reads from the disk, and returns records and the next place.
+- :class:`RecordReader` keeps the place, and waits at the end of the log. Its twin for asyncio is
+  in ``aio_record_reader.py``.
+
+A reader with *selectors* wants only the records of certain keys, prefixes or headers. It waits with
+a watch (``watches.py``), which lets it sleep through all other appends and skip them.
+"""
 
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
@@ -32,8 +45,8 @@ class Place(NamedTuple):
         offset: of the next record.
         batch_index: the index of its batch. None: it is not known yet.
         version: the version of the next record of the key. None: it is not known yet.
-        size_bytes: how much to read next. Each read is larger than the one before, see
-            :mod:`quorumlog.embedded.reading`.
+        size_bytes: how much to read next. It doubles with each read, so the first record comes
+            soon, and a long read still gets large chunks.
     """
 
     offset: int
@@ -42,15 +55,17 @@ class Place(NamedTuple):
     size_bytes: int = _FIRST_BYTES
 
     def skipped(self, watch: Watch, limit: int) -> "Place":
-        """See :meth:`Watch.skip`."""
+        """The place after the records before ``limit`` of which ``watch`` knows that none is
+        selected."""
         offset = watch.skip(self.offset, limit)
         return self if offset == self.offset else Place(offset)
 
 
 class Chunks:
-    """Reads a log chunk by chunk. Blocks on the disk, and never waits for new records.
+    """The disk work of one reader, in pieces of limited size. It blocks on the disk, and never
+    waits for new records.
 
-    It has no position of its own. So a read that is cancelled can be repeated.
+    It does not know where the reader is. So a read that is cancelled can be repeated.
 
     The older records of one key are found through the index. From ``end_offset`` on, all records
     are read, because new ones would have to be written to the index first.
@@ -63,6 +78,7 @@ class Chunks:
         self._key = key
         self.end_offset = end_offset
         self.wanted: ReadFilter | None = None
+        """Set by ``filter_by`` of the reader."""
         self.selectors: Collection[Selector] = () if key is None else (Selector(key),)
 
     def read(self, place: Place, limit: int) -> tuple[Sequence[VersionedRecord], Place]:
@@ -76,13 +92,9 @@ class Chunks:
         """
         if self._key is not None and place.offset < self.end_offset:
             return self._read_key(self._key, place)
-        records = EncodedRecords()
         if self.wanted is not None:
-            found, offset = self._log.scan(place.offset, limit, self.wanted)
-            for batch in found:
-                if batch.header.kind is Kind.RECORDS:
-                    records.add(batch.header, batch.body, place.offset)
-            return records, Place(offset)
+            return self._read_filtered(self.wanted, place, limit)
+        records = EncodedRecords()
         try:
             index = place.batch_index
             if index is None:
@@ -97,25 +109,38 @@ class Chunks:
                 break
             if header.kind is Kind.RECORDS:
                 records.add(header, batch.body, offset)
-            offset, index = max(offset, header.next_offset), header.next_index
-        place = Place(offset, index, None, min(2 * place.size_bytes, _MAX_BYTES))
+            offset = max(offset, header.next_offset)
+            index = header.next_index
+        place = Place(offset, index, size_bytes=min(2 * place.size_bytes, _MAX_BYTES))
         if self._key is not None:
             return [record for record in records if record.key == self._key], place
         return records, place
 
+    def _read_filtered(
+        self, wanted: ReadFilter, place: Place, limit: int
+    ) -> tuple[EncodedRecords, Place]:
+        records = EncodedRecords()
+        batches, next_offset = self._log.scan(place.offset, limit, wanted)
+        for batch in batches:
+            if batch.header.kind is Kind.RECORDS:
+                records.add(batch.header, batch.body, place.offset)
+        return records, Place(next_offset)
+
     def _read_key(self, key: bytes, place: Place) -> tuple[list[VersionedRecord], Place]:
+        """The next records of ``key`` before ``end_offset``, found through the index."""
         version = place.version
         if version is None:
             version = self._keyed.version_at(key, place.offset)
-        found, has_more = take_page(self._keyed.read(key, version, reverse=False), _PAGE)
-        records = [record for record in found if record.offset < self.end_offset]
-        if not has_more or len(records) < len(found):
+        page, has_more = take_page(self._keyed.read(key, version, reverse=False), _PAGE)
+        records = [record for record in page if record.offset < self.end_offset]
+        if not has_more or len(records) < len(page):
             return records, Place(self.end_offset)
-        return records, Place(records[-1].offset + 1, None, records[-1].version + 1)
+        return records, Place(records[-1].offset + 1, version=records[-1].version + 1)
 
 
 class RecordReader:
-    """Reads the records of a log in order, and then waits for new ones.
+    """A reader for threads, which returns the records of a log in order, and then waits for new
+    ones.
 
     One thread at a time may read, and any thread may call ``stop``.
     """
@@ -196,8 +221,11 @@ class RecordReader:
         return ()
 
     def _read_selected(self, watch: Watch, timeout_s: float | None) -> Sequence[VersionedRecord]:
+        """Return the next selected records, and wait for them if necessary. Results and errors are
+        those of :meth:`read` with ``wait``."""
         deadline_s = monotonic() + (timeout_s or 0.0)
         while True:
+            # Cleared before the checks, so that a wake-up after them is not lost.
             self._woken.clear()
             if self._is_stopped:
                 return ()
@@ -212,6 +240,7 @@ class RecordReader:
                 if records := selected(self._selectors, records):
                     return records
             elif not watch.is_idle(place.offset):
+                # A batch that may be selected is in the log, and is not durable yet.
                 if not self._wait(remaining_s):
                     return ()
             elif remaining_s == 0:

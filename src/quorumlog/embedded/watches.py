@@ -1,4 +1,16 @@
-"""Lets readers sleep until a record is appended that they select."""
+"""Lets readers sleep until a record is appended that they select.
+
+A subscription to one stream need not wake for the appends to all others, nor read them. While it
+waits, it has a :class:`Watch` for its *selectors* (keys, prefixes or values of a header). The
+writer of the log tells :class:`Watches` of each new batch, which marks the first batch with a
+selected record as *due*, and wakes the reader:
+
+    offsets   ... | start ............... | due ...
+    the reader    | nothing is selected:  | the reader
+    has to read   | the reader skips this | has to read
+
+A watch may wake its reader for nothing, but never lets it skip a selected record.
+"""
 
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
@@ -10,24 +22,31 @@ from quorumlog.log.log import Log
 
 
 class Watch:
-    """Knows that the log has no selected record from its start up to the first that is due.
+    """What one waiting reader knows: the log has no selected record from ``start`` up to the first
+    batch that is due. That batch may not be durable yet, and may be rolled back.
 
-    That record may not be durable yet, and may be rolled back.
+    Attributes:
+        start: the end of the log when the watch began. It knows nothing of earlier records.
     """
 
     def __init__(self, wake: Callable[[], None]) -> None:
         self.start = 0
         self._due: int | None = None
+        """The first offset that the reader has to look at. None: there is none yet."""
         self._wake = wake
 
     def note(self, offset: int) -> None:
+        """Wake the reader, because it has to look at the records from ``offset`` on."""
         if self._due is None or offset < self._due:
             self._due = offset
             self._wake()
 
     def skip(self, offset: int, limit: int) -> int:
-        """Where a reader at ``offset`` has to continue. It has read ``limit``, the end of the log,
-        before this call."""
+        """The offset at which a reader at ``offset`` has to continue.
+
+        The caller has taken ``limit``, the end of the log, before this call. So each selected batch
+        before ``limit`` was noted already.
+        """
         due = self._due
         if offset < self.start:
             return offset
@@ -43,6 +62,8 @@ class Watches:
 
     def __init__(self, log: Log) -> None:
         self.active: dict[Watch, None] = {}
+        """The present watches, as a set. While it is empty, the writer need not call
+        ``appended``."""
         self._log = log
         self._selectors: SelectorIndex[Watch] = SelectorIndex()
         # Reentrant, because the garbage collector can end the watch of an abandoned task.
@@ -51,14 +72,16 @@ class Watches:
 
     @contextmanager
     def watch(self, selectors: Collection[Selector], wake: Callable[[], None]) -> Iterator[Watch]:
-        """Any thread may call ``wake``."""
+        """A watch for ``selectors`` that lasts until the end of the block. Any thread may call
+        ``wake``."""
         watch = Watch(wake)
         try:
             with self._changing:
                 self.active[watch] = None
                 for selector in selectors:
                     self._selectors.add(selector, watch)
-            # Only now: `appended` finds the watch for each batch that the log does not have yet.
+            # Only after the selectors were added. Otherwise a batch could be appended after `start`
+            # without being noted.
             watch.start = self._log.end_offset
             if self._has_ended:
                 watch.note(watch.start)
@@ -76,6 +99,7 @@ class Watches:
 
     def wake_all(self, offset: int) -> None:
         """Let all readers look at each record from ``offset`` on."""
+        # A copy, because other threads add and remove watches.
         for watch in [*self.active]:
             watch.note(offset)
 

@@ -41,6 +41,8 @@ _TRIM_BODY = struct.Struct("<BBQ")
 
 @dataclass(frozen=True, slots=True)
 class UserCommand:
+    """A command of the program, with the id by which a repetition is recognised."""
+
     request_id: bytes
     since_index: Index
     body: bytes
@@ -69,6 +71,8 @@ class UserCommand:
 
 @dataclass(frozen=True, slots=True)
 class TrimCommand:
+    """The command that lets all members delete the files of the batches through ``free_index``."""
+
     free_index: Index
 
     def encode(self) -> bytes:

@@ -43,6 +43,8 @@ _RETRY_S: Final = 0.03
 
 
 class LeaderCalls(Protocol):
+    """The calls with which a node reaches the leader of its Raft group."""
+
     async def propose(self, peer: NodeId, command: bytes) -> bytes:
         """Send a request (:mod:`quorumlog.replicated.messages`) to ``peer``, and return the
         response.

@@ -48,6 +48,8 @@ _HEAD = struct.Struct("<BQ")
 
 
 class Verdict(IntEnum):
+    """What became of a command."""
+
     DONE = 1
     REFUSED = 2
     """The user's machine refused the command."""
@@ -57,6 +59,9 @@ class Verdict(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
+    """The result of a command. ``payload`` is the answer of the state machine, or the reason of its
+    refusal."""
+
     verdict: Verdict
     index: Index
     payload: bytes
