@@ -1,4 +1,13 @@
-"""Compares this node's wall clock with those of its neighbours, and logs disagreements."""
+"""Compares this node's wall clock with those of its neighbours, and logs disagreements.
+
+Batches get timestamps, and retention deletes by them. One wrong clock must not delete records. So
+each node asks its *neighbours*, the nodes that share a Raft group with it, for their time:
+
+1. A question has a token: the time of the asking node's monotonic clock, in microseconds.
+2. The answer repeats the token, and has the wall clock of the neighbour.
+3. The neighbour read its clock between the question and the answer. From that, ``ClockOffsets``
+   estimates how far it is ahead, and which time the majority has.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -88,7 +97,9 @@ class ClockExchange:
         self._unanswered: dict[NodeId, int] = {}
         """Questions since the last answer."""
         self._warned_at: dict[NodeId, float] = {}
+        """For each neighbour that disagrees, when that is logged again."""
         self._before: tuple[float, int] | None = None
+        """The monotonic and the wall clock at the last exchange."""
         self._timer: asyncio.TimerHandle | None = None
         self._due_s = inf
         self._closed = False
@@ -114,7 +125,7 @@ class ClockExchange:
         """How this node's wall clock compares with those of other nodes."""
         trust = self._offsets.trust(self._own.monotonic_s(), self._own.wall_ms())
         if trust is ClockTrust.UNKNOWN:
-            neighbours = [it for it in self._neighbours() if machine_of(it) != self._machine]
+            neighbours = [peer for peer in self._neighbours() if machine_of(peer) != self._machine]
             if not neighbours or any(map(self._lacks_clock_messages, neighbours)):
                 return ClockTrust.ALONE
         return trust
@@ -150,11 +161,14 @@ class ClockExchange:
             answer = ClockMessage(True, message.token, own.wall_ms, own.monotonic_ms)
             self._send(sender, CLOCK_GROUP, answer.encode())
             return
-        now_s, asked_s = own.known_s, message.token / 1e6
+        now_s = own.known_s
+        asked_s = message.token / 1e6
+        # A token from the future is not of this run. The microsecond allows for rounding.
         if asked_s <= now_s + 1e-6:
             self._unanswered[sender] = 0
             # The workers of a machine share one clock, which must not count several times.
-            if (machine := machine_of(sender)) != self._machine:
+            machine = machine_of(sender)
+            if machine != self._machine:
                 self._offsets.measured(machine, message.wall_ms, min(asked_s, now_s), now_s)
 
     def _exchange(self) -> None:
@@ -175,7 +189,8 @@ class ClockExchange:
         rate."""
         before, self._before = self._before, (now_s, wall_ms)
         if before is not None:
-            step_s = (wall_ms - before[1]) / 1000 - (now_s - before[0])
+            before_s, before_wall_ms = before
+            step_s = (wall_ms - before_wall_ms) / 1000 - (now_s - before_s)
             if abs(step_s) > self._tolerance_s:
                 _log.warning("wall_clock_stepped", by_s=round(step_s, 3))
         disagreeing = self._offsets.disagreeing(now_s, wall_ms)

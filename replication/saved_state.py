@@ -1,7 +1,13 @@
-"""Saves the state of a group beside its log, and restores it at the start.
+"""Saves the state of a Raft group beside its log, and restores it at the start.
 
-A start applies only the committed batches after the snapshot. Snapshots are optional: if none is
-valid, or none can be saved, the log contains everything.
+The *state* is what the state machine has made of the committed batches. A *snapshot*, or saved
+state, is a file with that state and the index of its last batch. A start applies only the committed
+batches after the snapshot. If none is valid, or none can be saved, the start applies the log from
+its beginning.
+
+:class:`StateSaver` hears of each applied batch, and saves a snapshot from time to time.
+:func:`find_states` runs when a replica is opened. It may also find a *pending* state: one that came
+from another replica and is ahead of the log, and takes effect when the log has caught up.
 """
 
 import asyncio
@@ -40,7 +46,8 @@ _log = get_logger(__name__)
 
 
 class StateSaver:
-    """Saves the applied state on the executor, one snapshot at a time. Called in the event loop."""
+    """The part of a replica that saves its applied state on the executor, one snapshot at a time.
+    It is called in the event loop."""
 
     def __init__(
         self,
@@ -77,12 +84,18 @@ class StateSaver:
         so that the saved states at most double the bytes written."""
         self._durable_index = durable_index
         self._configuration = b""
+        """The encoded members of the group as of the last applied batch."""
         self._applied: BatchHeader | None = None
+        """The last batch in the state, or a placeholder for it after a restore. None: no state
+        yet."""
         self._configuration_index = Index(0)
         self._saved_index = Index(0)
         self._last: BatchHeader | None = None
+        """The last batch that was passed to ``applied``."""
         self._unsaved: BatchHeader | None = None
+        """The same, or None if a save of that state has begun."""
         self._unsaved_bytes = offset_bytes
+        """What was applied since the last save, with ``batch_bytes`` more for each batch."""
         self._saving: asyncio.Future[None] | None = None
         self._state_for_peer: asyncio.Future[StateSnapshot] | None = None
         if restored is not None:
@@ -198,7 +211,8 @@ class StateSaver:
 
     def _save(self, header: BatchHeader) -> Coroutine[Any, Any, None]:
         """Save the state as it is at this call. ``header`` is that of the last applied batch."""
-        self._unsaved, self._unsaved_bytes = None, 0
+        self._unsaved = None
+        self._unsaved_bytes = 0
         return self._write(self._take(header), _parts_of(self._state_machine))
 
     def _take(self, header: BatchHeader) -> StateSnapshot:
@@ -331,7 +345,7 @@ async def find_states(
     The restored state is noted in ``machine_state``. A state machine that already has a state keeps
     it until the log has passed it. Otherwise users would see an older state again.
     """
-    carried, restored = machine_state.state, None
+    carried = machine_state.state
     if carried is None:
         machine_state.state = restored = await restore_state(
             group=group,

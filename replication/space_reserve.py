@@ -29,13 +29,14 @@ _LARGEST_PART: Final = 16
 """On a small disk, the reserve is the size of the disk divided by this number."""
 
 _QUARTERS: Final = 4
+"""The reserve is given up and restored in quarters, see :class:`Purpose`."""
 
 _BYTES_PER_GROUP: Final = 128 * 1024
 """A growing reserve has this much for each group: for elections, new segments and saved states."""
 _BYTES_PER_DATA_BYTE: Final = 2
 """Records may use only half of the reserve."""
 _STEP: Final = 4
-"""It grows by its size divided by this number more than is needed, and so it rarely grows."""
+"""A reserve grows by this fraction more than is needed, as a divisor. So it rarely has to grow."""
 
 
 class Purpose(Enum):
@@ -55,7 +56,7 @@ def _urgent() -> Purpose:
 
 
 class SpaceReserve:
-    """One file. Any thread may call.
+    """The file that holds the reserved space of one node. Any thread may call it.
 
     ``is_low`` is True from the time when the disk is full, or nearly full, until it has enough
     space again.
@@ -79,7 +80,9 @@ class SpaceReserve:
         self._directory = path.rpartition("/")[0] or "."
         self._limit_bytes = size_bytes
         self._size_bytes = min(size_bytes, _BYTES_PER_GROUP) if grows else size_bytes
+        """The size that the file should have at present. 0: there is no reserve."""
         self._needed_bytes = 0
+        """What the groups and data so far need of a growing reserve."""
         self.is_growing = self._size_bytes < self._limit_bytes
         """Whether the calls of :meth:`add_group` and :meth:`add_data` are needed."""
         self._on_low = on_low
@@ -99,7 +102,8 @@ class SpaceReserve:
             except (DiskFull, OSError) as error:
                 if isinstance(error, OSError) and not is_full(error):
                     raise
-                if not self._give_up(to_bytes=self._size_now() * purpose().value // _QUARTERS):
+                kept_bytes = self._size_now() * purpose().value // _QUARTERS
+                if not self._give_up(to_bytes=kept_bytes):
                     raise
 
     def add_group(self, stored_bytes: int) -> None:
@@ -181,7 +185,8 @@ class SpaceReserve:
     def missing_bytes(self) -> int:
         """At least this much has to be freed before :meth:`restore` succeeds. Blocks. Raises
         OSError."""
-        size_bytes, space = self._size_now(), self._disk.space(self._directory)
+        size_bytes = self._size_now()
+        space = self._disk.space(self._directory)
         if space is None:
             return 0
         lacking_bytes = max(size_bytes - self._file_bytes(), 0)
@@ -195,6 +200,8 @@ class SpaceReserve:
             return 0
 
     def _is_restored(self, size_bytes: int) -> bool:
+        """Extend the file to ``size_bytes``. Return whether that worked, and as much is still
+        free."""
         if not size_bytes:
             return True
         try:

@@ -1,4 +1,12 @@
-"""Backs up and restores one log."""
+"""Backs up and restores one log, for ``quorumlog.backup`` and ``quorumlog.restore``.
+
+A backup is a copy of the log's directory with a *manifest*, which says what was copied and when.
+Both directions take the same steps: ``LogCopy`` fills a temporary directory, and ``Destination``
+gives it the name of the target when it is complete.
+
+A backup can be opened and written like any log. So a new backup replaces an earlier one only if
+that is of the same source, and still ends where its manifest says.
+"""
 
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, replace
@@ -13,6 +21,7 @@ from quorumlog.log.segments.paths import first_indexes_of, segment_name
 from quorumlog.ports import Clock, Disk
 
 KIND = "log"
+"""The ``kind`` in the manifest of such a backup."""
 
 
 def back_up_log(

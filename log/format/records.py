@@ -5,6 +5,18 @@ or compressed, as the codec in the header says. Encoding joins the bytes directl
 third of the time of building messages. Decoding handles the usual encodings directly
 (``quorumlog.log.format.record_cut``). Protobuf checks bodies, and decodes everything else.
 
+A body is a row of protobuf fields. Each is a tag of one byte, a size, and that many bytes:
+
+    0A size record     one for each record, in the order of offsets
+        0A size key    missing if the record has no key
+        12 size value  missing if the record is a *tombstone*, which deletes its key
+        1A size header one for each header: 0A size name, 12 size value
+        48 time        the event time, if the producer gave one. It has no size
+    1A size versions   ``key_versions``, if the log has a key index
+
+Sizes are *varints*: seven bits in each byte, the lowest first, and the high bit set in all bytes
+but the last. The tags are literals in the code, because they are used for each record.
+
 A dense body has one record for each offset of its batch. In a SPARSE body, compaction has removed
 records. It begins with the field ``offset_deltas``: the offset of each remaining record minus the
 ``base_offset`` of the batch. A sparse body without records is empty.
@@ -57,14 +69,16 @@ header."""
 
 
 _MAX_KNOWN_LENGTH: Final = (1 << 14) - 1
+"""The largest varint of two bytes. The encodings of sizes up to this one are cached."""
 
 
 class _Varints(dict[int, bytes]):
-    """The encodings of numbers, which must not be negative. Finding one that has at most two bytes
-    runs no Python code after the first time."""
+    """A cache of the encodings of numbers, which must not be negative. Finding one that has at most
+    two bytes runs no Python code after the first time."""
 
     def __missing__(self, number: int) -> bytes:
-        parts, rest = bytearray(), number
+        parts = bytearray()
+        rest = number
         while rest > 0x7F:
             parts.append(rest & 0x7F | 0x80)
             rest >>= 7
@@ -83,6 +97,7 @@ def _field(tag: bytes, content: bytes) -> bytes:
 
 
 def _time_field(time_ms: int) -> bytes:
+    """The field of an event time. Its varint has the sign in the lowest bit (zigzag)."""
     number = time_ms * 2 if time_ms >= 0 else ~time_ms * 2 + 1
     if not 1 << 35 <= number < 1 << 42:
         return _varint(TIME_TAG) + _varint(number)
@@ -103,7 +118,7 @@ def _as_bytes(content: object) -> bytes:
     """Convert a bytes-like object to bytes. Raises TypeError for all other types.
 
     Other objects with a buffer are refused, because their length may count items instead of bytes,
-    as that of an ``array`` of numbers. Then nobody could decode the batch.
+    as that of an ``array`` of numbers. Then the batch could not be decoded.
     """
     if isinstance(content, bytes | bytearray | memoryview):
         return bytes(content)
@@ -151,12 +166,14 @@ def encode_fields(
 ) -> bytes:
     """As :func:`encode_record`, without a RecordData, which takes longer to create than a value to
     encode."""
+    # The two most common records have a short way: a value alone, and a key with a value.
     if headers is None and timestamp is None and type(value) is bytes:
         length = len(value)
         if key is None and length <= limit_bytes:
             return (_VALUE_PREFIXES.get(length) or _value_prefix(length, limit_bytes)) + value
         if type(key) is bytes and len(key) + length <= limit_bytes:
             key_size, size = _varint(len(key)), _varint(length)
+            # The 2 counts the tags of the key and the value.
             total = _varint(2 + len(key_size) + len(key) + len(size) + length)
             return b"".join((b"\x0a", total, b"\x0a", key_size, key, b"\x12", size, value))
     parts: list[bytes] = []
@@ -203,12 +220,12 @@ def _header_prefix(name: str, length: int) -> tuple[bytes, int]:
     """The bytes before the value of a header, and the size of name and value."""
     raw_name = name.encode()
     head = _field(b"\x0a", raw_name) + b"\x12" + _varint(length)
-    found = b"\x1a" + _varint(len(head) + length) + head, len(raw_name) + length
+    prefix_and_size = b"\x1a" + _varint(len(head) + length) + head, len(raw_name) + length
     if len(raw_name) <= _MAX_KNOWN_NAME_BYTES:
         if len(_HEADER_PREFIXES) >= _MAX_KNOWN_HEADERS:
             _HEADER_PREFIXES.clear()
-        _HEADER_PREFIXES[name, length] = found
-    return found
+        _HEADER_PREFIXES[name, length] = prefix_and_size
+    return prefix_and_size
 
 
 _VALUE_PREFIXES: Final[dict[int, bytes]] = {}
@@ -218,11 +235,13 @@ lengths up to ``_MAX_KNOWN_LENGTH`` are stored, which limits the size of the tab
 
 def content_size(key: bytes | None, value: bytes | None, headers: Mapping[str, Sized]) -> int:
     """Return the size that the limit of a record applies to."""
-    header_bytes = sum(len(name.encode()) + len(each) for name, each in headers.items())
+    header_bytes = sum(len(name.encode()) + len(content) for name, content in headers.items())
     return len(key or b"") + len(value or b"") + header_bytes
 
 
 def _value_prefix(length: int, limit_bytes: int) -> bytes:
+    """The bytes before a value of this length in a record without other fields. Raises
+    RecordTooLarge."""
     if length > limit_bytes:
         raise RecordTooLarge(length, limit_bytes)
     value_head = b"\x12" + _varint(length)
@@ -309,8 +328,7 @@ def check_records(
 
 
 def byte_position_of_record(body: bytes, number: int) -> int:
-    """The byte position of a record in a plain body that :func:`encode_record` made. Counts from
-    0."""
+    """Where record ``number``, counted from 0, begins in a body that :func:`encode_record` made."""
     byte_position = 0
     for _ in range(number):
         _, byte_position = cut_field(body, byte_position, len(body))
@@ -410,6 +428,7 @@ def time_of(record: "RecordMessage") -> int | None:
 
 
 _new_record = tuple.__new__
+"""Creates a record without running the Python code of its constructor."""
 _TimedRecord = timed_class(Record)
 _DELTAS_TAG = 0x12
 
@@ -435,8 +454,8 @@ def _deltas_of(header: BatchHeader, data: bytes) -> tuple[Sequence[int], int]:
 
 
 def _decode_dense(header: BatchHeader, data: bytes, start: int) -> Iterator[Record]:
-    """Contains the code of ``cut_record`` inline, because calls would take a quarter of the
-    time."""
+    """The records of a dense body from offset ``start``. The code of ``cut_record`` is inline here,
+    because calls would take a quarter of the time."""
     length = len(data)
     offset: int = header.base_offset
     timestamp_ms = header.timestamp_ms
@@ -532,7 +551,8 @@ def _decode_rest(
             value = record.value or (b"" if record.HasField("value") else None)
             key = record.key or (b"" if record.HasField("key") else None)
             headers = NO_HEADERS
-            if items := record.headers:
+            items = record.headers
+            if items:
                 headers = MappingProxyType({item.key: item.value for item in items})
             found = _new_record(Record, (offset, value, key, headers, timestamp_ms))
             if record.HasField("event_time_ms"):
@@ -572,7 +592,8 @@ def _parse_dense(data: bytes) -> "RecordBatch":
 
 @cache
 def _protobuf() -> "tuple[type[RecordBatch], type[RecordMessage], type[Exception]]":
-    """Imported when it is first needed: that takes longer than opening a log and appending."""
+    """The classes of a batch, of a record and of a parse error. They are imported when they are
+    first needed, because that takes longer than opening a log and appending."""
     from google.protobuf.message import DecodeError
 
     from quorumlog.log._pb import record_pb2

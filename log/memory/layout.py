@@ -1,4 +1,13 @@
-"""The logical state of a log: its contents after all pending disk work. In memory only."""
+"""The logical state of a log: its contents after all pending disk work. In memory only.
+
+An append or a truncation must not wait for the disk. So it changes only the :class:`Layout`: the
+list of segments, their ends, and the *tail*, which has the newest batches. It also queues the
+*work* that brings the files to the same state: a write, the *roll* to a new segment, or a
+truncation.
+
+A flush takes that work, does it on its own thread, and reports back. If the disk is full, it gives
+the rest back. A truncation cancels the queued work for the batches that it removes.
+"""
 
 from bisect import bisect_right
 from collections.abc import Sequence
@@ -25,6 +34,7 @@ from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.types import Index, Offset, Term
 
 _SMALL_BYTES: Final = 32 * 1024
+"""The limit of a write that is small enough for a flush in the event loop."""
 
 _End = tuple[list[Segment], int, Index, Offset, Term, int, int]
 """The state that an append changes: the segments, the end of the last one, the next index, the end
@@ -32,7 +42,8 @@ offset, the last term, the last timestamp, and the amount of pending work."""
 
 
 class Layout:
-    """Segments, tail, and the pending work that brings the files to the same state.
+    """The segments and the tail of one log, with the pending work that brings its files to the same
+    state.
 
     Not thread-safe: the lock of the log guards it. One owner changes the layout. A flush takes the
     pending work (``take_work``), and reports its progress (``give_back``, ``written``). The list
@@ -59,6 +70,7 @@ class Layout:
         self.last_timestamp_ms = last.timestamp_ms
         self.tail = Tail(self.next_index)
         self.written_index = Index(last.next_index - 1)
+        """All batches through this one can be read from the files."""
         self._work: list[Work] = []
         self.taken: list[Work] = []
         self._handed_out_next = self.next_index
@@ -91,8 +103,8 @@ class Layout:
         return {batch.header.kind for batch in batches}
 
     def last_kept(self) -> BatchHeader | None:
-        """The last batch that the truncations keep which are not on disk yet, or None if there are
-        none."""
+        """The last batch that remains after the truncations that are not on disk yet. None: there
+        are no such truncations."""
         return last_kept_by(self.taken + self._work)
 
     def append(self, batches: Sequence[Batch], now_ms: int) -> None:
@@ -148,8 +160,10 @@ class Layout:
         there is to do: no other work is pending, and it needs no new segment, no entry in the index
         and no encryption.
         """
-        config, segment = self._config, self.segments[-1]
-        byte_position, index = segment.end, self.next_index
+        config = self._config
+        segment = self.segments[-1]
+        byte_position = segment.end
+        index = self.next_index
         end = byte_position + HEADER_SIZE + len(draft.body)
         if (
             self._work
@@ -186,8 +200,8 @@ class Layout:
 
         Args:
             before: header of the last remaining batch, or a placeholder for it.
-            byte_position: byte position of the first removed batch in its segment, which becomes
-                the last one.
+            byte_position: where the first removed batch begins in its segment, which becomes the
+                last one.
             index: the sparse index of that segment, without the removed batches.
         """
         from_index = before.next_index
@@ -198,7 +212,9 @@ class Layout:
         if unrolled is not None:
             # The segment that would now be empty was never created. The one before remains the
             # last.
-            number, byte_position, index = number - 1, unrolled.end, unrolled.index
+            number -= 1
+            byte_position = unrolled.end
+            index = unrolled.index
         removed = tuple(self.segments[number + 1 :])
         self.segments = self.segments[: number + 1]
         segment = self.segments[number]
@@ -207,6 +223,7 @@ class Layout:
         segment.end = byte_position
         if byte_position == DATA_START:
             segment.first_term = segment.first_timestamp_ms = None
+        # The files need a truncation only if they have, or will get, some of the removed batches.
         physical_next = self._work[-1].next_index if self._work else self._handed_out_next
         if from_index < physical_next:
             self._work.append(TruncateWork(segment, byte_position, before, removed))
@@ -256,7 +273,7 @@ class Layout:
         self.tail.evict(index, self._config.tail_cache_bytes)
 
     def segment_of_index(self, index: int) -> int:
-        """The index in ``segments`` of the one that contains, or would contain, batch
+        """The number in ``segments`` of the one that contains, or would contain, batch
         ``index``."""
         return bisect_right(self.segments, index, key=_first_index) - 1
 
@@ -267,6 +284,8 @@ class Layout:
         return self.next_index - 1
 
     def _check_order(self, batches: Sequence[Batch]) -> None:
+        """Raise InvariantViolation unless ``batches`` continue the log without a gap, and without
+        going back in term or time."""
         index: int = self.next_index
         offset: int = self.end_offset
         term, timestamp_ms = self.last_term, self.last_timestamp_ms
@@ -293,19 +312,17 @@ class Layout:
 
     def _undo_append(self, before: _End) -> None:
         """Undo an append that was interrupted at any point."""
-        segments, byte_position, next_index, end_offset, last_term, last_timestamp_ms, works = (
-            before
-        )
+        segments, segment_end, next_index, end_offset, last_term, last_timestamp_ms, works = before
         del self._work[works:]
         work = self._work[-1] if self._work else None
         if isinstance(work, AppendWork):
             work.cut(next_index)
         self.segments = segments
         segment = segments[-1]
-        segment.end = byte_position
+        segment.end = segment_end
         if segment.index is not None:
             segment.index = segment.index.until(next_index)
-        if byte_position == DATA_START:
+        if segment_end == DATA_START:
             segment.first_term = segment.first_timestamp_ms = None
         self.tail.cut(next_index)
         self.next_index = next_index
@@ -316,6 +333,7 @@ class Layout:
     def _segment_for(self, header: BatchHeader, plain_bytes: int, now_ms: int) -> Segment:
         """The last segment, or a new one if the batch with ``header`` does not fit."""
         last = self.segments[-1]
+        # A segment has one encryption key. So a new active key needs a new file.
         has_other_key = last.key_id != self._key_id
         if last.end == DATA_START:
             return self._remake_last(now_ms) if has_other_key else last

@@ -1,5 +1,10 @@
 """Finds the byte position of a batch on disk: by index, by offset, by time.
 
+It takes two steps. The list of segments gives the file. The *sparse index* of that segment, which
+has an entry for only some batches, gives a batch at or before the wanted one. The reader walks on
+from there. An open file also remembers where recent reads ended, so a sequential read needs no
+search in the index.
+
 A lookup uses the list of segments at its start, and holds no lock while it reads. If a file turns
 out to be missing or replaced, the lookup starts again: the list is changed before the files are.
 """
@@ -24,13 +29,13 @@ Place = tuple[OpenSegment, Range]
 
 
 class Lookup:
-    """Finds written batches. Any thread may use it."""
+    """The search for written batches in the files of one log. Any thread may use it."""
 
     def __init__(self, state: LogState, files: SegmentFiles) -> None:
         self._state = state
         self._layout = state.layout
         self._files = files
-        self._found = 0
+        self._last_result = 0
         """The result of the last search. Sequential reads find their next segment here."""
 
     def at_index(self, index: int) -> Place:
@@ -42,7 +47,7 @@ class Lookup:
         opened, segment, last_index, sparse = self._open_at(index)
         with _released_on_error(opened):
             entry = opened.by_index.get(index) or self._entry(
-                opened, segment, last_index, sparse, lambda each: each.at_index(index)
+                opened, segment, last_index, sparse, lambda sparse: sparse.at_index(index)
             )
         return opened, self._range(entry, index, last_index, segment)
 
@@ -56,7 +61,7 @@ class Lookup:
                 segment,
                 in_segment,
                 sparse,
-                lambda each: each.up_to_index(last_index, max_bytes),
+                lambda sparse: sparse.up_to_index(last_index, max_bytes),
             )
         return opened, Range(entry, entry.index, last_index, end or segment.end)
 
@@ -85,14 +90,14 @@ class Lookup:
         opened, segment, last_index, sparse = self._open_at_offset(offset)
         with opened:
             entry = opened.by_offset.get(offset) or self._entry(
-                opened, segment, last_index, sparse, lambda each: each.at_offset(offset)
+                opened, segment, last_index, sparse, lambda sparse: sparse.at_offset(offset)
             )
             return read_batch_at(opened, entry, min(last_index, self._layout.written_index), offset)
 
     def segment_at(self, offset: int) -> tuple[Segment, int]:
         """The segment that contains ``offset``, and its last index. Errors as ``at_offset``."""
         while True:
-            number, segments = self._search(lambda each: each.base_offset <= offset)
+            number, segments = self._search(lambda segment: segment.base_offset <= offset)
             with self._state.lock:
                 self._state.check_usable()
                 layout = self._layout
@@ -105,8 +110,9 @@ class Lookup:
         """An index at or before the first batch with a timestamp of at least ``timestamp_ms``."""
         while True:
             number, segments = self._search(
-                lambda each: (
-                    each.first_timestamp_ms is not None and each.first_timestamp_ms < timestamp_ms
+                lambda segment: (
+                    segment.first_timestamp_ms is not None
+                    and segment.first_timestamp_ms < timestamp_ms
                 )
             )
             with self._state.lock:
@@ -124,7 +130,7 @@ class Lookup:
                 break
         with opened:
             entry = self._entry(
-                opened, segment, last_index, None, lambda each: each.before_time(timestamp_ms)
+                opened, segment, last_index, None, lambda sparse: sparse.before_time(timestamp_ms)
             )
             return Index(entry.index)
 
@@ -133,7 +139,7 @@ class Lookup:
         opened, segment, last_index, sparse = self._open_at(index)
         with opened:
             entry = self._entry(
-                opened, segment, last_index, sparse, lambda each: each.at_index(index)
+                opened, segment, last_index, sparse, lambda sparse: sparse.at_index(index)
             )
             return Term(entry.term)
 
@@ -152,8 +158,7 @@ class Lookup:
             return self._files.index_of(opened, last_index)
 
     def load(self, segment: Segment) -> bool:
-        """Load the segment if necessary. Return False if it was removed or replaced in the
-        meantime.
+        """Read the header of the segment if necessary. False: it was removed or replaced meanwhile.
 
         Raises:
             Corrupt, StorageError
@@ -187,7 +192,7 @@ class Lookup:
     def _open_at_offset(self, offset: int) -> tuple[OpenSegment, Segment, int, SparseIndex | None]:
         """As ``_open_at``, for the segment that contains ``offset``."""
         while True:
-            number, segments = self._search(lambda each: each.base_offset <= offset)
+            number, segments = self._search(lambda segment: segment.base_offset <= offset)
             with self._state.lock:
                 self._state.check_usable()
                 layout = self._layout
@@ -211,7 +216,7 @@ class Lookup:
     ) -> Entry:
         """The byte position of the batch that contains ``offset``."""
         entry = self._entry(
-            opened, segment, last_index, sparse, lambda each: each.at_offset(offset)
+            opened, segment, last_index, sparse, lambda sparse: sparse.at_offset(offset)
         )
         return find_offset(opened, self._range(entry, entry.index, last_index, segment), offset)
 
@@ -247,9 +252,10 @@ class Lookup:
         """
         while True:
             segments = self._layout.segments
-            found = self._found
+            found = self._last_result
             if _ends_at(found, segments, is_before):
                 return found, segments
+            # A binary search. It begins again if a segment was removed or replaced in the meantime.
             low, high = 0, len(segments)
             while high - low > 1:
                 middle = (low + high) // 2
@@ -260,7 +266,7 @@ class Lookup:
                 else:
                     high = middle
             else:
-                self._found = low
+                self._last_result = low
                 return low, segments
 
     def acquire(self, segment: Segment) -> OpenSegment | None:

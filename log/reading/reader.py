@@ -1,5 +1,17 @@
-"""Reads batches from segment files: a lookup in the sparse index, one read, then header by
-header."""
+"""Reads batches from an open segment file.
+
+``Lookup`` has found the file and a :class:`Range`, which begins with an entry of the sparse index:
+a batch at or before the wanted one. The functions here do the rest:
+
+1. They walk from header to header up to the wanted batch.
+2. They read as many bytes as the caller wants with one call, and cut whole batches out of them.
+3. They let the file remember where the next batch begins, so that a sequential read needs no walk.
+
+:func:`read_batches` checks the bodies, and returns batches of all kinds. :func:`read_records`
+serves a consumer: it returns the stored bytes of the batches with records, and leaves the check of
+the bodies to the client. A ``byte_position`` counts in the file, and ``at`` in the bytes that were
+read.
+"""
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
@@ -93,7 +105,8 @@ def read_batch_at(opened: OpenSegment, entry: Entry, last_index: int, offset: in
     size_bytes = HEADER_SIZE + header.body_length
     data = _whole(opened, data, byte_position, size_bytes)
     opened.remember(Entry(header.next_index, byte_position + size_bytes, header.next_offset, 0, 0))
-    if (cipher := opened.cipher) is not None:
+    cipher = opened.cipher
+    if cipher is not None:
         return next(_decrypted(cipher, opened.path, byte_position, data, [header]))
     return _checked(opened.path, byte_position, header, memoryview(data), 0)
 
@@ -101,14 +114,15 @@ def read_batch_at(opened: OpenSegment, entry: Entry, last_index: int, offset: in
 def _walk_to(
     opened: OpenSegment, entry: Entry, last_index: int, offset: int
 ) -> tuple[int, BatchHeader, bytes]:
-    """The byte position and the header of the batch with ``offset``, and what was read from there
-    on."""
+    """Find the batch with ``offset``. Return its byte position, its header, and the bytes that were
+    read from there on."""
     byte_position, index = entry.byte_position, entry.index
     data = b""
     while index <= last_index:
         if len(data) < HEADER_SIZE:
             data = opened.file.read_at(byte_position, _WALK_BYTES)
         fields = fields_at(data, 0, opened.path, byte_position, index)
+        # Only two of the raw fields are needed to skip a batch, so no header is made for it.
         record_count, base_offset = fields[3], fields[6]
         if offset < base_offset + record_count:
             return byte_position, header_of(fields), data
@@ -242,7 +256,8 @@ def _first_read(opened: OpenSegment, where: Range, begin: int, max_bytes: int) -
 
 
 def _whole(opened: OpenSegment, data: bytes, begin: int, size_bytes: int) -> bytes:
-    """``data``. If the first batch is larger, read it again with all of ``size_bytes``."""
+    """Return ``data`` if it has ``size_bytes``. Otherwise its first batch is larger than the first
+    read was, and is read again."""
     if size_bytes <= len(data):
         return data
     data = opened.file.read_at(begin, size_bytes)

@@ -24,8 +24,7 @@ AGGREGATES_NAME: Final = "aggregates"
 
 QUARANTINE_INFIX: Final = ".damaged-"
 """Follows the name of a damaged segment, or of the directory of a damaged log, that was
-quarantined.
-A number comes after it."""
+quarantined. A number comes after it."""
 
 _DIGITS = 20
 _index = cast(Callable[[str], Index], int)

@@ -1,8 +1,13 @@
 """Writes, syncs, seals and truncates segment files.
 
-Runs only on the flushing thread. Each step can be repeated after an error, or after the exception
-of a signal handler. For this reason, the result of a step is stored by one statement without a
-call. The interpreter runs signal handlers only at calls, loops and returns.
+The flusher passes each piece of pending *work* to ``SegmentWriter.perform``: a write of batches,
+a *roll* (the last segment is sealed, and a new one begun), or a truncation. After a sync the writer
+stores the *mark* of the segment, which says up to which byte it is durable. With the mark, the next
+open can tell a torn end, which it cuts off, from damage. So a mark never covers unsynced bytes.
+
+The writer runs only on the flushing thread. Each step can be repeated after an error, or after the
+exception of a signal handler. For this reason, the result of a step is stored by one statement
+without a call. The interpreter runs signal handlers only at calls, loops and returns.
 """
 
 from collections.abc import Iterable
@@ -78,8 +83,10 @@ class SegmentWriter:
         self._marks = found.marks
         self._byte_position = segment.end
         self._allocated_bytes = found.file.size_bytes()
+        """The size of the file, with the space that is reserved after its batches."""
         self._fills_ahead = config.fsync == FSYNC_ALWAYS
         self._filled_bytes = segment.end
+        """Up to here the file was written, with batches or with zeros."""
         self._preallocation_limit = DATA_START + config.segment_bytes
         self._keys = config.keys
         self._encryption: tuple[Segment, SegmentCipher] | None = None
@@ -101,7 +108,7 @@ class SegmentWriter:
         """Perform one piece of work. ``limits`` are the values for marks.
 
         Raises:
-            SyncFailed: see there.
+            SyncFailed: a sync has failed, so the contents of the files are unknown.
             OSError: another error. The work is undone or incomplete, and can be repeated.
         """
         self._limits = limits

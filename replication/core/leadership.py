@@ -3,6 +3,12 @@
 It exists from winning an election to stepping down. :meth:`Leadership.collect` creates the requests
 once per turn of the driver, so all batches that were appended in the turn share one request per
 follower.
+
+Four terms occur here. The *no-op* is the empty batch with which a leader begins its term. A leader
+*probes* a follower with empty requests while it does not know where their logs agree. A *notice* is
+a request that is sent even without batches, as a heartbeat or to tell the commit index. Requests
+carry the number of a *round*, which responses repeat, so the leader knows how recently a majority
+has followed it.
 """
 
 from collections.abc import Sequence
@@ -71,10 +77,13 @@ class Leadership:
             now, keep_s=config.election_timeout_s, max_waiting=config.max_waiting_reads
         )
         self._lease_ended = False
+        """Set by a transfer, because its target may be elected without waiting for a timeout."""
         self._heartbeat_at = now + config.heartbeat_s
         self._commit_notice: tuple[float, Index] | None = None
+        """The time by which all followers have to be told of a commit index, and that index."""
         self._peers: dict[NodeId, Progress] = {}
         self._removed: dict[NodeId, Progress] = {}
+        """Former members that still have to learn of their removal."""
         # Most followers have all batches before the no-op, so it is sent to all of them without a
         # probe.
         self._set_peers(now, probing=False)
@@ -99,6 +108,7 @@ class Leadership:
 
     @property
     def deadline(self) -> float:
+        """When this leader next has something to do without an input."""
         deadline = self._heartbeat_at if self._peers else inf
         if self.step_down_by is not None:
             deadline = min(deadline, self.step_down_by)
@@ -128,6 +138,7 @@ class Leadership:
         self.due = True
 
     def tick(self, now: float) -> None:
+        """End a transfer that has taken too long, and begin a round of heartbeats if one is due."""
         if self.transfer is not None and now >= self.transfer.deadline:
             self.transfer = None
         if now >= self._heartbeat_at:
@@ -149,6 +160,7 @@ class Leadership:
             self.commit_advanced(commit_index, now)
 
     def commit_advanced(self, commit_index: Index, now: float) -> None:
+        """Plan a notice of ``commit_index``, in case no request with batches carries it soon."""
         if self._commit_notice is None and self._peers:
             self._commit_notice = now + self._config.commit_notice_s, commit_index
 
@@ -378,6 +390,8 @@ class Leadership:
         shared: _Shared,
         messages: list[tuple[NodeId, Message]],
     ) -> None:
+        """Add the requests for one follower to ``messages``: as many batches as its window allows,
+        or else a notice if one is due."""
         log, config = self._log, self._config
         self.cold_reads.pop(peer, None)
         if progress.next_index < log.start_index:

@@ -1,4 +1,14 @@
-"""Quiesces the idle groups of one node, unquiesces them, and exchanges heartbeats with others."""
+"""Quiesces the idle Raft groups of one node, unquiesces them, and exchanges heartbeats with others.
+
+A node may have thousands of groups, and their own heartbeats would keep it busy. So a group without
+traffic is *quiesced*: it sends no messages and has no timers. In their place, two nodes exchange
+one heartbeat for all the groups that they share. When the heartbeats of a node stop, the groups
+that it leads become *active* again, and elect another leader.
+
+``protocol.py`` decides what the heartbeats say. :class:`Quiescer` runs its timer, and connects it
+to the replicas and the network. A cluster without partitions and without work *rests*: it sends
+even these heartbeats less often.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
@@ -30,7 +40,8 @@ MAX_SLACK_TIMEOUTS: Final = 8
 
 @dataclass(slots=True)
 class _ActiveGroup:
-    """A group that is not quiesced here. ``since``: of the last proposal that this node saw."""
+    """A group that is not quiesced here, with the term and the last index that this node saw last.
+    Its idle time is counted from ``since``."""
 
     replica: Replica
     term: int
@@ -189,7 +200,8 @@ class Quiescer:
         if self._config.is_alone and not self._active:
             self._timer = None  # no other node waits for heartbeats
             return
-        now, rest = self._clock.monotonic_s(), self._rest
+        now = self._clock.monotonic_s()
+        rest = self._rest
         self._round_trips.decay()
         slack_s = self._round_trips.timeout_slack_s
         if self._active or slack_s or len(self._replicas) > 1:

@@ -15,7 +15,7 @@ import pytest
 import quorumlog
 from quorumlog.embedded import EmbeddedLog, aio_opening
 from quorumlog.embedded import open as open_log
-from quorumlog.embedded.aio import AsyncLog, Workers
+from quorumlog.embedded.aio import AsyncLog, Executors
 from quorumlog.embedded.byte_semaphore import ByteSemaphore
 from quorumlog.embedded.options import Options
 from quorumlog.errors import (
@@ -73,7 +73,7 @@ class Bench:
         config = LogConfig(segment_bytes=2048, index_interval_bytes=256, tail_cache_bytes=300)
         embedded = EmbeddedLog(self.disk, DIRECTORY, config, FixedClock(), options)
         self.compress = StepWorker()
-        workers = Workers(self.flush, self.read, StepWorker(), self.compress)
+        workers = Executors(self.flush, self.read, StepWorker(), self.compress)
         self.log = AsyncLog(embedded, workers, max_waiting_bytes)
 
 

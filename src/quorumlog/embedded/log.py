@@ -158,33 +158,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
                 raise unusable(directory, error) from error
             raise
         try:
-            self._commits = GroupCommit(
-                self._log, clock, self._written, writes_through=config.fsync != FSYNC_ALWAYS
-            )
-            if open_key_store is not None:
-                from quorumlog.embedded import keyed
-
-                self._keyed = keyed.KeyedLog(
-                    self._log, self._commits, open_key_store(), self._drafter.level
-                )
-                # The index compresses the batches after it has added the versions.
-                self._drafter = Drafter(None)
-            self._create_maintenance = partial(
-                create_maintenance,
-                self._log,
-                self._commits,
-                disk,
-                directory,
-                config,
-                options,
-                clock,
-                self._stop,
-                None if self._keyed is None else self._keyed.forget_compacted,
-            )
-            # Without retention and compaction, their modules are loaded only by `housekeep`.
-            self._maintenance: MaintenanceTask | None = None
-            if options.retention is not None or options.compaction is not None:
-                self._maintenance = self._create_maintenance()
+            self._create_parts(disk, config, clock, options, open_key_store)
             self._start_threads(disk, config, clock, options)
         except BaseException:
             # For example Ctrl-C, or no more threads. The caller gets no object to close.
@@ -192,6 +166,43 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
             self._log.close()
             self._directory_lock.release()
             raise
+
+    def _create_parts(
+        self,
+        disk: Disk,
+        config: LogConfig,
+        clock: Clock,
+        options: Options,
+        open_key_store: "Callable[[], KeyStore] | None",
+    ) -> None:
+        """Create what works on the open log: the group commit, the key index and maintenance."""
+        self._commits = GroupCommit(
+            self._log, clock, self._written, writes_through=config.fsync != FSYNC_ALWAYS
+        )
+        if open_key_store is not None:
+            from quorumlog.embedded import keyed
+
+            self._keyed = keyed.KeyedLog(
+                self._log, self._commits, open_key_store(), self._drafter.level
+            )
+            # The index compresses the batches after it has added the versions.
+            self._drafter = Drafter(None)
+        self._create_maintenance = partial(
+            create_maintenance,
+            self._log,
+            self._commits,
+            disk,
+            self._directory,
+            config,
+            options,
+            clock,
+            self._stop,
+            None if self._keyed is None else self._keyed.forget_compacted,
+        )
+        # Without retention and compaction, their modules are loaded only by `housekeep`.
+        self._maintenance: MaintenanceTask | None = None
+        if options.retention is not None or options.compaction is not None:
+            self._maintenance = self._create_maintenance()
 
     def _start_threads(self, disk: Disk, config: LogConfig, clock: Clock, options: Options) -> None:
         if config.fsync == FSYNC_INTERVAL:
@@ -340,7 +351,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
     def _append_events(
         self, records: Sequence[RecordData], conditions: ExpectedVersions
     ) -> Receipt:
-        """For an event store, whose log has no codec."""
+        """Append the records of an event store. Its log has no codec, so they are not encoded."""
         try:
             done = self._require_keyed().append(self._drafter.of_values(records), None, conditions)
         except BaseException:
@@ -352,6 +363,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         return self._require_keyed().oldest(key)
 
     def _tail(self, key: bytes, count: int) -> KeyTail:
+        """The newest ``count`` records of ``key``, oldest first. For event stores."""
         newest_first = self._require_keyed().read(key, MAX_VERSION, reverse=True, page=count)
         records = list(islice(newest_first, count))
         return KeyTail(records[::-1], is_whole=len(records) < count)
@@ -444,7 +456,8 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         if isinstance(start, datetime):
             return self._log.offset_for_time(time_in_ms(start), end_offset)
         log_range = self.start_offset, end_offset
-        return checked_range(start, None, log_range, follow=True, reverse=False)[0]
+        begin, _ = checked_range(start, None, log_range, follow=True, reverse=False)
+        return begin
 
     def _open_chunks(self, key: bytes | None) -> "Chunks":
         """For :mod:`quorumlog.embedded.aio`, which waits for new records in another way."""
@@ -493,17 +506,17 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         """
         self._check_open()
         first = resolved(start, self.offset_for_time)
-        log_range = self.start_offset, self.end_offset
-        begin, stop = checked_range(first, end, log_range, follow=follow, reverse=reverse)
+        log_start, log_end = self.start_offset, self.end_offset
+        begin, stop = checked_range(
+            first, end, (log_start, log_end), follow=follow, reverse=reverse
+        )
         wanted = ReadFilter.of(since, before, key, contains)
         if reverse and stop is not None:
             return log_read(self._decoded(backward(self._log, begin, stop, wanted)))
         records = self._decoded(self._read(Cursor(self._log, begin, wanted), stop, follow))
         if follow:
             return log_read(records)
-        return log_read(
-            records, lambda: parts(Cursor(self._log, begin, wanted), stop, log_range[1])
-        )
+        return log_read(records, lambda: parts(Cursor(self._log, begin, wanted), stop, log_end))
 
     def offset_for_time(self, timestamp_ms: int | datetime) -> Offset:
         """The offset of the first record with a timestamp of at least ``timestamp_ms``
@@ -576,6 +589,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
             DiskFull, LogFenced: as ``flush``; the log is closed nevertheless.
         """
         commits = self._commits
+        # A forked process must not write to the files, which its parent is still using.
         if self._process_id() != self._opened_by:
             self._directory_lock.release()
             return
@@ -722,6 +736,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         return True
 
     def _written(self) -> None:
+        """Called after each flush, to schedule the threads that follow the writes."""
         if self._keyed is not None:
             self._keyed.written()
         if self._syncer is not None:

@@ -1,4 +1,13 @@
-"""Adapts the state machine of the user to a Raft group."""
+"""Adapts the state machine of the user to a Raft group.
+
+The replica applies committed batches to a :class:`GroupMachine`, which passes their commands to the
+user's ``Machine``. It adds two things that are part of the replicated state:
+
+- A command is applied once, even if a node proposes it again after a timeout. For that, the results
+  of recent commands are stored by their request id. If the result of an earlier attempt may have
+  been dropped already, the command is not applied, and its verdict is FORGOTTEN.
+- A TRIM command says up to which batch the members may delete their logs.
+"""
 
 import asyncio
 import heapq
@@ -27,7 +36,7 @@ timeout."""
 
 
 class GroupMachine:
-    """Implements :class:`quorumlog.replication.state_machine.StateMachine`.
+    """The :class:`quorumlog.replication.state_machine.StateMachine` around the machine of a user.
 
     Any exception of the user's machine becomes an InvariantViolation, which stops the replica. So
     it cannot be mistaken for an error of the disk or of a peer.
@@ -38,7 +47,8 @@ class GroupMachine:
         ``machine`` would not run."""
         # Otherwise each replica would stop at the first command, or lose its state at a restart.
         for name in ("apply", "restore"):
-            if (method := getattr(machine, name, None)) is not None:
+            method = getattr(machine, name, None)
+            if method is not None:
                 callables.check_plain(f"{name}() of the state machine", method)
         snapshot = getattr(machine, "snapshot", None)
         if callables.is_async(snapshot) or inspect.isasyncgenfunction(snapshot):
@@ -50,6 +60,8 @@ class GroupMachine:
         self._free_index = Index(0)
         self._results = StoredResults()
         self._waiting: list[tuple[Index, int, asyncio.Future[None]]] = []
+        """A heap of the calls of ``wait_applied``, by index. The number in the middle is unique, so
+        that the heap never compares futures."""
         self._numbers = count()
 
     # -- StateMachine --------------------------------------------------------------------------
@@ -142,7 +154,8 @@ class GroupMachine:
             callables.ran("it", restore(state.machine))
         except Exception as error:
             raise _failed(f"restore() of the state at {state.index}", error) from error
-        self._free_index, self._results = state.free_index, state.results
+        self._free_index = state.free_index
+        self._results = state.results
         self._advance(state.index)
 
     def appended(self, header: BatchHeader) -> None:

@@ -146,8 +146,11 @@ class Replicated:
         await self._lifecycle.start()
 
     async def _acquire(self, stack: contextlib.AsyncExitStack) -> None:
+        """Create and start the parts of this node. ``stack`` closes them in the reverse order."""
         config = self.config
-        executor, disk, clock = ThreadExecutor(_DISK_THREADS), SystemDisk(), SystemClock()
+        executor = ThreadExecutor(_DISK_THREADS)
+        disk = SystemDisk()
+        clock = SystemClock()
         hard_state_executor = ThreadExecutor(HARD_STATE_THREADS)
         stack.callback(executor.close)
         if self._certificates is not None:

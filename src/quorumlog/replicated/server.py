@@ -1,4 +1,9 @@
-"""The gRPC server of a node of a group, and how it handles the requests of other nodes."""
+"""The gRPC server of a node of a replicated state machine, and how it answers the other nodes.
+
+Such nodes form one Raft group. They use the same service ``Peer`` as the nodes of a cluster, for
+the same bootstrap and the same streams of Raft messages. :class:`GroupPeerPort` supplies what that
+service asks of a node. It has nothing for the calls that concern only a cluster.
+"""
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
@@ -20,7 +25,7 @@ from quorumlog.types import NodeId
 
 
 class GroupPeerPort:
-    """Implements :class:`quorumlog.api.peers.service.PeerPort`."""
+    """The :class:`quorumlog.api.peers.service.PeerPort` of a node of a replicated state machine."""
 
     def __init__(
         self,
@@ -84,6 +89,7 @@ class GroupPeerPort:
 async def start_server(
     endpoint: Endpoint, peer_port: PeerPort, replication: grpc.GenericRpcHandler
 ) -> None:
+    """Serve the calls of other nodes at ``endpoint``. ``replication`` handles their streams."""
     table = MethodTable()
     table.add(PEER, PeerService(peer_port))
     endpoint.server.add_generic_rpc_handlers([GrpcHandlers(table, replication)])
