@@ -1,4 +1,10 @@
-"""``quorumlog.v1.Admin``: topics, cluster status, routing, leadership."""
+"""``quorumlog.v1.Admin``: the calls of operators, and the metadata by which clients find leaders.
+
+The handlers convert between messages and the values of the broker. Changes are decided in
+``broker/admin/``. The reports ``Status`` and ``DescribeTopic`` combine three sources: this node's
+copy of the metadata, gossip, and what the other nodes answer when they are asked. ``api/admin/``
+has the code that fills those responses.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -48,17 +54,17 @@ if TYPE_CHECKING:
     from quorumlog.broker.admin.cluster import ClusterAdmin
 
 _TOPICS_PER_TURN: Final = 500
-"""The console asks again and again for the usage of all topics."""
+"""Other tasks run after this number of topics, because the console polls the usage of all."""
 
 AskProblems = Callable[
     [Sequence[NodeId]], Awaitable[Mapping[NodeId, Sequence[quorumlog_pb2.Problem]]]
 ]
-"""Returns the problems of this node, and of those of these nodes that report them."""
+"""Returns the problems of this node, and of those of the given nodes that respond."""
 
 
 class AdminService:
-    """Any node serves these calls. Changes are forwarded to the leader of the metadata. Reads use
-    this node's copy."""
+    """The handlers of the Admin service, which any node serves. Changes are forwarded to the leader
+    of the metadata. Reads use this node's copy."""
 
     def __init__(
         self,
@@ -78,6 +84,7 @@ class AdminService:
 
     @cached_property
     def _cluster(self) -> "ClusterAdmin":
+        """Imported at the first use, because the node of a directory rarely needs it."""
         from quorumlog.broker.admin.cluster import ClusterAdmin
 
         return ClusterAdmin(self._broker)
@@ -133,7 +140,7 @@ class AdminService:
         self, request: quorumlog_pb2.DescribeTopicRequest, caller: Caller
     ) -> quorumlog_pb2.Topic:
         topic = self._broker.metadata.topic(request.name)
-        groups = [each.group for each in topic.partitions]
+        groups = [partition.group for partition in topic.partitions]
         if request.usage:
             states, usage = await asyncio.gather(
                 self._broker.replica_states(groups), self._broker.usage(groups[0])
@@ -148,12 +155,15 @@ class AdminService:
     async def ListTopics(
         self, request: quorumlog_pb2.ListTopicsRequest, caller: Caller
     ) -> quorumlog_pb2.ListTopicsResponse:
-        usage = TopicUsage(await self._broker.usage() if request.usage else {}, 1)
-        topics, kept_until_ms = self._broker.metadata.topics(), {}
+        """Return all topics, or with a ``cursor`` one page of them, in the order of their
+        creation."""
+        usage = TopicUsage(await self._broker.usage() if request.usage else {}, intervals=1)
+        topics = self._broker.metadata.topics()
+        kept_until_ms = {}
         if request.deleted:
             deleted = self._broker.metadata.deleted_topics()
-            topics = [each.topic for each in deleted]
-            kept_until_ms = {each.first_group: each.kept_until_ms for each in deleted}
+            topics = [kept.topic for kept in deleted]
+            kept_until_ms = {kept.first_group: kept.kept_until_ms for kept in deleted}
 
         def described(topic: Topic) -> quorumlog_pb2.Topic:
             message = topic_message(self._broker, topic)
@@ -163,10 +173,12 @@ class AdminService:
 
         if not request.HasField("cursor"):
             return quorumlog_pb2.ListTopicsResponse(topics=map(described, topics))
-        # The cursor is not a name, because the caller may not be allowed to see that topic.
+        # The cursor is the first Raft group of the next topic. It is not the name, because the
+        # caller may not be allowed to see that topic.
         by_group = {topic.partitions[0].group: topic for topic in topics}
-        response, size_bytes = quorumlog_pb2.ListTopicsResponse(), 0
-        for group in sorted(each for each in by_group if each >= request.cursor):
+        response = quorumlog_pb2.ListTopicsResponse()
+        size_bytes = 0
+        for group in sorted(first for first in by_group if first >= request.cursor):
             message = described(by_group[group])
             size_bytes += message.ByteSize()
             if response.topics and size_bytes > PAGE_BYTES:
@@ -257,8 +269,8 @@ class AdminService:
         return quorumlog_pb2.CanStopResponse(
             can_stop=check.can_stop,
             obstacles=[
-                quorumlog_pb2.Obstacle(name=each.name, reason=clip(each.reason))
-                for each in check.obstacles
+                quorumlog_pb2.Obstacle(name=obstacle.name, reason=clip(obstacle.reason))
+                for obstacle in check.obstacles
             ],
             obstacle_count=check.obstacle_count,
             unavailable=check.unavailable,
@@ -347,6 +359,7 @@ class AdminService:
     async def _problems(
         self, view: ClusterView
     ) -> Mapping[NodeId, Sequence[quorumlog_pb2.Problem]]:
+        """Ask the nodes that run according to gossip for their problems."""
         if self._ask_problems is None:
             return {}
         claims = claims_of(view.members, view.cluster_id).items()
@@ -378,7 +391,8 @@ def nodes_of(view: ClusterView, metadata: MetadataState) -> list[quorumlog_pb2.N
     claims = claims_of(view.members, view.cluster_id)
     nodes = []
     for node_id in sorted({*registered, *view.roles, *claims}):
-        node, claimed = registered.get(node_id), claims.get(node_id, [])
+        node = registered.get(node_id)
+        claimed = claims.get(node_id, [])
         member = next(iter(claimed), None)
         tags = member.tags if member is not None else {}
         if node is None:

@@ -1,4 +1,21 @@
-"""``quorumlog.backup.v1.Backups``: backups over the network, and the restore of a topic."""
+"""``quorumlog.backup.v1.Backups``: backups over the network, and the restore of a topic.
+
+The client is the program in ``backups/cluster/``. A ``group`` in these calls is a Raft group: a
+partition, or the metadata. For a backup, the client calls:
+
+1. ``DescribeCluster``, for a snapshot of the metadata that lists the partitions;
+2. ``ReadLog`` for each Raft group, part by part;
+3. ``ListObjects`` and ``ReadObject`` for records that have moved to object storage. A *catalog*
+   describes the objects of a partition, and an *extent* is the range of records in one object or
+   block;
+4. ``NoteBackup``, so that the cluster knows the age of its newest backup.
+
+To restore one topic into a running cluster, the client calls:
+
+1. ``StageTopic``, which assigns nodes to a topic that no client can use yet;
+2. ``WriteObject`` and ``WriteLog``, which fill its partitions;
+3. ``ActivateTopic``, which brings the topic into service under its name.
+"""
 
 from typing import Final
 
@@ -12,7 +29,7 @@ from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.objects import EXTENT_BYTES, decode_extents, encode_extents
 from quorumlog.errors import InvalidArgument, ProtocolError, StorageError, WrongCluster
-from quorumlog.log.format.batch import ENCRYPTED, iterate_batches
+from quorumlog.log.format.batch import ENCRYPTED, Batch, iterate_batches
 from quorumlog.log.state_snapshot import LogOrigin, decode_snapshot, encode_snapshot
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.types import Index, Offset, RaftGroupId, Term
@@ -21,6 +38,7 @@ BACKUPS: Final = pb.DESCRIPTOR.services_by_name["Backups"]
 
 
 def origin_message(origin: LogOrigin) -> pb.Origin:
+    """Encode the point at which a log begins, after its older batches were deleted."""
     return pb.Origin(
         start_index=origin.start_index,
         base_offset=origin.base_offset,
@@ -30,7 +48,8 @@ def origin_message(origin: LogOrigin) -> pb.Origin:
 
 
 def origin_of(message: pb.Origin) -> LogOrigin:
-    offset, term = Offset(message.base_offset), Term(message.prev_term)
+    offset = Offset(message.base_offset)
+    term = Term(message.prev_term)
     return LogOrigin(Index(message.start_index), offset, term, message.prev_timestamp_ms, offset)
 
 
@@ -41,14 +60,25 @@ def _catalog_of(encoded: bytes) -> Catalog:
         raise InvalidArgument(f"the request is damaged: {error}") from error
 
 
+def _has_encrypted(batches: list[Batch]) -> bool:
+    """Restored batches arrive in clear, because each node encrypts with its own keys."""
+    return any(batch.header.flags & ENCRYPTED for batch in batches)
+
+
 class BackupService:
+    """The handlers of the Backups service. They check and convert requests for
+    ``broker/backups/``."""
+
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
 
     async def DescribeCluster(
         self, request: pb.DescribeClusterRequest, caller: Caller
     ) -> pb.ClusterDescription:
-        broker, time_ms = self._broker, self._broker.cluster_time_ms()
+        broker = self._broker
+        # The time is read first. The barrier then brings this node's metadata up to date, so the
+        # snapshot has every change that was committed before this time.
+        time_ms = broker.cluster_time_ms()
         await apply_command(broker, BARRIER)
         return pb.ClusterDescription(
             cluster_id=broker.metadata.cluster_id,
@@ -58,6 +88,8 @@ class BackupService:
         )
 
     async def ReadLog(self, request: pb.ReadLogRequest, caller: Caller) -> pb.ReadLogResponse:
+        """Return one part of a log, from ``request.index`` on. With ``request.deleted``, the log is
+        that of a topic that is deleted but kept."""
         self._check_cluster(request.cluster_id)
         reading = self._broker.log_reading
         read = reading.read_deleted if request.deleted else reading.read
@@ -95,15 +127,17 @@ class BackupService:
         return pb.StagedTopic(first_group=group)
 
     async def WriteLog(self, request: pb.WriteLogRequest, caller: Caller) -> pb.Done:
+        """Append to this node's replica of a staged partition."""
         self._check_cluster(request.cluster_id)
         try:
             batches = list(iterate_batches(request.batches))
             state = decode_snapshot(request.state, "the state") if request.state else None
         except (ProtocolError, StorageError) as error:
             raise InvalidArgument(f"the request is damaged: {error}") from error
-        if not request.origin.start_index or any(it.header.flags & ENCRYPTED for it in batches):
+        if not request.origin.start_index or _has_encrypted(batches):
             raise InvalidArgument("a log must have an origin, and batches that are not encrypted")
-        group, origin = RaftGroupId(request.group), origin_of(request.origin)
+        group = RaftGroupId(request.group)
+        origin = origin_of(request.origin)
         await self._broker.staging.write(group, origin, batches, state, is_last=request.is_last)
         return pb.Done()
 
@@ -114,8 +148,11 @@ class BackupService:
     async def ListObjects(
         self, request: pb.ListObjectsRequest, caller: Caller
     ) -> pb.ListObjectsResponse:
+        """Return one page of the extents in a catalog. If the bucket cannot be read, the call still
+        succeeds, and the response has the reason in ``failure``."""
         self._check_cluster(request.cluster_id)
-        reading, catalog = self._broker.object_reading, _catalog_of(request.catalog)
+        reading = self._broker.object_reading
+        catalog = _catalog_of(request.catalog)
         try:
             extents = await reading.extents_in(RaftGroupId(request.group), catalog, request.page)
         except UNREADABLE as error:
@@ -125,37 +162,41 @@ class BackupService:
     async def ReadObject(
         self, request: pb.ReadObjectRequest, caller: Caller
     ) -> pb.ReadObjectResponse:
+        """Return blocks of an object from ``request.block`` on. With ``request.check``, return only
+        its head and its checksum. Failures are reported as in ``ListObjects``."""
         self._check_cluster(request.cluster_id)
-        reading, catalog = self._broker.object_reading, _catalog_of(request.catalog)
+        reading = self._broker.object_reading
+        catalog = _catalog_of(request.catalog)
         if len(request.extent) != EXTENT_BYTES:
             raise InvalidArgument(
                 f"an extent must have {EXTENT_BYTES} bytes, not {len(request.extent)}"
             )
         (extent,) = decode_extents(request.extent)
         try:
-            found = await reading.find(RaftGroupId(request.group), catalog, request.number, extent)
+            stored = await reading.find(RaftGroupId(request.group), catalog, request.number, extent)
             if request.check:
-                head, crc = await reading.check(found)
+                head, crc = await reading.check(stored)
                 return pb.ReadObjectResponse(head=head, crc=crc, object_storage=reading.location)
-            blocks, is_last = await reading.blocks_from(found, request.block)
+            blocks, is_last = await reading.blocks_from(stored, request.block)
         except UNREADABLE as error:
             return pb.ReadObjectResponse(failure=str(error))
         return pb.ReadObjectResponse(
-            extents=encode_extents(each.extent for each in blocks),
-            blocks=[each.batches for each in blocks],
+            extents=encode_extents(block.extent for block in blocks),
+            blocks=[block.batches for block in blocks],
             is_last=is_last,
         )
 
     async def WriteObject(
         self, request: pb.WriteObjectRequest, caller: Caller
     ) -> pb.WriteObjectResponse:
+        """Upload batches of a staged partition as an object, and return the extended catalog."""
         self._check_cluster(request.cluster_id)
         before = _catalog_of(request.catalog) if request.catalog else None
         try:
             batches = list(iterate_batches(request.batches))
         except ProtocolError as error:
             raise InvalidArgument(f"the request is damaged: {error}") from error
-        if not batches or any(each.header.flags & ENCRYPTED for each in batches):
+        if not batches or _has_encrypted(batches):
             raise InvalidArgument("an object must have batches, which are not encrypted")
         catalog = await self._broker.staging.write_object(
             RaftGroupId(request.group), before, batches
@@ -163,6 +204,8 @@ class BackupService:
         return pb.WriteObjectResponse(catalog=catalog.encode())
 
     def _check_cluster(self, cluster_id: str) -> None:
-        """Another cluster has other groups with the same numbers."""
-        if cluster_id != (own := self._broker.metadata.cluster_id):
+        """The address may lead to another cluster by now, whose Raft groups have the same
+        numbers."""
+        own = self._broker.metadata.cluster_id
+        if cluster_id != own:
             raise WrongCluster(f"this node belongs to cluster {own}, not to {cluster_id[:64]!r}")

@@ -1,4 +1,9 @@
-"""Converts between messages of ``quorumlog.v1`` and values of the broker, and checks requests."""
+"""Converts between messages of ``quorumlog.v1`` and values of the broker, and checks requests.
+
+The handlers in ``log_service.py`` and ``admin_service.py`` call these functions. A name that ends
+in ``_of`` decodes a part of a request. A name that ends in ``_message`` or ``_response`` encodes a
+result.
+"""
 
 from collections.abc import Iterable
 from dataclasses import asdict
@@ -105,10 +110,12 @@ def conditions_of(
 ) -> ExpectedVersions:
     """The conditions in a request. One without an expected state means that the key is absent.
     ``incarnation`` is that of this node."""
-    return {each.key: _expected(each, incarnation) for each in messages}
+    return {message.key: _expected(message, incarnation) for message in messages}
 
 
 def _expected(message: quorumlog_pb2.KeyCondition, incarnation: int) -> Expectation:
+    """The client may send the offsets at which it last saw the key, as a ``span``. They count only
+    if it got them from this ``incarnation`` of the node. Otherwise the version decides."""
     if message.HasField("span") and message.span.incarnation == incarnation:
         return KeySpan(message.span.first_offset, message.span.last_offset, incarnation)
     if message.WhichOneof("expected") == "version":
@@ -117,8 +124,10 @@ def _expected(message: quorumlog_pb2.KeyCondition, incarnation: int) -> Expectat
 
 
 def failed_response(error: ConditionFailed) -> quorumlog_pb2.AppendKeyedResponse:
+    """Tell the client which conditions of a keyed append failed, and the actual values."""
     failed = [
-        quorumlog_pb2.FailedCondition(key=each.key, actual=each.actual) for each in error.failed
+        quorumlog_pb2.FailedCondition(key=failure.key, actual=failure.actual)
+        for failure in error.failed
     ]
     return quorumlog_pb2.AppendKeyedResponse(
         failed=failed,
@@ -128,41 +137,46 @@ def failed_response(error: ConditionFailed) -> quorumlog_pb2.AppendKeyedResponse
 
 
 def checkpoint_move_of(request: quorumlog_pb2.AppendKeyedRequest) -> CheckpointMove | None:
+    if not request.HasField("checkpoint"):
+        return None
     move = request.checkpoint
-    return (
-        CheckpointMove(move.name, move.start, move.end) if request.HasField("checkpoint") else None
-    )
+    return CheckpointMove(move.name, move.start, move.end)
 
 
 def joinable_appends(
     request: quorumlog_pb2.AppendKeyedGroupRequest, limits: Limits, incarnation: int
 ) -> list[tuple[Draft, ExpectedVersions]] | None:
-    """The appends of a group. None: their form does not allow them to share a batch."""
+    """Return the draft and the conditions of each append in ``request``, to write them as one
+    batch. None if their form does not allow that, so the caller appends them one by one."""
     if request.ByteSize() > min(MAX_JOINED_BYTES, limits.max_batch_bytes):
         return None
-    appends, tokens = [], set()
-    for each in request.appends[:]:
-        batch = each.batch
-        has_more_conditions = each.HasField("expected_end") or each.HasField("checkpoint")
+    appends = []
+    tokens = set()
+    for append in request.appends[:]:
+        batch = append.batch
+        has_more_conditions = append.HasField("expected_end") or append.HasField("checkpoint")
         if has_more_conditions or batch.producer_id or batch.codec:
             return None
         try:
-            appends.append((draft_of(batch, limits), conditions_of(each.conditions, incarnation)))
+            appends.append((draft_of(batch, limits), conditions_of(append.conditions, incarnation)))
         except QuorumlogError:
-            return None
+            return None  # only this append must fail, so each is tried alone
         tokens.add(batch.fencing_token)
+    # A batch has one fencing token.
     return appends if len(tokens) == 1 else None
 
 
 def group_response(
     acks: Iterable[KeyedAck], incarnation: int
 ) -> quorumlog_pb2.AppendKeyedGroupResponse:
+    """The response to an ``AppendKeyedGroup`` whose appends have all succeeded."""
     response = quorumlog_pb2.AppendKeyedGroupResponse()
     for number, ack in enumerate(acks):
-        each = response.responses[number]
-        each.base_offset, each.timestamp_ms = ack.base_offset, ack.timestamp_ms
-        each.versions.extend(ack.versions)
-        each.incarnation = incarnation
+        entry = response.responses[number]
+        entry.base_offset = ack.base_offset
+        entry.timestamp_ms = ack.timestamp_ms
+        entry.versions.extend(ack.versions)
+        entry.incarnation = incarnation
     return response
 
 
@@ -200,20 +214,20 @@ def plan_message(plan: "Plan") -> quorumlog_pb2.BalancePlan:
 def topic_message(broker: Broker, topic: Topic) -> quorumlog_pb2.Topic:
     """Encode a topic, with the leader of each partition as far as this node knows it."""
     partitions = []
-    for each in topic.partitions:
-        status = broker.partition_status(each.group)
+    for partition in topic.partitions:
+        status = broker.partition_status(partition.group)
         partitions.append(
             quorumlog_pb2.Partition(
-                partition=each.partition,
-                group=each.group,
-                replicas=each.replicas,
+                partition=partition.partition,
+                group=partition.group,
+                replicas=partition.replicas,
                 leader=status.leader or "",
                 term=status.term,
                 log_start_offset=status.log_start_offset,
                 high_watermark=status.high_watermark,
                 exact=status.exact,
-                wanted=each.pending_replicas,
-                pinned=each.is_pinned,
+                wanted=partition.pending_replicas,
+                pinned=partition.is_pinned,
             )
         )
     return quorumlog_pb2.Topic(
@@ -237,12 +251,12 @@ def node_message(node: NodeInfo) -> quorumlog_pb2.Node:
     )
 
 
-def replacement_message(found: Replacement) -> quorumlog_pb2.Replacement:
+def replacement_message(replacement: Replacement) -> quorumlog_pb2.Replacement:
     """Encode a replacement as part of the message for its node."""
     return quorumlog_pb2.Replacement(
-        stage=found.stage,
-        silent_s=found.silent_s,
-        remaining_s=found.remaining_s,
-        partitions=found.partitions,
-        reason=found.reason,
+        stage=replacement.stage,
+        silent_s=replacement.silent_s,
+        remaining_s=replacement.remaining_s,
+        partitions=replacement.partitions,
+        reason=replacement.reason,
     )

@@ -15,6 +15,9 @@ _STATUS: Final = {True: "SERVING", False: "NOT_SERVING", None: "SERVICE_UNKNOWN"
 
 
 class HealthService:
+    """The status of the node under several names, such as ``readiness``, and the handlers that
+    report it. The node calls :meth:`set` when its state changes."""
+
     def __init__(self) -> None:
         self._serving: Mapping[str, bool] = {}
         self._changed = asyncio.Event()
@@ -24,6 +27,7 @@ class HealthService:
         """Set the status of all services, by name."""
         if not self._is_shut_down:
             self._serving = serving
+            # This wakes the calls of Watch that wait now, and no later ones.
             self._changed.set()
             self._changed.clear()
 
@@ -42,8 +46,10 @@ class HealthService:
         raise NodeTooOld("this node does not list the health of its services: call Check")
 
     async def Watch(self, request: Any, caller: Caller) -> AsyncIterator[Any]:
+        """Send the present status, and then each change."""
         while True:
-            yield (sent := self._status(request.service))
+            sent = self._status(request.service)
+            yield sent
             while self._status(request.service) == sent:
                 await self._changed.wait()
 

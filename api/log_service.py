@@ -1,4 +1,15 @@
-"""``quorumlog.v1.Log``: produce, fetch, consume."""
+"""``quorumlog.v1.Log``: the calls of producers and consumers.
+
+A request names one partition, and the client sends it to that partition's leader. This service
+forwards nothing: another node responds with ``NotLeader`` and the leader's address. Before a
+handler runs, ``serving/methods.py`` has checked permissions and quotas. The handler converts the
+request, calls the ``Broker``, and converts the result.
+
+A *keyed* append goes to a topic with a key index, and may have conditions on the versions of keys.
+Event stores use it. A *group* of appends is only a way to send several in one request: each
+succeeds or fails alone. The methods whose names end in ``KeyedStream``, ``GroupStream`` or
+``KeyStream`` serve the unary method of that name on a stream that stays open.
+"""
 
 import asyncio
 from collections.abc import (
@@ -66,7 +77,7 @@ _REFUSALS: Final = (
     StaleFencingToken,
     WrongExpectedOffset,
 )
-"""Errors that concern one append of a group, and not the others."""
+"""Errors that concern only one of the appends in an ``AppendKeyedGroup``."""
 
 _SERVICE: Final = "/quorumlog.v1.Log/"
 
@@ -77,7 +88,7 @@ deleted one."""
 
 
 class LogService:
-    """Checks requests, converts them and passes them to the broker."""
+    """The handlers of the Log service."""
 
     def __init__(
         self,
@@ -113,6 +124,7 @@ class LogService:
     async def ProduceAt(
         self, request: quorumlog_pb2.ProduceAtRequest, caller: Caller
     ) -> quorumlog_pb2.ProduceResponse:
+        """Append only if the partition ends at ``request.expected_end``."""
         batch = request.batch
         ack = await self._broker.append_at(
             request.topic,
@@ -168,6 +180,7 @@ class LogService:
     async def Tail(
         self, requests: AsyncIterable[quorumlog_pb2.TailRequest], caller: Caller
     ) -> AsyncIterator[TailMessage]:
+        """Serve many subscriptions of one client on one stream. Each is like a call of Consume."""
         stream = TailStream(
             self._tails, lambda request: self._consume(request, TopicId(request.topic_id), caller)
         )
@@ -191,7 +204,8 @@ class LogService:
         wait_s = self._limits.heartbeat_s if follow else 0.0
         wanted = ReadFilter.in_request(request)
         offset = await self._offset(topic, partition, request.start, topic_id)
-        rates, principal = self._rates, self._gate.principal_of(caller)
+        rates = self._rates
+        principal = self._gate.principal_of(caller)
         while True:
             size_bytes = (
                 rates.read_size(principal, topic, max_bytes) if rates.are_set else max_bytes
@@ -201,6 +215,8 @@ class LogService:
             )
             if rates.are_set:
                 turn = rates.book_read(principal, [(topic, len(fetch.data))])
+                # Empty messages while the quota holds the data back, so that the client does not
+                # take the stream for dead.
                 while await turn.is_later_than(self._limits.heartbeat_s):
                     yield self._message_of(
                         replace(fetch, data=b"", next_offset=offset), topic, offset
@@ -245,6 +261,8 @@ class LogService:
     async def SetFencedCheckpoint(
         self, request: quorumlog_pb2.SetCheckpointRequest, caller: Caller
     ) -> quorumlog_pb2.SetCheckpointResponse:
+        """The same handler under a second name. An older node would ignore the fencing token in
+        ``SetCheckpoint``, but refuses a method that it does not know."""
         return await self._set_checkpoint(request)
 
     async def _set_checkpoint(
@@ -275,6 +293,7 @@ class LogService:
     async def GetNotes(
         self, request: quorumlog_pb2.NotesRequest, caller: Caller
     ) -> quorumlog_pb2.Notes:
+        """Return the fencing token and the checkpoints of a partition."""
         client_state = await self._broker.client_state(
             request.topic, request.partition, TopicId(request.topic_id)
         )
@@ -286,14 +305,12 @@ class LogService:
     async def AppendKeyed(
         self, request: quorumlog_pb2.AppendKeyedRequest, caller: Caller
     ) -> quorumlog_pb2.AppendKeyedResponse:
-        kind, append = (
-            quorumlog_pb2.AppendKeyedResponse,
-            partial(self._append_keyed, request, request),
-        )
+        kind = quorumlog_pb2.AppendKeyedResponse
+        append = partial(self._append_keyed, request, request)
         response = await in_its_epoch(
             self._broker, request.topic, request.partition, request, kind, append
         )
-        response.has_stream = True
+        response.has_stream = True  # tells the client that it can use AppendKeyedStream
         return response
 
     async def AppendKeyedGroup(
@@ -303,7 +320,8 @@ class LogService:
             raise InvalidArgument(
                 f"a group may have {MAX_GROUPED_APPENDS} appends, not {len(request.appends)}"
             )
-        kind, append = quorumlog_pb2.AppendKeyedGroupResponse, partial(self._append_group, request)
+        kind = quorumlog_pb2.AppendKeyedGroupResponse
+        append = partial(self._append_group, request)
         response = await in_its_epoch(
             self._broker, request.topic, request.partition, request, kind, append
         )
@@ -331,19 +349,26 @@ class LogService:
     async def _append_group(
         self, request: quorumlog_pb2.AppendKeyedGroupRequest, admission: Admission | None
     ) -> quorumlog_pb2.AppendKeyedGroupResponse:
+        """Append in one batch if possible, and otherwise one by one.
+
+        The response leaves out each append that was refused with an error. The client learns that
+        error when it sends the append alone.
+        """
         appends = joinable_appends(request, self._limits, self._broker.incarnation)
         if appends is not None:
-            token, topic_id = request.appends[0].batch.fencing_token, TopicId(request.topic_id)
+            token = request.appends[0].batch.fencing_token
+            topic_id = TopicId(request.topic_id)
             acks = await self._broker.append_together(
                 request.topic, request.partition, appends, token, topic_id, admission
             )
             if acks is not None:
                 return group_response(acks, self._broker.incarnation)
         outcomes = await asyncio.gather(
-            *(self._append_keyed(request, each, admission) for each in request.appends),
+            *(self._append_keyed(request, append, admission) for append in request.appends),
             return_exceptions=True,
         )
-        responses, failure = {}, None
+        responses = {}
+        failure = None
         for number, outcome in enumerate(outcomes):
             if not isinstance(outcome, BaseException):
                 responses[number] = outcome
@@ -352,7 +377,9 @@ class LogService:
             elif not isinstance(outcome, _REFUSALS):
                 failure = outcome
         if failure is not None and not responses:
-            raise failure  # beside an append that has succeeded, it would not be true
+            # The error would say that the call had no effect. That is true only if no append has
+            # succeeded.
+            raise failure
         return quorumlog_pb2.AppendKeyedGroupResponse(responses=responses)
 
     async def _append_keyed(
@@ -463,6 +490,7 @@ class LogService:
     async def _offset(
         self, topic: str, partition: int, message: quorumlog_pb2.Start, topic_id: TopicId
     ) -> int:
+        """Resolve ``message``. An explicit offset needs no confirmation of the leadership."""
         start = start_of(message)
         if isinstance(start, At):
             return start.offset

@@ -1,4 +1,9 @@
-"""``quorumlog.permissions.v1.Permissions``: identities, tokens and rules, at any node."""
+"""``quorumlog.permissions.v1.Permissions``: identities, tokens and rules, at any node.
+
+The policy is part of the metadata. So reads use this node's copy, and each change is a metadata
+command. After a change, this node waits until the other nodes have applied it (``AwaitChange``). A
+revoked token is then refused everywhere, except at the nodes that the response names.
+"""
 
 from bisect import bisect_right
 from collections.abc import Sequence
@@ -30,11 +35,16 @@ AUTH_TAG: Final = "auth"
 
 MAX_QUESTIONS: Final = 1000
 _CONFIRM_S: Final = 1.0
+"""The time that each other node gets to apply a change."""
+_MAX_NAME_CHARACTERS: Final = 200
+"""Keeps a name of any length out of the metadata's log."""
 
 _ORDER: Final = attrgetter("principal", "operation", "resource", "effect")
 
 
 class PermissionsService:
+    """The handlers of the Permissions service."""
+
     def __init__(self, broker: Broker, gate: Gate, calls: PeerCalls, release: str) -> None:
         self._release = release
         self._broker = broker
@@ -47,6 +57,8 @@ class PermissionsService:
         return pb.Identity(**identity, release=self._release)
 
     async def Decide(self, request: pb.DecideRequest, caller: Caller) -> pb.DecideResponse:
+        """Tell whether a principal may do each of some operations, and which rule decides that.
+        Without a principal in the request, the questions are about the caller."""
         if len(request.questions) > MAX_QUESTIONS:
             raise InvalidArgument(
                 f"a call must have at most {MAX_QUESTIONS} questions, not {len(request.questions)}"
@@ -68,11 +80,14 @@ class PermissionsService:
         return response
 
     async def Describe(self, request: pb.DescribeRequest, caller: Caller) -> pb.Description:
+        """Return the policy. If the request has ``after``, the rules come in pages, and only the
+        last page has the tokens and the rules for certificates."""
         policy = self._broker.metadata.policy
         rules = sorted(_copies(policy.rules, pb.Rule), key=_ORDER)
         if request.HasField("after"):
             rules = rules[bisect_right(rules, _ORDER(request.after), key=_ORDER) :]
-            count = bisect_right([*accumulate(rule.ByteSize() for rule in rules)], PAGE_BYTES)
+            running_bytes = list(accumulate(rule.ByteSize() for rule in rules))
+            count = bisect_right(running_bytes, PAGE_BYTES)
             if count < len(rules):
                 return pb.Description(enabled=policy.is_on, rules=rules[:count], has_more=True)
         return pb.Description(
@@ -89,7 +104,7 @@ class PermissionsService:
         return await self._change(caller, add_token=token)
 
     async def RevokeToken(self, request: pb.RevokeTokenRequest, caller: Caller) -> pb.Changed:
-        return await self._change(caller, revoke_token=request.name[:200])
+        return await self._change(caller, revoke_token=request.name[:_MAX_NAME_CHARACTERS])
 
     async def AddRules(self, request: pb.RulesRequest, caller: Caller) -> pb.Changed:
         return await self._change(caller, add_rules=_rules(request.rules, metadata_pb2.Rule))
@@ -111,6 +126,7 @@ class PermissionsService:
     async def AwaitChange(
         self, request: pb.AwaitChangeRequest, caller: Caller
     ) -> pb.AwaitChangeResponse:
+        """Return when this node has applied the metadata up to ``request.index``."""
         metadata = self._broker.known_metadata
         if not await wait_for_metadata(
             metadata, lambda: metadata.applied_index >= request.index, _CONFIRM_S
@@ -122,16 +138,18 @@ class PermissionsService:
         return self._gate.permit_of(caller.credentials(self._gate.node_tokens)).identity
 
     def _check_nodes_can_prove(self) -> None:
+        """Raise UnsafeChange unless every node is known to tell nodes from clients. Nodes may do
+        everything, so a client that could pass as one would bypass all rules."""
         view = self._broker.cluster_status()
         claims = claims_of(view.members, view.cluster_id)
         for node in self._broker.metadata.nodes():
-            members = [each for each in claims.get(node.id, ()) if each.state in RUNNING]
+            members = [member for member in claims.get(node.id, ()) if member.state in RUNNING]
             if not members:
                 raise UnsafeChange(
                     f"permissions can be turned on only while all nodes are up, and {_name(node)} "
                     "is not: start it, or remove it"
                 )
-            if any(AUTH_TAG not in each.tags for each in members):
+            if any(AUTH_TAG not in member.tags for member in members):
                 raise UnsafeChange(
                     f"{_name(node)} cannot tell nodes from clients, so any client could bypass "
                     "the permissions: start all nodes with TLS (tls_mode require), or with "
@@ -167,4 +185,4 @@ def _rules(messages: Sequence[Any], kind: Any) -> list[Any]:
 def _copies(values: Any, kind: Any) -> list[Any]:
     """Return a message of ``kind`` for each value, from its attributes with the same names."""
     names = [field.name for field in kind.DESCRIPTOR.fields]
-    return [kind(**{name: getattr(each, name) for name in names}) for each in values]
+    return [kind(**{name: getattr(value, name) for name in names}) for value in values]

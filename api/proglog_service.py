@@ -44,6 +44,8 @@ _POLL_S: Final = 0.02
 
 
 class ProglogService:
+    """The handlers of ``log.v1.Log``."""
+
     def __init__(
         self,
         broker: Broker,
@@ -88,13 +90,15 @@ class ProglogService:
         offset = request.offset
         topic_id = await self._ensure_topic()
         fetch = await self._fetch(offset, 1, 0.0, topic_id)
-        while (record := next(_records(fetch, offset), None)) is None:
+        while True:
+            record = next(_records(fetch, offset), None)
+            if record is not None:
+                return proglog_pb2.ConsumeResponse(record=record)
             offset = fetch.next_offset
             if offset >= fetch.high_watermark:
                 raise OffsetOutOfRange(offset, fetch.log_start_offset, fetch.high_watermark)
             await asyncio.sleep(0)
             fetch = await self._fetch(offset, self._limits.fetch_bytes, 0.0, topic_id)
-        return proglog_pb2.ConsumeResponse(record=record)
 
     async def ConsumeStream(
         self, request: proglog_pb2.ConsumeRequest, caller: Caller

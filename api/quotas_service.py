@@ -1,4 +1,10 @@
-"""``quorumlog.quotas.v1.Quotas``: quotas and connected clients, at any node."""
+"""``quorumlog.quotas.v1.Quotas``: sets and lists quotas, and lists connected clients, at any node.
+
+Quotas are stored in the metadata. A *subject* is the principal or the prefix of names that a quota
+applies to. Each node knows only its own rates and connections. So the node that serves
+``ListQuotas`` or ``ListClients`` asks all others with ``NodeUse`` or ``NodeClients``, which only
+nodes may call, and combines their responses.
+"""
 
 import asyncio
 from operator import attrgetter
@@ -22,6 +28,8 @@ QUOTAS: Final = pb.DESCRIPTOR.services_by_name["Quotas"]
 
 
 class QuotasService:
+    """The handlers of the Quotas service."""
+
     def __init__(self, broker: Broker, tenants: Tenants, calls: PeerCalls, name: str) -> None:
         """``name`` is that of this node."""
         self._broker = broker
@@ -38,9 +46,11 @@ class QuotasService:
         return pb.QuotaChanged()
 
     async def DeleteQuota(self, request: pb.DeleteQuotaRequest, caller: Caller) -> pb.QuotaChanged:
+        # With outdated metadata, this node could deny that a new quota exists.
         await apply_command(self._broker, BARRIER)
         if request.subject not in self._broker.metadata.quotas.by_subject:
             raise NotFound(f"{request.subject!r:.300} has no quota: see `quorumlog quota list`")
+        # A command without limits deletes the quota.
         command = metadata_pb2.SetQuota(subject=request.subject)
         await apply_command(self._broker, metadata_pb2.Command(set_quota=command))
         return pb.QuotaChanged()
@@ -48,6 +58,8 @@ class QuotasService:
     async def ListQuotas(
         self, request: pb.ListQuotasRequest, caller: Caller
     ) -> pb.ListQuotasResponse:
+        """Return each quota with its present use. Principals that are active under the default
+        quota are listed too."""
         broker = self._broker
         metadata = broker.metadata
         if not metadata.quotas.by_subject:
@@ -61,7 +73,9 @@ class QuotasService:
                 for name, value in quota.used.items():
                     # Rates and connections are limited on each node, so the busiest node counts.
                     used[quota.subject, name] = max(value, used.get((quota.subject, name), 0))
-        quotas, response = metadata.quotas, pb.ListQuotasResponse()
+        quotas = metadata.quotas
+        response = pb.ListQuotasResponse()
+        # The subjects that have limits only through the default quota.
         others = {subject for subject, _ in used if quotas.limits_of(subject, metadata.policy)}
         others.difference_update(quotas.by_subject)
         for subject in sorted([*quotas.by_subject, *sorted(others)[:MAX_QUOTAS]]):
@@ -75,14 +89,18 @@ class QuotasService:
         return response
 
     async def NodeUse(self, request: pb.ListQuotasRequest, caller: Caller) -> pb.ListQuotasResponse:
+        """Return the rates and connections on this node only."""
         used = self._tenants.use_here().items()
         return pb.ListQuotasResponse(
-            quotas=[pb.Quota(subject=subject, used={name: it}) for (subject, name), it in used]
+            quotas=[
+                pb.Quota(subject=subject, used={name: value}) for (subject, name), value in used
+            ]
         )
 
     async def ListClients(
         self, request: pb.ListClientsRequest, caller: Caller
     ) -> pb.ListClientsResponse:
+        """Return the oldest connections of the cluster, and name the nodes that did not respond."""
         if request.limit > MAX_LISTED_CLIENTS:
             raise InvalidArgument(f"limit must be 0 to {MAX_LISTED_CLIENTS}, not {request.limit}")
         others = self._other_nodes()
@@ -99,10 +117,16 @@ class QuotasService:
     async def NodeClients(
         self, request: pb.ListClientsRequest, caller: Caller
     ) -> pb.ListClientsResponse:
+        """Return the oldest connections to this node only, and the number of all."""
         connections = self._tenants.connections.all()
-        found = [each for each in connections if request.principal in ("", each[0].principal)]
-        response = pb.ListClientsResponse(total=len(found))
-        for peer, since_ms in found[: request.limit]:
+        if request.principal:
+            connections = [
+                (peer, since_ms)
+                for peer, since_ms in connections
+                if peer.principal == request.principal
+            ]
+        response = pb.ListClientsResponse(total=len(connections))
+        for peer, since_ms in connections[: request.limit]:
             response.clients.add(node=self._name, since_ms=since_ms, **peer._asdict())
         return response
 

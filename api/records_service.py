@@ -1,4 +1,9 @@
-"""``quorumlog.v1.Records``: a simple API for clients in any language, which any node serves."""
+"""``quorumlog.v1.Records``: a simple API for clients in any language, which any node serves.
+
+Its clients send and receive plain records, and need not know batches, checksums or leaders. This
+node does that work for them: it chooses partitions, encodes batches, and reaches the leaders
+through a ``LeaderRelay``.
+"""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
@@ -30,6 +35,8 @@ _RECORDS_PER_TURN: Final = 1000
 
 
 class RecordsService:
+    """The handlers of the Records service."""
+
     def __init__(self, broker: Broker, relay: LeaderRelay, limits: Limits | None = None) -> None:
         self._broker = broker
         self._relay = relay
@@ -37,6 +44,8 @@ class RecordsService:
         self._requests = count()
 
     async def Append(self, request: pb.AppendRequest, caller: Caller) -> pb.AppendResponse:
+        """Append one batch to each partition that gets records, all at the same time. The response
+        has the partition and the offset of each record, in the order of the request."""
         if not 1 <= len(request.records) <= MAX_RECORDS_PER_BATCH:
             raise InvalidArgument(
                 f"a request must have 1 to {MAX_RECORDS_PER_BATCH} records, not "
@@ -151,22 +160,22 @@ def _base_offsets(topic: str, outcomes: Mapping[int, ProduceAck | BaseException]
         OutcomeUnknown: only some partitions have certainly appended their records.
         QuorumlogError: no partition has appended any records.
     """
-    found: dict[int, int] = {}
+    offsets: dict[int, int] = {}
     errors: dict[int, QuorumlogError] = {}
     for partition, outcome in outcomes.items():
         if isinstance(outcome, ProduceAck):
-            found[partition] = outcome.base_offset
+            offsets[partition] = outcome.base_offset
         elif isinstance(outcome, QuorumlogError):
             errors[partition] = outcome
         else:
             raise outcome
     if not errors:
-        return found
-    in_doubt = (each for each in errors.values() if isinstance(each, OutcomeUnknown))
+        return offsets
+    in_doubt = (failure for failure in errors.values() if isinstance(failure, OutcomeUnknown))
     error = next(in_doubt, next(iter(errors.values())))
-    if not found:
+    if not offsets:
         raise error
     raise OutcomeUnknown(
-        f"the records for partitions {sorted(found)} of {topic} were appended, those for "
+        f"the records for partitions {sorted(offsets)} of {topic} were appended, those for "
         f"{sorted(errors)} were not: {error}"
     ) from error

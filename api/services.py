@@ -22,8 +22,11 @@ from quorumlog.runtime.tasks import Tasks
 
 
 class Services(MethodTable):
-    """A connection looks up ``methods[path]``, and calls its ``unary`` or ``stream`` with a
-    ``Caller``, such as ``LOCAL_CALLER``. The node runs :meth:`run` in a task."""
+    """The table of the methods that one node serves to clients, with their handlers.
+
+    A connection looks up ``methods[path]``, and calls its ``unary`` or ``stream`` with a
+    ``Caller``, such as ``LOCAL_CALLER``. The node runs :meth:`run` in a task.
+    """
 
     def __init__(
         self,
@@ -38,13 +41,15 @@ class Services(MethodTable):
         requests: RequestMetrics | None = None,
         is_complete: bool = True,
     ) -> None:
-        """``name`` and ``release`` are those of this node. Unless ``is_complete``, the caller calls
-        :meth:`add_rare_services` when it needs them."""
+        """``name`` and ``release`` are those of this node. With ``is_complete`` false, the owner
+        calls :meth:`add_rare_services` when a client needs them. That lets the node of a directory
+        start sooner."""
         tenants = Tenants(gate, broker.known_metadata)
         super().__init__(gate, requests, f"node {name} (release {release})", tenants)
         self._broker = broker
         self.limits = limits
-        relay, requests = LeaderRelay(broker, calls), self.requests
+        relay = LeaderRelay(broker, calls)
+        requests = self.requests
         self.tables = TableService(broker, broker.tables, relay, calls.call, limits, requests)
         topics = TopicAdmin(broker, TopicGuard(broker, relay, self.tables.prepare_deletion))
         self.add(TABLES, self.tables)
@@ -57,7 +62,10 @@ class Services(MethodTable):
             DESCRIPTOR.services_by_name["Admin"],
             AdminService(broker, limits, topics, problems, gate),
         )
-        self._relay, self._calls, self._name, self._release = relay, calls, name, release
+        self._relay = relay
+        self._calls = calls
+        self._name = name
+        self._release = release
         if is_complete:
             self.add_rare_services()
 

@@ -1,4 +1,16 @@
-"""``quorumlog.tables.v1.Tables``: tables, leases and locks, at any node."""
+"""``quorumlog.tables.v1.Tables``: tables, leases, locks and queues, at any node.
+
+A table is a topic with one partition, and its leader runs a ``TableServer``. A request that is
+marked ``direct`` is served here or refused with ``NotLeader``: its sender looks for the leader
+itself. For any other request, this node finds the leader, marks the request, and forwards it. So a
+request is forwarded at most once.
+
+A node that forwards a write repeats it as a client would, and keeps a ``Doubt``: whether an earlier
+attempt may have taken effect. If so, it must not report a definite failure.
+
+A transaction can also write to other topics and tables. These writes are its *parts*. After the
+commit, the table's leader sends them to the leaders of their targets with ``Deliver``.
+"""
 
 import asyncio
 import operator
@@ -38,6 +50,8 @@ _GET_STREAM: Final = f"/{TABLES.full_name}/GetStream"
 
 
 class _Response(Protocol):
+    """Any response of this service. Each names the topic that has served it."""
+
     topic_id: int
 
 
@@ -45,14 +59,16 @@ R = TypeVar("R", bound=_Response)
 
 _SHARED_COMMANDS: Final = 8
 _SHARED_REQUESTS: Final = limits.MAX_OPERATIONS // _SHARED_COMMANDS
-"""Small requests of different clients share a batch."""
+"""Requests with at most ``_SHARED_COMMANDS`` commands share a batch with those of other clients, up
+to this number of requests."""
 
 CallTables = Callable[[str, str, Any, float], Awaitable[Any]]
 """Calls a method of this service at another node: address, method, request, timeout in seconds."""
 
 
 class TableService:
-    """Passes requests to the server of their table, at this node or at the leader."""
+    """The handlers of the Tables service. They pass each request to the server of its table, at
+    this node or at the leader."""
 
     def __init__(
         self,
@@ -74,26 +90,28 @@ class TableService:
         self._epochs = KnownEpochs()
 
     async def Get(self, request: pb.GetRequest, caller: Caller) -> pb.GetResponse:
-        return await self._serve("Get", request, lambda table, it: table.get(it))
+        return await self._serve("Get", request, lambda table, message: table.get(message))
 
     async def List(self, request: pb.ListRequest, caller: Caller) -> pb.ListResponse:
-        return await self._serve("List", request, lambda table, it: table.list(it))
+        return await self._serve("List", request, lambda table, message: table.list(message))
 
     async def History(self, request: pb.HistoryRequest, caller: Caller) -> pb.HistoryResponse:
-        return await self._serve("History", request, lambda table, it: table.history(it))
+        return await self._serve("History", request, lambda table, message: table.history(message))
 
     async def Watch(self, request: pb.WatchRequest, caller: Caller) -> pb.WatchResponse:
         return await self._serve(
-            "Watch", request, lambda table, it: table.watch(it), request.wait_ms
+            "Watch", request, lambda table, message: table.watch(message), request.wait_ms
         )
 
     async def ReadLock(self, request: pb.ReadLockRequest, caller: Caller) -> pb.ReadLockResponse:
         return await self._serve(
-            "ReadLock", request, lambda table, it: table.read_lock(it), request.wait_ms
+            "ReadLock", request, lambda table, message: table.read_lock(message), request.wait_ms
         )
 
     async def ListLocks(self, request: pb.ListLocksRequest, caller: Caller) -> pb.ListLocksResponse:
-        return await self._serve("ListLocks", request, lambda table, it: table.list_locks(it))
+        return await self._serve(
+            "ListLocks", request, lambda table, message: table.list_locks(message)
+        )
 
     def GetStream(
         self, requests: AsyncIterable[pb.GetRequest], caller: Caller
@@ -112,7 +130,7 @@ class TableService:
                 self._check_sizes(part)
                 self._check_level(part)
             if not (request.direct or command.request_id or command.renew or command.await_parts):
-                # This node may have to send the command again.
+                # This node may have to send the command again, and the id lets the leader see that.
                 command.request_id = uuid.uuid4().bytes
         if request.direct:
             return await self._serve("Write", request, self._write)
@@ -123,17 +141,21 @@ class TableService:
         )
         response.ClearField("epoch")
         if doubt.exists and not doubt.is_fenced:
+            # An earlier attempt may still arrive and succeed, so a refusal is not final.
             for command, result in zip(request.commands, response.results, strict=True):
                 if is_refusal(command, result):
                     result.CopyFrom(_failed(unconfirmed_refusal()))
         return response
 
     async def _write(self, server: "TableServer", request: pb.WriteRequest) -> pb.WriteResponse:
+        """Carry out ``request`` at this node, which leads the table."""
+
         async def write(admission: Admission | None) -> pb.WriteResponse:
             commands = request.commands[:]
             self._broker.storage.admit_commands(request.table, commands)
             if len(commands) <= _SHARED_COMMANDS and all(map(_can_share, commands)):
-                target, size_bytes = (server, admission), request.ByteSize()
+                target = (server, admission)
+                size_bytes = request.ByteSize()
                 with Doubt() as doubt:
                     outcomes = await self._writes.send(target, (commands, doubt), size_bytes)
             else:
@@ -159,27 +181,32 @@ class TableService:
         metadata = self._broker.metadata
         # A node that does not know the topic yet may not know the level either.
         is_too_low = not metadata.has_level(LEVEL_0_3) and metadata.has_topic(part.topic)
-        if is_too_low and any(each.HasField("event_time_ms") for each in part.records):
+        if is_too_low and any(record.HasField("event_time_ms") for record in part.records):
             raise too_low(metadata.level, "an event time in a transaction", LEVEL_0_3)
 
     async def Receive(self, request: pb.ReceiveRequest, caller: Caller) -> pb.ReceiveResponse:
         return await self._serve(
             "Receive",
             request,
-            lambda table, each: self._queue(table).receive(each),
+            lambda table, message: self._queue(table).receive(message),
             request.wait_ms,
         )
 
     async def Settle(self, request: pb.SettleRequest, caller: Caller) -> pb.SettleResponse:
         return await self._serve(
-            "Settle", request, lambda table, each: self._queue(table).settle(each), doubt=Doubt()
+            "Settle",
+            request,
+            lambda table, message: self._queue(table).settle(message),
+            doubt=Doubt(),
         )
 
     async def Deliver(self, request: pb.DeliverRequest, caller: Caller) -> pb.DeliverResponse:
+        """Commit parts of transactions to their target, which this node leads. Only nodes call
+        this."""
         revisions = request.revisions
-        if not 0 < len(revisions) == len(request.parts) or any(
-            before >= after for before, after in pairwise([0, *revisions, limits.MAX_TOKEN])
-        ):
+        is_complete = 0 < len(revisions) == len(request.parts)
+        with_bounds = [0, *revisions, limits.MAX_TOKEN]
+        if not is_complete or any(before >= after for before, after in pairwise(with_bounds)):
             raise InvalidArgument("each part must have a revision, and those must increase")
         limits.check_writes(0, request.parts)
         if request.ByteSize() > limits.MAX_DELIVERY_BYTES:
@@ -188,6 +215,7 @@ class TableService:
         return pb.DeliverResponse()
 
     async def Seal(self, request: pb.SealRequest, caller: Caller) -> pb.SealResponse:
+        """Begin the deletion of a table (``broker/table_deletion.py``). Only nodes call this."""
         return await self._serve("Seal", request, self._seal, doubt=Doubt())
 
     async def _seal(self, server: "TableServer", request: pb.SealRequest) -> pb.SealResponse:
@@ -232,8 +260,16 @@ class TableService:
         doubt: Doubt | None = None,
         attempt: Callable[[Callable[[], Awaitable[R]]], Awaitable[R]] = operator.call,
     ) -> R:
-        """``doubt`` is that of a write. If the request is forwarded, ``attempt`` makes each attempt
-        with the function that it gets."""
+        """Return the response to ``request`` from the leader of its table.
+
+        Args:
+            method: the name under which the request is forwarded.
+            call: serves the request if this node leads.
+            wait_ms: how long the leader may hold the request, which extends the time limits.
+            doubt: given for a write. It records the attempts that got no result.
+            attempt: wraps each attempt of a request that is not ``direct``. ``Write`` uses it to
+                name the leader's epoch.
+        """
         try:
             topic_id = TopicId(request.topic_id) or self._broker.metadata.topic_id(request.table)
         except UnknownTopic as error:
@@ -250,7 +286,8 @@ class TableService:
 
         if request.direct:
             return await locally()
-        request.direct, request.topic_id = True, topic_id
+        request.direct = True
+        request.topic_id = topic_id  # so that no attempt reaches a table that was created again
         return await self._relay.at_leader(
             request.table,
             0,
@@ -274,15 +311,16 @@ async def _write_all(
 ) -> "list[Sequence[Outcome]]":
     """Write the commands of several clients in one batch."""
     server, admission = target
-    commands = [command for each, _ in requests for command in each]
+    commands = [command for own_commands, _ in requests for command in own_commands]
     try:
         outcomes = iter(await server.write(commands, admission))
     except asyncio.CancelledError:
-        # The call that has this task has ended. The others write their commands again.
+        # The call in whose task this batch was written has ended. The other calls write their
+        # commands again, but this batch may still be committed.
         for _, doubt in requests:
             doubt.exists = True
         raise
-    return [list(islice(outcomes, len(each))) for each, _ in requests]
+    return [list(islice(outcomes, len(own_commands))) for own_commands, _ in requests]
 
 
 def _failed(outcome: QuorumlogError) -> pb.Result:

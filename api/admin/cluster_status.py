@@ -1,4 +1,9 @@
-"""The state of replication in ``Admin.Status``: of each node, and of the cluster."""
+"""The state of replication in ``Admin.Status``: of each node, and of the cluster.
+
+Only the leader of a partition knows which replicas are in sync. The node that serves the call has
+asked all nodes for the Raft groups that they lead (``ReplicaStates``). This module compares their
+reports with the replicas that the metadata assigns.
+"""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -20,9 +25,10 @@ from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 EXPOSED_TAG: Final = "exposed"
 """The gossip tag of a node that accepts clear text beyond loopback."""
 PUBLIC_TAG: Final = "public"
-"""That of a node that needs no certificates beyond loopback."""
+"""The gossip tag of a node that needs no certificates beyond loopback."""
 
 _MAX_DESCRIPTION_BYTES: Final = 12 * 1024 * 1024
+"""Beyond this size, the description of a topic lacks the states of further replicas."""
 
 MAX_CLOSED_NAMED: Final = 20
 """Maximum number of closed replicas that a status lists. It also has the total number."""
@@ -30,8 +36,17 @@ MAX_LEADERLESS_NAMED: Final = 5
 
 
 class ReplicationSummary:
-    """Counts all partitions in one pass, which takes about a microsecond per partition:
-    partitions with the same replicas in the same state are counted together."""
+    """The counts of partitions and replicas, for the cluster and for each node.
+
+    It makes one pass, which takes about a microsecond per partition: partitions with the same
+    replicas in the same state are counted together.
+
+    Attributes:
+        unknown: the partitions that seem to have a leader, which has not reported them.
+        leaderless: the names of the first few partitions without a leader.
+        leads, holds, in_sync: by node, the partitions that it leads, its replicas, and those of its
+            replicas that are in sync.
+    """
 
     def __init__(
         self, broker: Broker, metadata: MetadataState, states: ReplicaStates | None
@@ -66,6 +81,8 @@ class ReplicationSummary:
     def _count_reported(
         self, view: GroupView, replicas: tuple[NodeId, ...], due: int, count: int
     ) -> None:
+        """Count ``count`` partitions that share ``view``. ``due`` is the number of replicas that
+        each should have."""
         self.leads[view.leader] += count
         for node in replicas:
             self.holds[node] += count
@@ -102,10 +119,10 @@ class ReplicationSummary:
             node.replicas_in_sync = self.in_sync[node_id]
         for report in self._states.reports.values():
             for led in report.led:
-                for each in led.view.replicas:
-                    if each.node == node_id:
-                        node.lag_records += each.lag_records
-                        node.lag_bytes += each.lag_bytes
+                for replica in led.view.replicas:
+                    if replica.node == node_id:
+                        node.lag_records += replica.lag_records
+                        node.lag_bytes += replica.lag_bytes
 
     def fill_status(self, status: quorumlog_pb2.ClusterStatus) -> None:
         """Set the fields of ``status`` about all partitions."""
@@ -144,7 +161,7 @@ def fill_replica_states(message: quorumlog_pb2.Topic, topic: Topic, states: Repl
     for described, partition in zip(message.partitions, topic.partitions, strict=True):
         nodes = tuple(dict.fromkeys([*partition.replicas, *partition.pending_replicas]))
         replicas = _replica_messages(states.replicas_of(partition.group, nodes))
-        size_bytes += sum(each.ByteSize() for each in replicas)
+        size_bytes += sum(replica.ByteSize() for replica in replicas)
         if size_bytes > _MAX_DESCRIPTION_BYTES:
             return
         described.replica_states.extend(replicas)
@@ -153,11 +170,11 @@ def fill_replica_states(message: quorumlog_pb2.Topic, topic: Topic, states: Repl
 def _replica_messages(replicas: Sequence[ReplicaView]) -> list[quorumlog_pb2.Replica]:
     return [
         quorumlog_pb2.Replica(
-            node=each.node,
-            state=each.state,
-            lag_records=0 if each.state is ReplicaState.IN_SYNC else each.lag_records,
-            lag_bytes=0 if each.state is ReplicaState.IN_SYNC else each.lag_bytes,
-            reason=each.reason,
+            node=replica.node,
+            state=replica.state,
+            lag_records=0 if replica.state is ReplicaState.IN_SYNC else replica.lag_records,
+            lag_bytes=0 if replica.state is ReplicaState.IN_SYNC else replica.lag_bytes,
+            reason=replica.reason,
         )
-        for each in replicas
+        for replica in replicas
     ]

@@ -1,4 +1,9 @@
-"""Shows the workers of a machine as one node in ``Admin.Status``."""
+"""Shows the workers of a machine as one node in ``Admin.Status``.
+
+A node may run several processes, its *workers*. Inside the cluster, each worker is a node with its
+own id (``protocol/workers.py``). Operators think of one node on one machine, so the status adds up
+the figures of its workers, and lists them under it.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import zip_longest
@@ -18,31 +23,35 @@ _SHARED_PROBLEMS: Final = frozenset(
         *("CertificateExpires", "CertificatesNotReloaded", "FrequentElections"),
     }
 )
-"""The workers of a machine find these together."""
+"""The problems that all workers of a machine find at once, so that one report is enough."""
 
 
 def by_machine(nodes: Iterable[pb.Node]) -> list[pb.Node]:
-    """``nodes`` has each worker. Those that were removed from a machine are left out."""
+    """Merge ``nodes``, which has an entry for each worker, into one entry for each machine. Workers
+    that were removed from a machine are left out."""
     machines: dict[NodeId, list[pb.Node]] = {}
     for node in nodes:
         if node.standing != "removed" or node.id == machine_of(node.id):
             machines.setdefault(machine_of(node.id), []).append(node)
-    return [each[0] if len(each) == 1 else _merged(each) for each in machines.values()]
+    return [workers[0] if len(workers) == 1 else _merged(workers) for workers in machines.values()]
 
 
 def _merged(workers: list[pb.Node]) -> pb.Node:
-    workers.sort(key=lambda each: number_of(each.id))
+    """Return the entry of worker 0, with the sums over all ``workers``."""
+    workers.sort(key=lambda worker: number_of(worker.id))
     node = pb.Node()
     node.CopyFrom(workers[0])
     for name in _SUMS:
-        setattr(node, name, sum(getattr(each, name) for each in workers))
+        setattr(node, name, sum(getattr(worker, name) for worker in workers))
     for name in _OPTIONAL_SUMS:
-        if any(each.HasField(name) for each in workers):
-            setattr(node, name, sum(getattr(each, name) for each in workers))
-    if rates := [each.rates for each in workers if each.rates.interval_s]:
+        if any(worker.HasField(name) for worker in workers):
+            setattr(node, name, sum(getattr(worker, name) for worker in workers))
+    rates = [worker.rates for worker in workers if worker.rates.interval_s]
+    if rates:
         node.rates.CopyFrom(_sum_of(rates))
-    node.unreachable = next((each.unreachable for each in workers if each.unreachable), "")
+    node.unreachable = next((worker.unreachable for worker in workers if worker.unreachable), "")
     node.workers.extend(workers)
+    # Worker 0 has the name of the machine. In the list, it looks like the others.
     node.workers[0].name += f"{SEPARATOR}0"
     return node
 
@@ -51,18 +60,20 @@ def _sum_of(rates: Sequence[pb.Rates]) -> pb.Rates:
     total = pb.Rates(interval_s=rates[0].interval_s)
     for name in _RATES:
         # From the newest on, because a worker that was restarted has fewer.
-        columns = zip_longest(*(reversed(getattr(each, name)) for each in rates), fillvalue=0)
-        getattr(total, name).extend(reversed([sum(each) for each in columns]))
+        columns = zip_longest(*(reversed(getattr(series, name)) for series in rates), fillvalue=0)
+        getattr(total, name).extend(reversed([sum(column) for column in columns]))
     return total
 
 
 def without_repetitions(reports: Mapping[NodeId, Sequence[pb.Problem]]) -> list[pb.Problem]:
     """The problems of all workers. Only the first one of a machine reports a shared problem."""
     reporter: dict[tuple[NodeId, str], NodeId] = {}
-    return [
-        each
-        for node, problems in sorted(reports.items())
-        for each in problems
-        if each.name not in _SHARED_PROBLEMS
-        or reporter.setdefault((machine_of(node), each.name), node) == node
-    ]
+    kept = []
+    for node, problems in sorted(reports.items()):
+        for problem in problems:
+            if problem.name in _SHARED_PROBLEMS:
+                first_reporter = reporter.setdefault((machine_of(node), problem.name), node)
+                if first_reporter != node:
+                    continue
+            kept.append(problem)
+    return kept

@@ -1,4 +1,14 @@
-"""The call ``CheckObjects``: a node checks objects for a few seconds, and tells how far it got."""
+"""Serves ``Admin.CheckObjects``, which checks that the objects of partitions are in the bucket.
+
+A whole check can take much longer than a call may. So the client drives it:
+
+1. A request without positions returns the Raft groups of all partitions.
+2. The client sends *positions*: a Raft group, and the page of its list of objects at which to
+   continue.
+3. The node checks the partitions that it is responsible for, page by page, for a few seconds. It
+   returns one *part* for each page, with the lost objects and the number of the next page.
+4. The client repeats that until no partition has a next page.
+"""
 
 import asyncio
 from typing import Final
@@ -14,10 +24,11 @@ from quorumlog.types import RaftGroupId
 
 _MAX_POSITIONS: Final = 1000
 _AT_ONCE: Final = 4
+"""The number of partitions that are checked at the same time."""
 _BUDGET_S: Final = 3.0
 """No further page is begun after this time."""
 _PAGE_LIMIT_S: Final = 45.0
-"""With the budget, it is below the time for which the command waits."""
+"""The time limit of one page. Together with ``_BUDGET_S``, it is below the client's time limit."""
 _MAX_LOST: Final = 2000
 """No further page is begun when the response names this number of objects."""
 
@@ -59,11 +70,11 @@ async def check_objects(broker: Broker, request: pb.CheckObjectsRequest) -> pb.C
 async def _check_page(
     broker: Broker, group: RaftGroupId, page: int
 ) -> pb.CheckObjectsResponse.Part | None:
-    """None: another node is responsible for the partition."""
+    """Check one page of objects. Returns None if another node is responsible for the partition."""
     part = pb.CheckObjectsResponse.Part(group=group)
     try:
         async with asyncio.timeout(_PAGE_LIMIT_S):
-            found, next_page = await broker.object_check.check(group, page)
+            result, next_page = await broker.object_check.check(group, page)
     except NotLeader:
         return None
     except TimeoutError:
@@ -72,14 +83,15 @@ async def _check_page(
     except Unavailable as error:
         part.error = clip(str(error))
         return part
-    part.objects, part.size_bytes = found.objects, found.size_bytes
-    part.folders.update(found.folders)
-    part.keys.update(found.keys)
-    for each in found.lost:
-        part.lost.add(name=each.name, cause=clip(each.cause), next_offset=each.next_offset)
-    if found.missing_keys:
+    part.objects = result.objects
+    part.size_bytes = result.size_bytes
+    part.folders.update(result.folders)
+    part.keys.update(result.keys)
+    for lost in result.lost:
+        part.lost.add(name=lost.name, cause=clip(lost.cause), next_offset=lost.next_offset)
+    if result.missing_keys:
         part.error = (
-            f"this node lacks the key {min(found.missing_keys)!r}: start it with a key file that "
+            f"this node lacks the key {min(result.missing_keys)!r}: start it with a key file that "
             "has this key"
         )
     elif next_page is not None:

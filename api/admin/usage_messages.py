@@ -1,4 +1,7 @@
-"""Sizes and rates in the responses of ``Admin``."""
+"""Puts sizes and rates into the responses of ``Admin``, for the command line and the console.
+
+The figures come from the ``Usage`` reports of the nodes (``broker/reports/usage.py``).
+"""
 
 from collections.abc import Mapping
 
@@ -18,21 +21,29 @@ from quorumlog.types import NodeId
 def fill_node_usage(node: quorumlog_pb2.Node, usage: Usage) -> None:
     node.stored_bytes = sum(usage.sizes.values())
     if usage.space is not None:
-        node.disk_bytes, node.free_bytes = usage.space.total_bytes, usage.space.free_bytes
+        node.disk_bytes = usage.space.total_bytes
+        node.free_bytes = usage.space.free_bytes
     _fill_rates(node.rates, usage.rates)
 
 
 class TopicUsage:
+    """The sizes and rates of all topics, combined from the reports of the nodes."""
+
     def __init__(self, reports: Mapping[NodeId, Usage], intervals: int) -> None:
-        """``intervals`` is the number of rates that a topic gets at most."""
+        """Each topic gets the rates of at most the newest ``intervals`` intervals."""
         self._reports = reports.values()
         self._sizes = largest_replicas(self._reports)
-        self._uploaded = {k: v for each in self._reports for k, v in each.uploaded.items()}
+        self._uploaded = {
+            group: size_bytes
+            for report in self._reports
+            for group, size_bytes in report.uploaded.items()
+        }
         self._intervals = intervals
 
     def fill(self, message: quorumlog_pb2.Topic, topic: Topic) -> None:
-        """Sets nothing unless each partition was reported."""
-        groups = [each.group for each in topic.partitions]
+        """Set the size and the rates in ``message``. If no node has reported one of the partitions,
+        nothing is set, because the sums would be too low."""
+        groups = [partition.group for partition in topic.partitions]
         if all(group in self._sizes for group in groups):
             message.size_bytes = sum(self._sizes[group] for group in groups)
             message.object_bytes = sum(self._uploaded.get(group, 0) for group in groups)
@@ -40,8 +51,9 @@ class TopicUsage:
 
 
 def _fill_rates(rates: quorumlog_pb2.Rates, series: Series) -> None:
+    """Split ``series``, which has ``WIDTH`` numbers for each interval, into one list per field."""
     if series:
         rates.interval_s = INTERVAL_S
         fields = rates.records_in, rates.bytes_in, rates.records_out, rates.bytes_out
-        for at, field in enumerate(fields):
-            field.extend(series[at::WIDTH])
+        for index, field in enumerate(fields):
+            field.extend(series[index::WIDTH])

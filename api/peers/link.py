@@ -37,6 +37,9 @@ MessageHandler = Callable[[NodeId, RaftGroupId, memoryview], None]
 
 
 class FrameStream(Protocol):
+    """An open replication stream, as far as sending is concerned. It runs on gRPC or on plain
+    TCP."""
+
     @property
     def uses_tcp(self) -> bool: ...
 
@@ -52,6 +55,9 @@ class FrameStream(Protocol):
 
 
 class PeerLink:
+    """The queue of Raft messages for one other node, and the state of the stream that carries
+    them."""
+
     def __init__(self, peer: NodeId, timeout_slack_s: Callable[[], float] = lambda: 0.0) -> None:
         """``timeout_slack_s`` returns how much longer than normal messages take at present."""
         self.peer = peer

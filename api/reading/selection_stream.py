@@ -1,7 +1,17 @@
 """Serves ConsumeSelected: sends a client only the batches that have a record it waits for.
 
-The replica wakes the stream for such a batch (``broker/partition/selections.py``). The stream keeps
-no batches: it reads them from the log when its client has room.
+A client that follows a few event streams of a large topic needs that. It names them with
+*selectors*: a key, a prefix of keys, or the value of a header. It can add and remove selectors
+while the call runs. The replica wakes the stream when it applies a selected batch
+(``broker/partition/selections.py``). The stream keeps no batches: it reads them from the log when
+its client has room. Three offsets tell it what to read::
+
+    _offset               _read_until                  partition.offset
+       | may be selected:      | known not to be selected:  |
+       | read and filter       | skip without reading       |
+
+A request may carry a rising *number*. The response with that number tells the client that it has
+all selected batches that were committed when the request arrived.
 """
 
 import asyncio
@@ -22,11 +32,11 @@ from quorumlog.runtime.tasks import Wakeup
 
 MAX_SELECTORS: Final = 100_000
 MAX_SELECTOR_BYTES: Final = 32 * 1024 * 1024
-"""Of all selectors of one stream together."""
+"""The limit for all selectors of one stream together."""
 
 
 class SelectionStream:
-    """Serves one call. Implements ``SelectingReader``."""
+    """One call of ConsumeSelected. The replica sees it as a ``SelectingReader``."""
 
     def __init__(self, broker: Broker, limits: Limits) -> None:
         self._broker = broker
@@ -35,10 +45,14 @@ class SelectionStream:
         self._selector_bytes = 0
         self._partition: Selections | None = None
         self._begin: pb.ConsumeSelectedRequest | None = None
+        """The request that has told the partition and the first offset."""
         self._offset = 0
         self._read_until = 0
         """From here up to the offset of the partition, no batch is selected."""
-        self._asked = self._answered = 0
+        self._asked = 0
+        """The highest number in a request."""
+        self._answered = 0
+        """The highest number in a response."""
         self._is_interrupted = False
         self._wakeup = Wakeup()
 
@@ -57,7 +71,8 @@ class SelectionStream:
         try:
             while self._begin is None and not reader.done():
                 await self._wakeup.wait()
-            if (begin := self._begin) is not None:
+            begin = self._begin
+            if begin is not None:
                 partition = self._join(begin)
                 while not reader.done():
                     async with aclosing(self._up_to_the_end(begin, partition)) as responses:
@@ -68,13 +83,16 @@ class SelectionStream:
             reader.result()
         finally:
             reader.cancel()
-            if (joined := self._partition) is not None:
+            joined = self._partition
+            if joined is not None:
                 for selector in self._selectors:
                     joined.selectors.discard(selector, self)
                 del joined.readers[self]
             await asyncio.gather(reader, return_exceptions=True)
 
     def note(self, header: BatchHeader) -> None:
+        """The replica has applied a selected batch. If nothing else is left to read, go straight to
+        it."""
         self._skip_to(header.base_offset)
         self._read_until = header.next_offset
         self._wakeup.notify()
@@ -84,6 +102,7 @@ class SelectionStream:
         self._wakeup.notify()
 
     async def _read(self, requests: AsyncIterable[pb.ConsumeSelectedRequest]) -> None:
+        """Apply the requests of the client as they arrive. This runs in a task of its own."""
         async for request in requests:
             if len(request.add) + len(request.remove) > MAX_SELECTORS:
                 raise InvalidArgument(f"a request may have {MAX_SELECTORS} selectors: split it")
@@ -120,20 +139,25 @@ class SelectionStream:
                 self._partition.selectors.discard(selector, self)
 
     def _join(self, begin: pb.ConsumeSelectedRequest) -> Selections:
+        """Register with the replica. It reports only later batches, so all earlier ones are
+        read."""
         topic_id = TopicId(begin.topic_id) or self._broker.metadata.topic_id(begin.topic)
         begin.topic_id = topic_id
         partition = self._broker.select(self, begin.topic, begin.partition, topic_id)
         for selector in self._selectors:
             partition.selectors.add(selector, self)
         self._partition = partition
-        self._offset, self._read_until = begin.offset, partition.offset
+        self._offset = begin.offset
+        self._read_until = partition.offset
         return partition
 
     async def _up_to_the_end(
         self, begin: pb.ConsumeSelectedRequest, partition: Selections
     ) -> AsyncGenerator[pb.ConsumeSelectedResponse]:
-        """At least one response. The last one answers the newest number."""
-        number, end = self._asked, partition.offset
+        """Send the selected batches up to the present end, in at least one response. The last
+        response has the newest number that the client had sent before this call."""
+        number = self._asked
+        end = partition.offset
         while True:
             self._skip_to(partition.offset)
             fetched = await self._broker.fetch(
@@ -145,24 +169,28 @@ class SelectionStream:
                 begin.allow_follower,
                 TopicId(begin.topic_id),
             )
-            # Only now, because the error of the fetch names the new leader.
+            # Checked after the fetch, whose error is better: it names the new leader.
             if self._is_interrupted:
                 raise NotLeader("this node's replica of the partition has changed")
             rest = iterate_batches(fetched.data)
+            # Filtering decompresses the batches, so one round takes only a limited amount.
             taken = first_batches(rest)
             is_all = next(rest, None) is None
             self._offset = fetched.next_offset if is_all else taken[-1].header.next_offset
             batches = [*filter(self._selectors.owners_in, taken)]
-            if is_last := self._offset >= end:
+            is_last = self._offset >= end
+            if is_last:
                 self._answered = number
             yield pb.ConsumeSelectedResponse(
                 batches=join_batches(batches), next_offset=self._offset, number=self._answered
             )
-            await asyncio.sleep(0)  # neither the read nor the send has to wait
+            # Let other tasks run: the read and the send may both have finished without waiting.
+            await asyncio.sleep(0)
             if is_last:
                 return
 
     def _skip_to(self, offset: int) -> None:
+        """Move on to ``offset``, unless a selected batch may still be unread."""
         if self._offset >= self._read_until:
             self._offset = max(self._offset, offset)
 

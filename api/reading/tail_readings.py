@@ -1,7 +1,20 @@
 """Reads partitions for the subscriptions of all Tail calls of a node.
 
-Each subscription begins with a reading of its own. Readings that follow a partition become one when
-they are at the same offset, so a commit costs one read, and then only a message for each client.
+A Tail call is one stream on which a client has many *subscriptions*, each to one partition and each
+with a number as its id. A *reading* is a task that fetches from one partition, and passes each
+response to the calls that are its *members*. A thousand clients at the end of a partition should
+cost one read for each commit, and then only a message each:
+
+1. Each subscription begins with a reading of its own.
+2. After each response, a reading that follows the partition without a filter takes a *place*: what
+   it reads, and its next offset. If another reading has that place already, the first hands over
+   its members and ends.
+3. A member whose client does not keep up is separated into a reading of its own, so that it does
+   not hold up the others. It joins them again when it has caught up.
+
+While quotas are set, only the subscriptions of one call share a reading, because the reads of each
+caller count against its own rates. Sets of ids are dictionaries without values, which keep their
+order.
 """
 
 import asyncio
@@ -24,10 +37,10 @@ from quorumlog.runtime.turn_cache import TurnCache
 PACED_CALLS: Final = 100
 PAUSE_PER_CALL_S: Final = 60e-6
 PAUSE_PER_SLOW_CALL_S: Final = 500e-6
-"""After a response to at least ``PACED_CALLS`` calls, their partition is not read for this time for
-each of them, which is two to three times what a message costs. Otherwise the node would use its
-whole core to send each commit in messages of its own. A call is slow if it cannot send within one
-turn of the event loop, as on gRPC."""
+"""After a response to at least ``PACED_CALLS`` calls, their partition is not read for a while: for
+one of these times for each call, which is two to three times what a message costs. The commits of
+that pause then share a message. Otherwise the node would use its whole core to send each commit
+separately. A call is slow if it cannot send within one turn of the event loop, as on gRPC."""
 
 
 class TailMessage(NamedTuple):
@@ -79,22 +92,26 @@ class Reading:
 
 
 class TailReadings:
+    """All readings of one node."""
+
     def __init__(self, broker: Broker, rates: Rates) -> None:
         self._broker = broker
         self._rates = rates
         self._by_place: dict[Hashable, Reading] = {}
         """The readings that others can join, by what they read and their next offset."""
         self._pauses: dict[Hashable, asyncio.Event] = {}
+        """The partitions that are paused. Each event is set at the end of the pause."""
         self._messages: TurnCache[tuple[int, ...], tuple[bytes, TailMessage]] = TurnCache()
 
     def begin(self, call: Call, numbers: dict[int, None], request: pb.ConsumeRequest) -> None:
+        """Start a reading for the subscriptions of ``call`` with the ids ``numbers``."""
         reading = Reading(request, {call: numbers})
         call.subscriptions.update(dict.fromkeys(numbers, reading))
         reading.task = asyncio.create_task(self._serve(reading, call))
         reading.task.add_done_callback(partial(_pass_on_bug, reading))
 
     def end(self, call: Call, number: int) -> "asyncio.Task[None] | None":
-        """End a subscription. Returns the task that was cancelled, if it was the last one of it."""
+        """End a subscription. If its reading has no others, cancel that task and return it."""
         reading = call.subscriptions.pop(number)
         del reading.members[call][number]
         if not reading.members[call]:
@@ -106,18 +123,22 @@ class TailReadings:
         return reading.task
 
     def message_of(self, deliveries: list[tuple[list[int], bytes]]) -> TailMessage:
-        """Many clients have chosen the same ids, so they can get the same message."""
+        """Encode ``deliveries``: pairs of subscription ids and a response. While some partition has
+        many readers, clients that have chosen the same ids share the encoded message."""
         if len(deliveries) > 1 or not self._pauses:
             return TailMessage.of(deliveries)
         numbers, response = deliveries[0]
         key = (id(response), *numbers)
-        # With `response`, so that no other object gets its id.
+        # The cache keeps `response` alive, so that no other object gets its id.
         shared = self._messages.get(key)
-        return (shared or self._messages.put(key, (response, TailMessage.of(deliveries))))[1]
+        _, message = shared or self._messages.put(key, (response, TailMessage.of(deliveries)))
+        return message
 
     async def _serve(self, reading: Reading, call: Call) -> None:
+        """The task of a reading. When it ends, its remaining subscriptions end too."""
         try:
-            # The client learns an error from Consume, with which it continues.
+            # After an error, the subscriptions just end. The client then continues with a call of
+            # Consume, which reports the error.
             with suppress(QuorumlogError):
                 await call.wait_for_room()
                 await self._read(reading, call)
@@ -129,6 +150,8 @@ class TailReadings:
             member.put(numbers, b"")
 
     async def _read(self, reading: Reading, first: Call) -> None:
+        """Pass on responses until the reading has no members, or has nothing more to read. It reads
+        with the identity of ``first``, the call that has begun it."""
         request, members = reading.request, reading.members
         request.topic_id = request.topic_id or self._broker.metadata.topic_id(request.topic)
         source = request.topic, request.topic_id, request.partition, request.max_bytes
@@ -152,19 +175,23 @@ class TailReadings:
                 is_at_end = offset >= message.high_watermark
                 if len(members) >= PACED_CALLS and is_at_end:
                     self._pause(source, list(members))
-                place = source, offset, first if self._rates.are_set else None
+                payer = first if self._rates.are_set else None
+                place = source, offset, payer
                 if not members or (can_share and self._join(reading, place)):
                     return
                 if not is_at_end:
                     await asyncio.sleep(0)  # the next read does not wait
-                elif can_share and (pause := self._pauses.get(source)) is not None:
+                elif can_share and source in self._pauses:
                     # All readings of the partition continue together, and so reach one offset.
-                    await pause.wait()
+                    await self._pauses[source].wait()
 
     def _deliver(self, reading: Reading, message: FetchMessage, offset: int) -> list[Call]:
-        """Returns the calls that are full now. ``offset`` counts only if there are several."""
+        """Give ``message``, which begins at ``offset``, to all members. Returns the calls that have
+        no room for more. The broker has counted the traffic of one reader, so this adds that of the
+        others."""
         request, members, encoded = reading.request, reading.members, message.SerializeToString()
-        if (others := len(members) - 1) > 0 and message.batches:
+        others = len(members) - 1
+        if others > 0 and message.batches:
             self._broker.count_fetch(
                 request.topic,
                 request.partition,
@@ -199,6 +226,8 @@ class TailReadings:
             reading.place = None
 
     def _pause(self, source: Hashable, calls: list[Call]) -> None:
+        """Make the readings of ``source`` wait, for a time that grows with the number of
+        ``calls``."""
         loop = asyncio.get_running_loop()
 
         def set_timer() -> None:
@@ -208,11 +237,14 @@ class TailReadings:
 
         if source not in self._pauses:
             keep_freed_memory()
-            self._pauses[source], began_s = asyncio.Event(), loop.time()
-            loop.call_soon(set_timer)  # after the tasks of the calls
+            self._pauses[source] = asyncio.Event()
+            began_s = loop.time()
+            # The tasks of the calls run first. Those that are still sending then are the slow ones.
+            loop.call_soon(set_timer)
 
 
 def _pass_on_bug(reading: Reading, task: "asyncio.Task[None]") -> None:
-    if not task.cancelled() and (bug := task.exception()) is not None:
+    bug = None if task.cancelled() else task.exception()
+    if bug is not None:
         for call in reading.members:
             call.fail(bug)

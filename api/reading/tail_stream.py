@@ -1,4 +1,9 @@
-"""Serves a Tail call: the subscriptions of one client, whose responses share messages."""
+"""Serves a Tail call: the subscriptions of one client, whose responses share messages.
+
+The client opens one Tail call to a node, and adds or ends a *subscription* to a partition with each
+request. The reading is done by ``TailReadings``, for all calls of the node. This module queues the
+results for one client, and packs them into as few messages as possible.
+"""
 
 import asyncio
 from collections import deque
@@ -16,15 +21,17 @@ MAX_UNSENT_BYTES: Final = 4 * 1024 * 1024
 """Enough for a small response to each subscription, so that none of them has to wait."""
 
 _ID_BYTES: Final = 16
+"""What the id of a subscription counts in the queue, so that empty responses fill it too."""
 
 Consume = Callable[[pb.ConsumeRequest], AsyncGenerator[FetchMessage]]
 
 
 class TailStream:
-    """Serves one call. ``readings`` read for its subscriptions, and pass responses to :meth:`put`.
+    """One call of Tail. ``readings`` read for its subscriptions, and pass responses to :meth:`put`.
 
     While ``MAX_UNSENT_BYTES`` wait for the client, each subscription stops after its next response.
-    So a client that does not read takes one more response for each, as it does with Consume.
+    So a client that does not read takes the memory of one more response for each subscription, as
+    it does with Consume.
     """
 
     def __init__(self, readings: TailReadings, consume: Consume) -> None:
@@ -64,11 +71,14 @@ class TailStream:
             reader.result()
         finally:
             reader.cancel()
-            self._unsent.clear()  # a reading that it has begun may keep this object
+            # Free the memory now: a shared reading may still refer to this call.
+            self._unsent.clear()
             ended = [self._readings.end(self, number) for number in list(self.subscriptions)]
             await asyncio.wait([reader, *filter(None, ended)])
 
     def put(self, numbers: dict[int, None], encoded: bytes) -> bool:
+        """Queue a response for the subscriptions ``numbers``, and return whether there is room for
+        more. A response that several subscriptions get is sent once, with all their ids."""
         unsent = self._unsent
         if unsent and unsent[-1][1] is encoded:
             unsent[-1][0].extend(numbers)
@@ -107,7 +117,8 @@ class TailStream:
         self._readings.begin(self, {number: None}, request)
 
     def _next_message(self) -> TailMessage:
-        deliveries, size_bytes = [], 0
+        deliveries = []
+        size_bytes = 0
         while self._unsent and size_bytes < MAX_PACKED_BYTES:
             numbers, encoded = self._unsent.popleft()
             deliveries.append((numbers, encoded))

@@ -39,7 +39,7 @@ _Responses = AsyncGenerator[pb.ReadResponse]
 
 
 class TopicReader:
-    """Serves one call. It reads each partition from its leader, even if the leader changes."""
+    """One call of Read. It reads each partition from its leader, even if the leader changes."""
 
     def __init__(
         self, broker: Broker, relay: LeaderRelay, limits: Limits, request: pb.ReadRequest
@@ -54,6 +54,7 @@ class TopicReader:
         self._follow = request.follow
         self._wanted = ReadFilter.in_request(request)
         self._next: dict[asyncio.Task[pb.ReadResponse | None], _Responses] = {}
+        """For each partition, the task that reads its next response, and its iterator."""
         self._count = self._metadata.partition_count(request.topic)
         self._reads_all = not request.HasField("partition")
         partitions = range(self._count) if self._reads_all else [request.partition]
@@ -160,7 +161,9 @@ def _starts(
         case _:
             start = Earliest()
     known = request.next_offsets
-    return {each: At(known[each]) if each in known else start for each in partitions}
+    return {
+        partition: At(known[partition]) if partition in known else start for partition in partitions
+    }
 
 
 def records_of(fetch: Fetch, start: int) -> Iterator[Record]:

@@ -1,4 +1,9 @@
-"""Serves a unary method on a stream that stays open (``client/routing/kept_streams.py``)."""
+"""Serves a unary method on a stream that stays open.
+
+Starting a gRPC call costs more than sending a message on an open stream. So a client that makes
+many small calls keeps a stream (``client/routing/kept_streams.py``), and sends one request at a
+time.
+"""
 
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
 from time import perf_counter
@@ -17,7 +22,8 @@ async def one_by_one(
     caller: Caller,
     durations: Histogram,
 ) -> AsyncIterator[R]:
-    """The response of ``method`` to each request. An error ends the stream."""
+    """Yield the response of ``method`` to each request, and record its duration. An error ends the
+    stream."""
     async for request in requests:
         arrived_s = perf_counter()
         try:

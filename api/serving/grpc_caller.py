@@ -1,4 +1,9 @@
-"""Reads the credentials of a gRPC call from its metadata and its TLS session."""
+"""Reads the credentials of a gRPC call from its metadata and its TLS session.
+
+gRPC calls the headers of a call its *metadata*. A caller can prove itself with a token there, or
+with its TLS certificate. A node that serves an HTTP request calls the services *on behalf* of its
+client, and passes that client's credentials in a further header.
+"""
 
 import json
 from contextvars import ContextVar
@@ -26,7 +31,10 @@ would take longer than all checks together."""
 
 
 class GrpcCaller(Caller):
-    """Create it in the task of its call. Other tasks may have the details of another call."""
+    """The sender of one gRPC call. It reads only what is asked for, because that is slow.
+
+    Create it in the task of its call. In other tasks, ``CALL_DETAILS`` may belong to another call.
+    """
 
     __slots__ = ("_details", "_method", "context")
 
@@ -38,22 +46,27 @@ class GrpcCaller(Caller):
         self._details = CALL_DETAILS.get()
 
     def credentials(self, node_tokens: NodeTokens) -> Credentials:
-        """A token counts instead of a certificate."""
+        """If the caller has both a client's token and a certificate, the token counts."""
         metadata = dict(iter(self.context.invocation_metadata() or ()))
-        token, on_behalf = token_in(metadata.get(METADATA_KEY, "")), metadata.get(ON_BEHALF)
+        token = token_in(metadata.get(METADATA_KEY, ""))
+        on_behalf = metadata.get(ON_BEHALF)
         if token and not token.startswith(NODE_PREFIX) and not on_behalf:
             return Credentials(token)
         certificate = self.certificate()
         is_node = (certificate is not None and certificate.is_node) or node_tokens.accepts(token)
         if on_behalf:
             forwarded = _forwarded(on_behalf)
-            # A token needs no witness, so it counts even if the node cannot prove what it is.
+            # Only a node is trusted to report the certificate of a client. A token proves itself,
+            # so it counts from any sender.
             return forwarded if is_node else Credentials(forwarded.token)
         if is_node:
             return Credentials(is_node=True)
-        return Credentials(token, certificate.subject or None if certificate else None)
+        subject = certificate.subject if certificate else ""
+        return Credentials(token, subject or None)
 
     def authorization(self) -> str:
+        """The header by which the gate remembers this caller. It is empty for a call on behalf of a
+        client, whose permissions that header does not determine."""
         authorization = ""
         for key, value in self._metadata():
             if key == METADATA_KEY:
@@ -104,6 +117,7 @@ def certificate_of(context: Any) -> Certificate | None:
 
 
 def _forwarded(encoded: str) -> Credentials:
+    """Decode the header that ``NodeTokens.on_behalf_of`` has written."""
     try:
         fields = json.loads(encoded)
     except (ValueError, RecursionError):

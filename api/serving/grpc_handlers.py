@@ -1,6 +1,7 @@
 """Connects a gRPC server to the methods of ``methods.py``, and turns their errors into statuses.
 
-gRPC passes bytes: it would decode a request for any caller, and treat a failure as a bug.
+The handlers exchange bytes with gRPC. With a decoder, gRPC would decode a request before its caller
+is admitted, and would treat a malformed request as a bug of the server.
 """
 
 import asyncio
@@ -36,19 +37,23 @@ class GrpcHandlers:
         """``replication`` serves the stream between nodes, which decodes its messages itself.
         Clients can move the messages of duplex methods to the port of ``listener``."""
         listener = listener or StreamListener()
-        self._handlers = {path: handler_of(each, listener) for path, each in table.methods.items()}
+        self._handlers = {
+            path: handler_of(method, listener) for path, method in table.methods.items()
+        }
         self._replication = replication
         self._gate = table.gate
 
     def service(self, details: grpc.HandlerCallDetails) -> Any:
         CALL_DETAILS.set(details)
-        found = self._handlers.get(details.method)
-        if found is None and self._replication and (raw := self._replication.service(details)):
-            return _admitting(raw, details.method, self._gate)
-        return found
+        handler = self._handlers.get(details.method)
+        if handler is not None or self._replication is None:
+            return handler
+        unchecked = self._replication.service(details)
+        return _admitting(unchecked, details.method, self._gate) if unchecked else None
 
 
 def handler_of(method: Method, listener: StreamListener) -> Any:
+    """Return the gRPC handler for ``method``, of the kind that fits its streams."""
     path = method.path
 
     async def unary(encoded: bytes, context: Any) -> Any:
@@ -87,7 +92,10 @@ async def abort(context: Any, error: QuorumlogError, method: str = "") -> None:
 
 
 async def _serve_duplex(method: Method, context: Any, listener: StreamListener) -> None:
-    caller, is_admitted = GrpcCaller(context, method.path), False
+    """Serve a call with streams in both directions. If the caller asks for it in its metadata,
+    offer to continue on plain TCP, which is faster (``net/tcp_streams/``)."""
+    caller = GrpcCaller(context, method.path)
+    is_admitted = False
 
     async def connect() -> tuple[Receive, Send]:
         nonlocal is_admitted
@@ -101,7 +109,7 @@ async def _serve_duplex(method: Method, context: Any, listener: StreamListener) 
         await context.send_initial_metadata(((METADATA_KEY, offer),))
         return stream.receive, stream.send
 
-    # The status is sent before the TCP connection ends.
+    # The stack closes the TCP connection only after `abort` has sent the status.
     with ExitStack() as stack:
         try:
             await method.stream_on(connect, caller)
@@ -112,6 +120,8 @@ async def _serve_duplex(method: Method, context: Any, listener: StreamListener) 
 
 
 def _admitting(handler: Any, path: str, gate: Gate) -> Any:
+    """Wrap the handler of the replication stream, so that only nodes reach it."""
+
     async def serve(requests: Any, context: Any) -> None:
         try:
             CheckedCall(gate, path, rule_of(path), GrpcCaller(context, path))
@@ -125,7 +135,8 @@ def _admitting(handler: Any, path: str, gate: Gate) -> Any:
 
 
 async def _await_first_request(context: Any) -> None:
-    """gRPC for Python loses the status of a call that ends during the caller's first write."""
+    """Wait a moment before a refusal. gRPC for Python loses the status of a call that ends during
+    the caller's first write."""
     with suppress(TimeoutError):
         async with asyncio.timeout(_FIRST_REQUEST_S):
             await context.read()

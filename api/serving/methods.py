@@ -1,7 +1,16 @@
 """Serves the methods of services on bytes, for every kind of connection.
 
-Here each call is admitted, decoded, checked against the rule of its method, slowed down to its
-quotas, audited and counted. A request is decoded only after its caller was admitted.
+gRPC, the sockets of a directory and the simulator all pass their calls to a ``Method``, so that
+none can leave out a check. Each call takes these steps:
+
+1. The caller is admitted by the rule of the method (``broker/access/call_rules.py``).
+2. Its connection is counted against its quota.
+3. The request is decoded. That comes after the admission, because decoding takes time and memory.
+4. The permissions that this request needs are checked.
+5. The request waits for its turn, if quotas limit its rates.
+6. The handler runs. The outcome is counted, and audited if the rule says so.
+
+A stream repeats steps 3 to 5 for each request.
 """
 
 import asyncio
@@ -28,7 +37,8 @@ from quorumlog.runtime.rate_limit import RateLimit
 
 _LOG_INTERVAL_S: Final = 10.0
 _MAX_OPEN_REQUEST_BYTES: Final = 300 * 1024
-"""Of a method that needs no credentials. A decoded request can take forty times its size."""
+"""The largest request of a method that needs no credentials. A decoded request can take forty times
+its size."""
 
 Receive = Callable[[], Awaitable[bytes | None]]
 """Returns the next request, or None after the last one."""
@@ -80,14 +90,15 @@ class Method:
         self._is_for_clients = self._rule.callers in (Callers.IDENTIFIED, Callers.KNOWN)
 
     async def unary(self, encoded: bytes, caller: Caller) -> bytes:
-        arrived_s, rule = perf_counter(), self._rule
-        peer = read = None
+        arrived_s = perf_counter()
+        rule = self._rule
+        peer = read_from = None
         try:
             call = CheckedCall(self._gate, self.path, rule, caller)
             peer = self._connect(call, caller)
             request = call.check(self._decode(encoded))
             if self._rates.are_set:
-                read = await self._take_turn(call, caller, request, len(encoded))
+                read_from = await self._take_turn(call, caller, request, len(encoded))
             if rule.waits:
                 response = await call.run(self.handler(request, caller))
             elif rule.is_audited:
@@ -104,8 +115,8 @@ class Method:
             if peer is not None:
                 self._tenants.connections.leave(peer)
         answer: bytes = response.SerializeToString()
-        if read is not None:
-            self._rates.book_read(call.principal, [(read, len(answer))], is_call=True)
+        if read_from is not None:
+            self._rates.book_read(call.principal, [(read_from, len(answer))], is_call=True)
         return answer
 
     async def stream(self, receive: Receive, send: Send, caller: Caller) -> None:
@@ -129,7 +140,8 @@ class Method:
             await call.run(self._respond(call, connect, caller))
         except Exception as error:
             # Callers end streams by cancelling them. The services count the single requests.
-            if (reason := reason_of(error, caller)) != CANCELLED:
+            reason = reason_of(error, caller)
+            if reason != CANCELLED:
                 self._requests.errors[self.path, reason].value += 1
             raise
         finally:
@@ -138,7 +150,8 @@ class Method:
                 self._tenants.connections.leave(peer)
 
     def _connect(self, call: CheckedCall, caller: Caller) -> Peer | None:
-        """Count the connection of a client. Methods without a cost are those of operators, who
+        """Count the connection of a client, and return it. None if the call comes from no such
+        connection. The limit does not apply to methods without a cost: those are for operators, who
         must be able to correct a limit."""
         if not self._is_for_clients:
             return None
@@ -152,7 +165,8 @@ class Method:
     async def _take_turn(
         self, call: CheckedCall, caller: Caller, request: Any, size_bytes: int
     ) -> str | None:
-        """Wait for the rates. Returns the topic or table if the responses count as read from it."""
+        """Book the request, and wait for its turn. Returns the topic or table that the responses
+        are charged to, or None if they do not count as read bytes."""
         if self._costs is None or self._costs.cost is None:
             return None
         cost = self._costs.cost(request, size_bytes)
@@ -163,7 +177,10 @@ class Method:
         if turn.wait_s:
             await turn.wait_or_refuse(self._costs.hold_s)
             call.check(request)  # the caller may have lost its permission meanwhile
-        return cost.parts[0][0] if cost.reads else None
+        if not cost.reads:
+            return None
+        name, _ = cost.parts[0]
+        return name
 
     async def _respond(
         self,
@@ -173,31 +190,32 @@ class Method:
     ) -> None:
         receive, send = await connect()
         decode, checks_itself, rates = self._decode, self._rule.checks_itself, self._rates
-        read: str | None = None
+        read_from: str | None = None
 
         async def requests() -> AsyncIterator[Any]:
-            nonlocal read
+            nonlocal read_from
             while (encoded := await receive()) is not None:
                 request = decode(encoded) if checks_itself else call.check(decode(encoded))
                 # A stream that waits for records may get a quota before its next request.
                 if rates.are_set or self._rule.waits:
-                    read = await self._take_turn(call, caller, request, len(encoded))
+                    read_from = await self._take_turn(call, caller, request, len(encoded))
                 yield request
 
         if self.is_duplex:
             argument = requests()
-        elif (only := await receive()) is not None:
+        else:
+            only = await receive()
+            if only is None:
+                raise InvalidArgument(f"a call of {self.path} must have a request")
             argument = call.check(decode(only))
             # Also without quotas, because one may be set while the stream is open.
-            read = await self._take_turn(call, caller, argument, len(only))
-        else:
-            raise InvalidArgument(f"a call of {self.path} must have a request")
+            read_from = await self._take_turn(call, caller, argument, len(only))
         async with aclosing(self.handler(argument, caller)) as responses:
             async for response in responses:
                 encoded = response.SerializeToString()
-                if read is not None and rates.are_set:
+                if read_from is not None and rates.are_set:
                     turn = rates.book_read(
-                        call.principal, [(read, len(encoded))], is_call=not self._rule.waits
+                        call.principal, [(read_from, len(encoded))], is_call=not self._rule.waits
                     )
                     if self._rule.waits:  # otherwise its next request waits
                         await turn.wait()
@@ -205,7 +223,8 @@ class Method:
 
 
 class MethodTable:
-    """
+    """The methods that one server offers, and what they share.
+
     Attributes:
         methods: by path.
         undecodable: the number of requests that were malformed, or had an unknown field.
@@ -236,7 +255,8 @@ class MethodTable:
         """Serve each method of ``service`` with the attribute of ``handlers`` that has its name.
         ``decoders`` replace those of protobuf, by the name of the request's type."""
         for method in service.methods:
-            path, request = f"/{service.full_name}/{method.name}", method.input_type
+            path = f"/{service.full_name}/{method.name}"
+            request = method.input_type
             decode = (decoders or {}).get(request.name, GetMessageClass(request).FromString)
             self.methods[path] = Method(
                 path,
@@ -250,9 +270,11 @@ class MethodTable:
             )
 
     def _checked_decoder(self, method: str, decode: _Decode) -> _Decode:
+        """Wrap ``decode``, so that it also refuses unknown fields and raises only our errors."""
         is_for_anyone = rule_of(method).callers in (Callers.ALL, Callers.IDENTIFIED)
         # Others define the messages of the health service, of reflection and of `log.v1`.
-        is_ours, node = method.startswith("/quorumlog."), self._node
+        is_ours = method.startswith("/quorumlog.")
+        node = self._node
 
         def decoded(encoded: bytes) -> Any:
             try:

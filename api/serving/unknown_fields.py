@@ -1,6 +1,8 @@
 """Refuses requests with fields that this release does not know (decision 0038).
 
-Protobuf drops such fields, so a node would carry out only a part of what a later client asks for.
+Protobuf ignores such fields, so a node would carry out only a part of what a later client asks for.
+Walking through every request in Python would be too slow. So the request is encoded again without
+its unknown fields, and the fields are searched only if that makes it shorter.
 """
 
 from collections.abc import Callable
@@ -37,7 +39,8 @@ def decode_known(decode: Callable[[bytes], M], encoded: bytes, node: str) -> M:
     request = decode(encoded)
     if not isinstance(request, Message):
         return request
-    kind, size_bytes = request.DESCRIPTOR, len(encoded)
+    kind = request.DESCRIPTOR
+    size_bytes = len(encoded)
     # Most large requests are a few long strings of bytes, which need not be copied.
     if size_bytes > _LARGE_BYTES and _check(encoded, kind, size_bytes // _BYTES_PER_FIELD, node):
         return request
@@ -52,13 +55,15 @@ def decode_known(decode: Callable[[bytes], M], encoded: bytes, node: str) -> M:
 
 
 def _check(encoded: bytes, kind: Any, most_fields: int, node: str) -> bool:
-    """``kind`` is the descriptor of the request. Returns False if there are more than
-    ``most_fields`` fields. Raises NodeTooOld."""
+    """Look at each field of ``encoded``, and of the messages in it. ``kind`` is the descriptor of
+    the request. Raises NodeTooOld at an unknown field that is no hint. Returns False if it has
+    given up after ``most_fields`` fields."""
     messages = [(kind, 0, len(encoded))]
     while messages:
         kind, begin, end = messages.pop()
         for number, content in fields_in(encoded, begin, end):
-            if (most_fields := most_fields - 1) < 0:
+            most_fields -= 1
+            if most_fields < 0:
                 return False
             field = kind.fields_by_number.get(number)
             if field is None:

@@ -1,4 +1,9 @@
-"""Finds the fields of an encoded protobuf message, without decoding or copying them."""
+"""Finds the fields of an encoded protobuf message, without decoding or copying them.
+
+A field begins with a *tag*: a varint that has the number of the field, and in its lowest three bits
+the *wire type*, which tells how the length of the value is found. A *varint* has seven bits in each
+byte, the lowest first, and the top bit is set in all bytes but the last.
+"""
 
 from collections.abc import Iterator
 from typing import Final
@@ -18,7 +23,8 @@ def fields_in(encoded: bytes, at: int, end: int) -> Iterator[tuple[int, tuple[in
     """
     while at < end:
         tag, at = _varint(encoded, at, end)
-        wire_type, content = tag & 7, None
+        wire_type = tag & 7
+        content = None
         if wire_type == _LENGTH_DELIMITED:
             length, begin = _varint(encoded, at, end)
             at = begin + length
@@ -35,11 +41,11 @@ def fields_in(encoded: bytes, at: int, end: int) -> Iterator[tuple[int, tuple[in
 
 
 def _varint(encoded: bytes, at: int, end: int) -> tuple[int, int]:
-    """Return the number at ``at``, and the position after it."""
+    """Return the number at ``at``, and the byte position after it."""
     value = 0
-    for position in range(at, min(end, at + _LONGEST_VARINT)):
-        byte = encoded[position]
-        value |= (byte & 0x7F) << 7 * (position - at)
+    for byte_position in range(at, min(end, at + _LONGEST_VARINT)):
+        byte = encoded[byte_position]
+        value |= (byte & 0x7F) << 7 * (byte_position - at)
         if byte < 0x80:
-            return value, position + 1
+            return value, byte_position + 1
     raise InvalidArgument("a request has a number that does not end")

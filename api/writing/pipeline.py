@@ -44,6 +44,8 @@ class Submission:
 
 @fast_dataclass(frozen=True, slots=True)
 class Answer:
+    """The final outcome of a request, ready to be sent."""
+
     partition: TopicPartition
     request_id: int
     outcome: ProduceAck | QuorumlogError

@@ -40,7 +40,7 @@ _REPORTED_S: Final = 0.05
 
 
 class ProduceStream:
-    """Serves one call.
+    """One call of ProduceStream.
 
     The requests of a message are submitted in one turn of the event loop, so that they share a
     flush and a message to each follower. Only a compressed batch ends the turn, because a few bytes
@@ -75,7 +75,9 @@ class ProduceStream:
         pipeline = ProducePipeline(self._accept, self._limits, self._metrics.durations[METHOD])
 
         def throttled(delay_s: float) -> None:
-            self._throttled_s += delay_s * self._takes_throttle
+            # Only a client that has set `takes_throttle` understands a report of the delay.
+            if self._takes_throttle:
+                self._throttled_s += delay_s
             if self._throttled_s >= _REPORTED_S:
                 pipeline.interrupt()
 
@@ -91,7 +93,8 @@ class ProduceStream:
     async def _paced(
         self, requests: AsyncIterable[pb.ProduceRequest], on_delay: Callable[[float], None]
     ) -> AsyncIterator[pb.ProduceRequest]:
-        """Stop reading until a message has its turn. So none is refused, or passes another."""
+        """Stop reading until a message has its turn by the quotas. So no batch is refused or
+        overtaken, which would break the producer's sequence."""
         async for message in requests:
             if message.takes_throttle:
                 self._takes_throttle = True

@@ -1,4 +1,11 @@
-"""Checks the leader epoch that the attempt of a write names."""
+"""Checks the leader epoch that the attempt of a write names.
+
+A client that gets no response sends its write again, and the first attempt may still be on its way.
+So each attempt names a *leader epoch*, a Raft term or a part of one, and is carried out only in
+that epoch. A later attempt can end the epoch, after which the earlier attempts cannot take effect
+any more. Keyed appends and the writes of tables pass through here. ``protocol/leader_epochs.py``
+has the epochs, and ``protocol/doubt.py`` the client's side.
+"""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
@@ -24,7 +31,7 @@ async def in_its_epoch(
     The request has the fields ``topic_id`` and ``attempt``, and the response has ``epoch``.
     """
     if not request.HasField("attempt"):
-        return await write(None)
+        return await write(None)  # the caller does not use epochs
     attempt = request.attempt
     epochs, term, end = broker.leader_epochs(topic, partition, TopicId(request.topic_id))
     number = epochs.current(term, attempt.caller)
@@ -34,6 +41,7 @@ async def in_its_epoch(
         number += 1
     since = attempt.since if attempt.HasField("since") else None
     admission = Admission(epochs, term, epochs.ends, since)
+    # A node of an earlier release could become the leader, and accept a stale attempt.
     is_enforced = broker.known_metadata.every_node_runs(RELEASE)
     try:
         response = response_type() if is_stale else await write(admission)
@@ -41,7 +49,12 @@ async def in_its_epoch(
         if epochs.ends == admission.ends:
             raise
         # An epoch has ended while the write was waiting. The caller need not look for a leader.
-        response, is_stale, number = response_type(), True, epochs.current(term, attempt.caller)
+        response = response_type()
+        is_stale = True
+        number = epochs.current(term, attempt.caller)
     epoch = response.epoch  # type: ignore[attr-defined]  # both services have the field
-    epoch.number, epoch.end, epoch.is_enforced, epoch.is_stale = number, end, is_enforced, is_stale
+    epoch.number = number
+    epoch.end = end
+    epoch.is_enforced = is_enforced
+    epoch.is_stale = is_stale
     return response

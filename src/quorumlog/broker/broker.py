@@ -1,6 +1,14 @@
 """What a node does for its clients: append, fetch, find offsets and leaders.
 
-The services, the simulator and nodes embedded in a program use this class.
+The gRPC services, the Kafka port and the simulator all call ``Broker``, with plain values. It finds
+the Raft group of a partition in the metadata, and works on this node's replica of it. It forwards
+no records: if another node leads, it raises ``NotLeader`` with that node's address. In this module,
+*group* means a Raft group. Three further terms:
+
+- A ``Draft`` is a batch of records that has no offsets yet.
+- The *high watermark* is the offset after the last committed record.
+- A *read barrier* confirms with a majority that this node still leads. Without it, a deposed leader
+  could answer from an old state.
 """
 
 import asyncio
@@ -77,6 +85,7 @@ if TYPE_CHECKING:
     from quorumlog.broker.reconcilers.placement.balance import Plan
 
 _TRANSFER_TIMEOUT_S = 5.0
+_TRANSFER_POLL_S = 0.01
 _COMMIT_TIMEOUT_S = 10.0
 
 
@@ -545,16 +554,19 @@ class Broker:
         end: int,
         wanted: ReadFilter,
     ) -> Fetch:
+        """Filter a limited part of the local log. ``start`` and ``end`` are the offsets that the
+        partition has."""
         try:
-            found = await self._scans.step(replica.log, offset, end, wanted, max_bytes)
+            data, next_offset = await self._scans.step(replica.log, offset, end, wanted, max_bytes)
         except OffsetOutOfRange:
             if offset < start_of(replica):
                 raise
-            found = b"", offset
-        # A step also skips the records that have moved to the bucket while it ran.
+            data, next_offset = b"", offset
+        # A step skips the records that have moved to the bucket while it ran. Its result is dropped
+        # then, and the next fetch reads them from the bucket.
         if start_of(replica) <= offset < replica.log.start_offset:
-            found = b"", offset
-        return Fetch(*found, start, end, True)
+            data, next_offset = b"", offset
+        return Fetch(data, next_offset, start, end, is_filtered=True)
 
     def _uploaded(self, replica: Replica) -> UploadedRecords:
         return UploadedRecords(replica, self._controller.bucket_reader)
@@ -577,7 +589,8 @@ class Broker:
             UnknownTopic, TopicRecreated, PartitionOutOfRange, NotLeader.
         """
         hosted = self._replicated(topic, partition, topic_id)
-        hosted.machine.selections.join(reader, hosted.readable[1])
+        _, high_watermark = hosted.readable
+        hosted.machine.selections.join(reader, high_watermark)
         return hosted.machine.selections
 
     async def find_offset(
@@ -613,16 +626,19 @@ class Broker:
         led = self._led(topic, partition)
         await led.read_barrier()
         log = led.replica.log
-        offsets = range(log.start_offset, led.readable[1])
+        _, high_watermark = led.readable
+        offsets = range(log.start_offset, high_watermark)
         if not 0 <= term <= led.replica.core.term:
             return None
 
         def term_of(offset: int) -> int:
             return log.term_at(log.index_of_offset(offset))
 
+        # Terms never fall along a log, so a binary search finds the first offset of a later one.
         end = offsets.start + bisect_right(offsets, term, key=term_of)
         is_exact = end == offsets.start or term == led.replica.core.term
-        return term if is_exact else term_of(end - 1), end
+        last_term = term if is_exact else term_of(end - 1)
+        return last_term, end
 
     async def delete_before(
         self, topic: str, partition: int, offset: int, topic_id: TopicId = ANY_TOPIC
@@ -784,12 +800,17 @@ class Broker:
     async def usage(
         self, topic: RaftGroupId | None = None, nodes: Sequence[NodeId] = ()
     ) -> dict[NodeId, Usage]:
-        """The sizes and the rates of ``nodes``, or else of all, as :meth:`UsageSurvey.of`."""
+        """The reports on sizes and rates of those ``nodes`` that answer; without ``nodes``, of all.
+
+        With the first group of a ``topic``, a report has the history of that topic's rates.
+        Otherwise it has only the newest rates of each topic.
+        """
         nodes = nodes or sorted({self.node_id, *self._running_nodes()})
         return await self._controller.usage.of(nodes, topic)
 
     def cluster_time_ms(self) -> int:
-        """By the clocks of all nodes, if they are known."""
+        """The time in ms since 1970 by the clocks of all nodes, or by this node's while the others
+        are not known."""
         return self._controller.cluster_time_ms()
 
     async def plan_balance(self) -> "Plan":
@@ -797,6 +818,8 @@ class Broker:
         return await self._controller.balance.plan()
 
     def _running_nodes(self) -> list[NodeId]:
+        """The registered nodes that may answer: gossip sees them running, or their messages
+        arrive."""
         seen = self._controller.gossip.states()
         return [
             node.id
@@ -823,6 +846,7 @@ class Broker:
         return partition.replicas[0] if partition is not None else None
 
     def cluster_status(self) -> ClusterView:
+        """The metadata group and gossip as this node sees them. No other node is asked."""
         replica = self._controller.replica
         members = replica.core.members
         roles = {node: "learner" for node in members.learners}
@@ -880,7 +904,7 @@ class Broker:
                     f"{self._name_of(chosen)} did not take over the leadership in time: check "
                     "that the node is up and its replica has caught up"
                 )
-            await asyncio.sleep(0.01)
+            await asyncio.sleep(_TRANSFER_POLL_S)
         return chosen
 
     def _name_of(self, node: NodeId | None) -> str:
@@ -929,6 +953,8 @@ class Broker:
         return replica
 
     def _led(self, topic: str, partition: int, topic_id: TopicId = ANY_TOPIC) -> LedPartition:
+        """The partition, which this node must lead. Raises NotLeader, and the errors for unknown
+        topics."""
         # A request may ask twice, and the next one is often for the same partition.
         asked, led = (topic, partition, topic_id, self._metadata.applied_index), self._last_led
         if led is None or asked != self._last_asked or not led.replica.serving:
@@ -949,6 +975,8 @@ class Broker:
     def _leader_address(self, info: PartitionInfo) -> str | None:
         replica = self._host.replicas.get(info.group)
         if replica is None:
-            return self.address_of(next((r for r in info.replicas if r != self.node_id), None))
+            # Only a guess: the first replica is the preferred leader.
+            others = (node for node in info.replicas if node != self.node_id)
+            return self.address_of(next(others, None))
         leader = replica.core.leader_id
         return None if leader == self.node_id else self.address_of(leader)

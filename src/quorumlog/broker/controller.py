@@ -1,7 +1,16 @@
-"""The metadata group on this node: proposes commands, and acts on the committed ones.
+"""The metadata on this node: applies its commands, and runs everything that acts on them.
 
-The controller owns the replica of group 0 and runs the reconcilers of this node. Some of them work
-on every node, others only at the metadata's leader.
+The metadata (nodes, topics, the placement of replicas) is the state of Raft group 0. Every node has
+one controller, which owns its replica of that group. In this module, *group* means a Raft group.
+
+A *reconciler* compares the cluster with the metadata, and takes one step to bring them together.
+Each runs in a ``ReconcileLoop``, which calls it after a trigger or at an interval. Some work on
+every node, some only for the partitions that this node leads, and some only at the leader of the
+metadata. This module decides nothing itself. It has three parts:
+
+1. The ``_create_`` methods build the reconcilers, and connect them.
+2. ``start`` opens group 0, and starts a task for each loop.
+3. The triggers at the end wake the loops when the metadata or a leadership changes.
 """
 
 import asyncio
@@ -82,10 +91,11 @@ three segments."""
 _DEFAULTS: Final = TopicConfig()
 
 _INTERVAL_S: Final = 1.0
-"""Between two calls of the reconcilers that depend on more than the metadata."""
+"""The time between two calls of the reconcilers that depend on more than the metadata."""
 
 _DELAY_S: Final = 0.05
-"""One call handles all changes of this time: many groups can change their leaders at once."""
+"""A loop waits this long after a trigger, so that one call handles many changes: many groups can
+change their leaders at once."""
 
 
 _SERVING_POLL_S: Final = 0.001
@@ -94,7 +104,8 @@ _SERVING_POLLS: Final = 500
 
 
 class Controller:
-    """Owns the replica of group 0, and everything that depends on its state."""
+    """The owner of this node's replica of the metadata, and of the reconcilers that depend on
+    it."""
 
     def __init__(
         self,
@@ -147,7 +158,8 @@ class Controller:
         self._tasks: list[asyncio.Task[None]] = []
         self._waiting: list[asyncio.Future[None]] = []
         self._on_failure = on_failure
-        retention, balance = retention or RetentionConfig(), balance or BalanceConfig()
+        retention = retention or RetentionConfig()
+        balance = balance or BalanceConfig()
         self._retention_config = retention
         self.bucket_reader = BucketReader(
             ObjectStorage(tiering or TieringConfig()), lambda: self.metadata.cluster_id
@@ -167,6 +179,8 @@ class Controller:
         membership.on_change(lambda member: self._registration_loop.trigger())
 
     def _create_loops(self, retention: RetentionConfig, balance: BalanceConfig) -> None:
+        """Create the loops first, because the reconcilers get each other's triggers."""
+        # While the node is idle, a routine loop ignores its interval and runs only on triggers.
         self._routine_loop = partial(ReconcileLoop, idleness=self._host.idleness)
         self._replica_loop = ReconcileLoop()
         self._index_loop = self._routine_loop()
@@ -185,7 +199,7 @@ class Controller:
         self._local_compaction_loop = self._routine_loop(interval_s=retention.interval_s)
 
     def _create_views(self, can_accept: Callable[[], bool]) -> None:
-        """What this node finds out about the other nodes."""
+        """Create the parts that find out about the other nodes."""
         self.reachability = Reachability(
             node_id=self.node_id,
             cluster_id=lambda: self.cluster_id,
@@ -232,6 +246,7 @@ class Controller:
     def _create_local_replicas(
         self, capacity: PartitionCapacity | None, key_stores: KeyStores, index_executor: Executor
     ) -> None:
+        """Create the parts that open this node's replicas, index them and measure them."""
         self._local_replicas = local_replicas = LocalReplicaReconciler(
             node_id=self.node_id,
             host=self._host,
@@ -293,6 +308,8 @@ class Controller:
         )
 
     def _create_cleanup(self, retention: RetentionConfig, compaction_executor: Executor) -> None:
+        """Create the parts that delete, upload and compact old records, and trim the metadata's
+        log."""
         self._retention = RetentionReconciler(
             node_id=self.node_id,
             host=self._host,
@@ -445,7 +462,8 @@ class Controller:
 
     @cached_property
     def balance(self) -> "BalanceReconciler":
-        """A node without a network needs it only to tell its plan."""
+        """Created at the first use, because a node without a network needs it only to tell its
+        plan."""
         from quorumlog.broker.reconcilers.placement.balance import BalanceReconciler
 
         return BalanceReconciler(
@@ -514,13 +532,14 @@ class Controller:
             propose=self.propose,
             lone_clock=self.lone_clock,
         )
-        has_peers = not self._host.is_alone
-        moving: list[Reconciler] = (
-            [self._replacement, self._growth, self.balance] if has_peers else []
-        )
-        periodic: list[Reconciler] = [
-            self._liveness,
-            *moving,
+        self._start_tasks(registration=first)
+
+    def _periodic_reconcilers(self) -> list[Reconciler]:
+        """The reconcilers that need no trigger. Each gets a loop that calls it every second."""
+        periodic: list[Reconciler] = [self._liveness]
+        if not self._host.is_alone:
+            periodic += self._replacement, self._growth, self.balance
+        periodic += [
             self._purge,
             self._rates,
             self.reachability,
@@ -536,6 +555,12 @@ class Controller:
                 self._host, self.metadata, storage, interval_s, lambda: self.bucket.is_usable
             )
             periodic += upkeep, self.object_check
+        return periodic
+
+    def _start_tasks(self, registration: Reconciler) -> None:
+        has_peers = not self._host.is_alone
+        periodic = self._periodic_reconcilers()
+        if self.has_bucket:
             self._bucket_loop.trigger()
         self.retention_loop.trigger()
         self._tasks = [
@@ -544,11 +569,11 @@ class Controller:
                 self._replica_loop.run(self._local_replicas),
                 self._freshness_loop.run(self._freshness),
                 self._index_loop.run(self._key_indexes),
-                self._registration_loop.run(first),
+                self._registration_loop.run(registration),
                 self._reassignment_loop.run(self._reassignment),
                 self._room_loop.run(self.move_room),
                 *([self._drain_loop.run(self._drain)] if has_peers else []),
-                *(self._routine_loop(interval_s=_INTERVAL_S).run(each) for each in periodic),
+                *(self._routine_loop(interval_s=_INTERVAL_S).run(duty) for duty in periodic),
                 self.retention_loop.run(self._retention),
                 self._compaction_loop.run(self._compaction),
                 self._local_compaction_loop.run(self._local_compaction),
@@ -566,7 +591,8 @@ class Controller:
                 task.add_done_callback(self._task_ended)
 
     async def propose(self, command: metadata_pb2.Command) -> metadata_pb2.Result:
-        """See :meth:`MetadataProposer.propose`."""
+        """Apply ``command`` through the leader of the metadata, and return its result. Raises
+        NotLeader, Unavailable or OutcomeUnknown if there is no result."""
         self._host.wake()
         return await self._proposer.propose(command)
 
@@ -580,7 +606,7 @@ class Controller:
             await self._index_loop.call()
         for _ in range(_SERVING_POLLS):
             opened = (replicas[group] for group in groups if group in replicas)
-            if all(each.serving or not each.takes_part for each in opened):
+            if all(replica.serving or not replica.takes_part for replica in opened):
                 return
             await asyncio.sleep(_SERVING_POLL_S)
 
@@ -597,7 +623,7 @@ class Controller:
         if self._local_replicas.has_removals:
             await self._replica_loop.call()
         cleaners = self._uploads, self._retention, self._compaction, self._local_compaction
-        return any(each.is_busy for each in cleaners)
+        return any(cleaner.is_busy for cleaner in cleaners)
 
     def _task_ended(self, task: "asyncio.Task[None]") -> None:
         error = None if task.cancelled() else task.exception()
@@ -619,9 +645,10 @@ class Controller:
         return self.bucket_reader.storage.config.bucket is not None
 
     def cluster_time_ms(self) -> int:
-        """By the clocks of all nodes, if they are known."""
-        found = self._host.cluster_time
-        return self._host.clock.wall_ms() if found is None else found.wall_ms
+        """The time in ms since 1970 by the clocks of all nodes, or by this node's while the others
+        are not known."""
+        agreed = self._host.cluster_time
+        return self._host.clock.wall_ms() if agreed is None else agreed.wall_ms
 
     def unreachable_nodes(self) -> dict[NodeId, Unreachable]:
         """The running nodes that cannot be reached at the address that they advertise: by most of
@@ -717,12 +744,12 @@ class Controller:
         return is_open and (self._local_replicas.has_tried_all or not self.metadata.topics())
 
     def closed_partitions(self) -> Mapping[RaftGroupId, str]:
-        """See :attr:`LocalReplicaReconciler.closed`."""
+        """The partitions that this node could not open, with the reasons."""
         return self._local_replicas.closed
 
     @property
     def partition_bugs(self) -> Sequence[Exception]:
-        """See :attr:`LocalReplicaReconciler.bugs`."""
+        """The unexpected errors that have prevented the opening of partitions."""
         return self._local_replicas.bugs
 
     def successor_of(self, replica: Replica) -> NodeId | None:
@@ -762,7 +789,8 @@ class Controller:
             self._index_loop.trigger()
             self._reassignment_loop.trigger()
             self._drain_loop.trigger()
-            if (topic := getattr(change, "topic", None)) and topic.config._is_tiered:
+            topic = getattr(change, "topic", None)
+            if topic and topic.config._is_tiered:
                 self._upload_loop.trigger()
                 if not self.has_bucket:
                     self.bucket.hurry()
@@ -830,12 +858,12 @@ class _FirstLevel:
 
     async def reconcile(self) -> None:
         metadata = self._controller.metadata
-        is_due = self._level > max(LEVEL_0_2, metadata.level)
-        if is_due and self._controller.replica.serving:
+        lacks_level = self._level > max(LEVEL_0_2, metadata.level)
+        if lacks_level and self._controller.replica.serving:
             await self._proposer.set_first_level(self._level)
         is_new = not (metadata.nodes() or metadata.restored) and metadata.has_level(LEVEL_0_3)
-        is_due = is_new and self._settings is not None and metadata.settings == ClusterSettings()
-        if is_due and self._controller.replica.serving:
+        lacks_settings = self._settings is not None and metadata.settings == ClusterSettings()
+        if is_new and lacks_settings and self._controller.replica.serving:
             await self._proposer.propose_as_leader(metadata_pb2.Command(set_cluster=self._settings))
         if self._has_left_directory() and self._controller.replica.serving:
             await self._keep_deleted_topics()

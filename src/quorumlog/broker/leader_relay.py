@@ -58,7 +58,8 @@ class _Producer:
 
 
 class LeaderRelay:
-    """Forwards requests to leaders, and retries for :data:`RETRY_BUDGET_S`."""
+    """The way to the leader of any partition, for services whose clients do not look for leaders.
+    It retries for :data:`RETRY_BUDGET_S`."""
 
     def __init__(self, broker: Broker, calls: PeerCalls) -> None:
         self._broker = broker
@@ -178,8 +179,10 @@ class LeaderRelay:
         """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + RETRY_BUDGET_S + held_s
+        # None means this node, which is tried first.
         turns = cycle((None, *self._other_replicas(topic, partition, topic_id)))
         address = next(turns)
+        # The last node that gave no answer. Others may still name it as the leader.
         silent: str | None = None
         hints = 0
         is_write, doubt = doubt is not None, doubt or Doubt()

@@ -24,6 +24,7 @@ Propose = Callable[[metadata_pb2.Command], Awaitable[object]]
 _PARTS_WAIT_S: Final = 1.0
 _POLL_S: Final = 0.01
 _RETRY_S: Final = 1.0
+_MAX_NAMED_TARGETS: Final = 3
 
 
 async def seal(name: str, replica: TableReplica, log: PartitionTableLog) -> None:
@@ -42,12 +43,15 @@ async def seal(name: str, replica: TableReplica, log: PartitionTableLog) -> None
     while _has_pending_parts(replica) and loop.time() < deadline_s:
         await asyncio.sleep(_POLL_S)
         await replica.lead()
-    if (obstacle := _obstacle(name, replica)) is not None:
+    # No await between this check and the append of the seal, so no write can come in between.
+    obstacle = _obstacle(name, replica)
+    if obstacle is not None:
         raise refusal(name, obstacle)
     await log.seal()
 
 
 def refusal(name: str, obstacle: str) -> UnsafeChange:
+    """The error for a table that cannot be deleted. ``obstacle`` continues a sentence about it."""
     return UnsafeChange(
         f"table {name!r} {obstacle}. To delete it nevertheless, use "
         f"`quorumlog topic delete {name} --force`"
@@ -63,15 +67,18 @@ def pending_parts(targets: str) -> str:
 
 
 def _has_pending_parts(replica: TableReplica) -> bool:
+    """Whether committed transactions have writes to other topics that have not arrived there."""
     return len(replica.state.parts) > len(replica.courier.delivered)
 
 
 def _obstacle(name: str, replica: TableReplica) -> str | None:
+    """Why the table must not be deleted now, or None."""
     state = replica.state
     if _has_pending_parts(replica):
         oldest = state.parts[min(state.parts.keys() - replica.courier.delivered)]
         targets = [f"{part.topic}/{part.partition}" for part in oldest.parts]
-        return pending_parts(", ".join(targets[:3]) + (" and others" if targets[3:] else ""))
+        more = " and others" if len(targets) > _MAX_NAMED_TARGETS else ""
+        return pending_parts(", ".join(targets[:_MAX_NAMED_TARGETS]) + more)
     if state.queues:
         return (
             f"has the lock {min(state.queues)!r}, and a second process could get it while it is "

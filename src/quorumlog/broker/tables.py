@@ -1,4 +1,18 @@
-"""The tables on this node, and the parts of transactions that arrive at its partitions."""
+"""Runs the tables on this node, and commits the parts of transactions that arrive at its
+partitions.
+
+A table is a topic with one partition. Beside each replica of a table, this node runs a
+``TableServer``, which keeps the keys in memory. Consumer groups and queues are tables too, and get
+further tasks (``broker/groups/``). Here, a variable ``group`` is the Raft group of a partition.
+
+A transaction can write to other topics and tables. Each such write is a *part*, and its partition
+is the *target*. A part takes these steps:
+
+1. ``resolve`` checks the target, and fixes its topic id, before the transaction commits.
+2. After the commit, the table's leader calls ``deliver`` until that succeeds.
+3. The leader of the target calls ``receive``. It stores the revision of the last part together with
+   the records, so a repeated delivery appends nothing twice.
+"""
 
 import asyncio
 import zlib
@@ -41,14 +55,19 @@ FindAtLeader = Callable[[str, int, Start, TopicId], Awaitable[int]]
 
 
 class _Open(NamedTuple):
+    """A table that runs on this node, and the tasks that end when it is closed."""
+
     log: "PartitionTableLog"
     server: "TableServer"
     tasks: "list[asyncio.Task[None]]"
 
 
 class NodeTables:
-    """Runs a :class:`TableServer` for each replica of a table, so that a follower can take over at
-    once. Implements :class:`~quorumlog.broker.groups.ports.Topics` for them."""
+    """The servers of all tables of which this node has a replica.
+
+    Followers run a server too, so that they can take over at once. For those servers, this class is
+    also the way to other topics (:class:`~quorumlog.broker.groups.ports.Topics`).
+    """
 
     def __init__(
         self,
@@ -123,12 +142,14 @@ class NodeTables:
     def _names(self) -> dict[RaftGroupId, str]:
         """The tables of which this node holds a replica."""
         return {
-            partition.group: topic.name
+            topic.partitions[0].group: topic.name
             for topic in self._known_metadata.topics()
-            if topic.config.table and self._node_id in (partition := topic.partitions[0]).holders
+            if topic.config.table and self._node_id in topic.partitions[0].holders
         }
 
     async def reconcile(self) -> float | None:
+        """Start and stop servers to match the open replicas, and delete sealed tables. Returns the
+        seconds until the next call, or None if only a change of the metadata needs one."""
         names = self._names()
         for group, known in list(self._open.items()):
             if self._host.replicas.get(group) is not known.log.replica:
@@ -210,6 +231,8 @@ class NodeTables:
         return server
 
     def _reading_of(self, writer: int) -> ClockReading | None:
+        """The last reading of the clock of the node that tables know as ``writer``, if there is
+        one."""
         readings = self._host.clock_readings.items()
         return next((reading for node, reading in readings if _writer_of(node) == writer), None)
 
@@ -226,7 +249,8 @@ class NodeTables:
         return None if known is None else known.server
 
     def queue_of(self, table: "TableServer") -> "QueueServer":
-        """Raises InvalidArgument."""
+        """The server of the queue that ``table`` stores. Raises InvalidArgument if it stores
+        none."""
         if table not in self._queues:
             raise InvalidArgument(f"the name of a queue's table must begin with {QUEUE_TABLE!r}")
         return self._queues[table]
@@ -234,16 +258,22 @@ class NodeTables:
     # -- the topics of groups ------------------------------------------------------------------
 
     def layout(self, topic: str) -> Layout | None:
+        """The first Raft group and the number of partitions of ``topic``, or None if it does not
+        exist."""
         metadata = self._metadata()
         if not metadata.has_topic(topic):
             return None
         return Layout(metadata.partition(topic, 0).group, metadata.partition_count(topic))
 
     def is_deleted(self, number: int) -> bool:
+        """Whether the Raft group ``number`` existed and is gone. A higher number than this node
+        knows may belong to a new topic."""
         metadata = self._metadata()
         return number < metadata.next_group and metadata.group(RaftGroupId(number)) is None
 
     def present_name(self, source: Source) -> str | None:
+        """The name that the topic of ``source`` has now, which an undeletion can change. None if
+        the topic is purged."""
         metadata, group = self._metadata(), RaftGroupId(source.number)
         if metadata.is_kept(group):
             raise NotFound(
@@ -276,6 +306,8 @@ class NodeTables:
     # -- parts of transactions -----------------------------------------------------------------
 
     def resolve(self, part: pb.Part) -> None:
+        """Check that the target of ``part`` exists and is of the right kind, and set its
+        topic id."""
         metadata = self._metadata()
         if part.topic_id and first_group_of(TopicId(part.topic_id)) >= metadata.next_group:
             raise Unavailable(f"this node does not know topic {part.topic!r} yet")
@@ -290,7 +322,10 @@ class NodeTables:
             raise InvalidArgument(f"topic {part.topic!r} is a table: put keys into it")
 
     async def deliver(self, request: pb.DeliverRequest) -> bool:
-        metadata, first = self._metadata(), request.parts[0]
+        """Send committed parts to the leader of their target. Returns False if the target is
+        deleted."""
+        metadata = self._metadata()
+        first = request.parts[0]
         # By the group, because a cluster that is restored from a backup has other topic ids.
         group = first_group_of(TopicId(first.topic_id))
         if group >= metadata.next_group or self._send is None:
@@ -316,16 +351,18 @@ class NodeTables:
         if first.changes:
             await self.table(first.topic, TopicId(first.topic_id)).deliver(request)
             return
-        name, last = delivery_checkpoint(request.source), request.revisions[-1]
-        has = led.machine.latest_client_state.checkpoints.get(name, 0)
+        name = delivery_checkpoint(request.source)
+        last = request.revisions[-1]
+        # The latest state includes appends that are not committed yet.
+        delivered = led.machine.latest_client_state.checkpoints.get(name, 0)
         body = stored.Records()
         for revision, part in zip(request.revisions, request.parts, strict=True):
-            if revision > has:
+            if revision > delivered:
                 body.records.MergeFrom(part.records)
         if body.records:
             body.DiscardUnknownFields()
             draft = Draft.of(body.SerializeToString(deterministic=True), len(body.records))
-            await shielded(self._append_moving(led, draft, CheckpointMove(name, has, last)))
+            await shielded(self._append_moving(led, draft, CheckpointMove(name, delivered, last)))
         elif led.machine.client_state.checkpoints.get(name, 0) < last:
             raise Unavailable("the records of the transaction are appended, but not committed yet")
 
@@ -342,4 +379,5 @@ def _no_table(name: str, advice: str) -> InvalidArgument:
 
 
 def _writer_of(node: NodeId) -> int:
+    """The short number by which the records of a table name the node that wrote them."""
     return zlib.crc32(node.encode())

@@ -26,6 +26,8 @@ class Latest:
 
 @dataclass(frozen=True, slots=True)
 class At:
+    """The record with this offset."""
+
     offset: int
 
 
@@ -58,8 +60,8 @@ class CheckpointAck:
 
 @fast_dataclass(frozen=True, slots=True)
 class KeyedAck:
-    """As :class:`ProduceAck`, with the version of each record that has a key. ``is_duplicate``: the
-    records were appended by an earlier request."""
+    """The acknowledgement of a keyed append: a :class:`ProduceAck` with the version of each record
+    that has a key. ``is_duplicate`` is set if an earlier request has appended the records."""
 
     base_offset: int
     timestamp_ms: int
@@ -85,9 +87,10 @@ class KeyPage:
 
 @dataclass(frozen=True, slots=True)
 class Fetch:
-    """``data`` contains complete RECORDS batches as they are on disk; empty at the end of the log.
+    """The result of a read.
 
-    The first batch may begin before the requested offset. The next request must begin at
+    ``data`` contains complete RECORDS batches as they are on disk, and is empty at the end of the
+    log. The first batch may begin before the requested offset. The next request must begin at
     ``next_offset``, which also skips batches without records.
     """
 
@@ -100,6 +103,8 @@ class Fetch:
 
 @dataclass(frozen=True, slots=True)
 class OffsetInfo:
+    """An offset that was looked up, and the range of offsets that the partition had then."""
+
     offset: int
     log_start_offset: int
     high_watermark: int

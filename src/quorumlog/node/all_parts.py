@@ -10,7 +10,9 @@ file descriptor, and would delay heartbeats.
 import google.protobuf.json_format
 
 import quorumlog.api.backup_service
+import quorumlog.api.permissions_service
 import quorumlog.api.proglog_service
+import quorumlog.api.quotas_service
 import quorumlog.api.records_service
 import quorumlog.broker.admin.cluster
 import quorumlog.broker.backups.object_reading

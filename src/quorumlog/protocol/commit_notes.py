@@ -1,4 +1,9 @@
-"""The note that a commit of Kafka's protocol stores beside its position, as JSON."""
+"""The note that a commit of Kafka's protocol stores beside its position, as JSON.
+
+A consumer group of Kafka's clients keeps its positions under the same keys as a native group, so
+that either kind can continue where the other stopped. Kafka's commits have further fields, which
+its clients expect to get back. The Kafka port stores those in a second key of the group's table.
+"""
 
 import json
 from typing import Final, NamedTuple
@@ -19,6 +24,7 @@ class CommitNote(NamedTuple):
 
     Attributes:
         offset: negative if the partition has no commit. Its position then only holds the place.
+        metadata: a text that the client has chosen.
         cluster: the id of the cluster in which ``leader_epoch`` is valid.
         time_ms: when the commit was stored. Release 0.3 does not write it.
         by_member: a member of the group has committed, and not a tool.
@@ -55,6 +61,7 @@ def decode_note(data: bytes) -> CommitNote | None:
         metadata_bytes = len(str.encode(note.metadata))
     except (ValueError, KeyError, TypeError, RecursionError):
         return None
+    # Any client can write the key, and the values must fit into the fields of Kafka's responses.
     is_valid = (
         _is_between(note.offset, -(2**63), 2**63 - 1)
         and _is_between(note.leader_epoch, NO_EPOCH, 2**31 - 1)

@@ -3,6 +3,10 @@
 The rule: a call reports a definite failure only if none of its attempts has taken effect, and none
 can. Otherwise it raises ``OutcomeUnknown``. Clients and forwarding nodes both follow it
 (docs/decisions/0036).
+
+A ``Doubt`` follows one write through its attempts. Leader epochs can remove the doubt: an attempt
+is valid only in the epoch that it names, and a later attempt can end that epoch. The leader then
+either has the earlier attempt in its log, or will never carry it out. ``KnownEpochs`` does this.
 """
 
 import secrets
@@ -31,6 +35,8 @@ EPOCH_AGE_S: Final = 60.0
 
 _MAX_PARTITIONS: Final = 10_000
 _EPOCH_TRIES: Final = 3
+"""A request with a stale epoch has no effect, and its response tells the present one. It is sent at
+most this number of times in one attempt."""
 
 
 def had_no_effect(error: BaseException) -> bool:
@@ -66,9 +72,9 @@ class Doubt:
 
     Attributes:
         exists: an attempt may have taken effect, or may still.
-        topic_id: the topic of these attempts. 0: not known.
+        topic_id: the topic of these attempts, or 0 if it is not known.
         epoch: the newest leader epoch in which one of them is valid.
-        since: their records are not before this offset. None: not known.
+        since: their records are not before this offset. None if that is not known.
         is_fenced: the last attempt went to a leader whose epoch makes all earlier ones invalid.
     """
 
@@ -84,12 +90,17 @@ class Doubt:
 
     def share(self, other: "Doubt") -> None:
         """Take over the doubt of a call that had this write among others."""
-        self.exists, self.topic_id, self.is_fenced = other.exists, other.topic_id, other.is_fenced
-        self.epoch, self.since = other.epoch, other.since
+        self.exists = other.exists
+        self.topic_id = other.topic_id
+        self.epoch = other.epoch
+        self.since = other.since
+        self.is_fenced = other.is_fenced
 
     def resolve(self) -> None:
         """Call this if it is now certain that no attempt has taken effect, and that none can."""
-        self.exists, self.epoch, self.since = False, 0, None
+        self.exists = False
+        self.epoch = 0
+        self.since = None
 
     def refused(self) -> None:
         """Call this if the leader has looked for the id of the write, and then refused it."""
@@ -115,8 +126,10 @@ class Doubt:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if isinstance(error, QuorumlogError) and (verdict := self.verdict(error)) is not error:
-            raise verdict from error
+        if isinstance(error, QuorumlogError):
+            verdict = self.verdict(error)
+            if verdict is not error:
+                raise verdict from error
 
 
 class _Epoch(NamedTuple):
@@ -148,7 +161,8 @@ class KnownEpochs:
             request: has the fields ``topic_id`` and ``attempt``.
             send: sends it, and returns a response with the field ``epoch``.
         """
-        place, now_s = (request.topic_id, partition), loop_time_s()
+        place = (request.topic_id, partition)
+        now_s = loop_time_s()
         known = self._epochs.get(place)
         if known is not None and now_s > known.learned_s + EPOCH_AGE_S:
             known = None
@@ -159,7 +173,8 @@ class KnownEpochs:
                 response = await send()
             except BaseException as error:
                 if not had_no_effect(error):
-                    doubt.exists, doubt.epoch = True, max(doubt.epoch, valid_in)
+                    doubt.exists = True
+                    doubt.epoch = max(doubt.epoch, valid_in)
                     if doubt.since is None and known is not None:
                         doubt.since = known.end
                 raise
@@ -182,7 +197,8 @@ def _stamp(attempt: Any, caller: int, known: _Epoch | None, doubt: Doubt) -> tup
     whether the earlier attempts are invalid then."""
     attempt.Clear()
     attempt.caller = caller
-    attempt.epoch = named = 0 if known is None else known.number
+    named = 0 if known is None else known.number
+    attempt.epoch = named
     if doubt.exists and known is not None:
         if doubt.since is not None:
             attempt.since = doubt.since

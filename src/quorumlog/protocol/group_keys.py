@@ -1,4 +1,4 @@
-"""The tables of groups, and their keys. Numbers are decimal, and other values are JSON.
+"""The keys in the table of a consumer group or queue. Numbers are decimal, other values are JSON.
 
 ==================================  =============================================================
 key                                 value
@@ -59,7 +59,7 @@ BLOCKED: Final = "blocked/"
 RESET: Final = "reset"
 
 MAX_REASON_BYTES: Final = 500
-"""Of a :class:`Death`."""
+"""The limit for the reason in a :class:`Death`."""
 
 
 class Source(NamedTuple):
@@ -85,7 +85,8 @@ class Source(NamedTuple):
 
 
 class Member(NamedTuple):
-    """
+    """One member of a consumer group or queue.
+
     Attributes:
         seat: what partitions are assigned to: the name of a static member, or the token.
         rejoin_ms: how long the partitions wait for the next member of the seat.
@@ -98,19 +99,23 @@ class Member(NamedTuple):
 
 
 class Owner(NamedTuple):
-    """``token`` is 0 while the partition waits for the next member of its seat."""
+    """The member that has a partition. ``token`` is 0 while the partition waits for the next member
+    of its seat."""
 
     token: int
     rejoin_ms: int
 
 
 class QueueSettings(NamedTuple):
+    """How a queue delivers the records of one topic."""
+
     max_attempts: int = 5
     ordered: bool = False
 
 
 class Death(NamedTuple):
-    """``topic`` is that of the queue, also if the record was read from its dead letters."""
+    """A record that a queue has given up, on its way to the dead-letter topic. ``topic`` is that of
+    the queue, also if the record was read from its dead letters."""
 
     topic: str
     attempts: int

@@ -43,9 +43,12 @@ class LeaderEpochs:
         self._of_others = 0
 
     def current(self, term: int, caller: int) -> int:
+        """The number of the present epoch of ``caller``. The term is in the upper half, so that
+        each new term has higher numbers."""
         return (term << 32) + self._by_caller.get(caller, self._of_others)
 
     def end(self, caller: int) -> None:
+        """End the present epoch of ``caller``, and begin its next one."""
         following = self.current(0, caller) + 1
         self.ends += 1
         if len(self._by_caller) >= _MAX_CALLERS:

@@ -95,6 +95,7 @@ REPLACEMENTS: Final = (
 """Patterns and what replaces them, in the order in which they apply."""
 
 _IN_ANY_PATTERN: Final = "node|leader|replica|cluster|majority|--data-dir|key file"
+"""Each pattern contains one of these words, so a message without them needs no change."""
 _QUOTED: Final = r"((?<![\w'])b?'[^']*')"
 
 
@@ -103,7 +104,8 @@ def reworded(message: str) -> str:
     if not re.search(_IN_ANY_PATTERN, message):
         return message  # without compiling the patterns, which takes longer than most calls
     names = [name for name in re.findall(_QUOTED, message) if " " in name]
-    # Only a name with a space can match a pattern.
+    # Hide the quoted names behind placeholders while the patterns apply. Only a name with a space
+    # can match a pattern.
     for number, name in enumerate(names):
         message = message.replace(name, f"\0{number}\0")
     for pattern, replacement in REPLACEMENTS:

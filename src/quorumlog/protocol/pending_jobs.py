@@ -1,17 +1,18 @@
 """The state of a record that a queue has taken from its topic and not finished.
 
-The value of a key ``pending`` has the states of 64 consecutive offsets, each as follows:
+A queue stores these states in its table. The value of a key ``pending`` is a *chunk*: it has the
+states among 64 consecutive offsets, each as follows:
 
 ======  ====  ==========  ==================================================================
 offset  size  field       meaning (little-endian)
 ======  ====  ==========  ==================================================================
 0       1     place       the offset, modulo 64
-1       1     flags       1: ``due_ms`` is by the wall clock; 2: its last worker was lost
+1       1     flags       1: ``due_ms`` is by the wall clock; 2: its last consumer was lost
 2       2     attempts    deliveries so far
 4       4     size_bytes  of the record
 8       4     key_hash    CRC-32C of its key, with the lowest bit set; 0: it has no key
-12      8     holder      the token of the worker that has it; 0: none
-20      8     sequence    of the request with which that worker got it
+12      8     holder      the token of the queue consumer that has it; 0: none
+20      8     sequence    of the request with which that consumer got it
 28      8     due_ms      it is not delivered before this time of the table's clock
 ======  ====  ==========  ==================================================================
 """
@@ -42,7 +43,8 @@ STATE_BYTES: Final = _STATE.size
 
 
 class Content(NamedTuple):
-    """``encoded`` is the protobuf message of the record. ``version`` needs a key index."""
+    """The data of a pending record. ``encoded`` is its protobuf message. It has a ``version`` only
+    if its topic has a key index."""
 
     encoded: bytes
     timestamp_ms: int
@@ -51,7 +53,8 @@ class Content(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Pending:
-    """``content`` is only in memory, and None if it has to be read from the topic."""
+    """An unfinished record, with the fields of the table above. ``content`` is only in memory, and
+    None if it has to be read from the topic."""
 
     source: Source
     offset: int
@@ -99,18 +102,19 @@ def states_in(value: bytes) -> list[State]:
     states = list(_STATE.iter_unpack(value))
     places = value[PLACE::STATE_BYTES]
     if len(set(places)) < len(places) or max(places, default=0) >= CHUNK:
-        return list({each[PLACE]: each for each in states if each[PLACE] < CHUNK}.values())
+        return list({state[PLACE]: state for state in states if state[PLACE] < CHUNK}.values())
     return states
 
 
 def record_of(source: Source, chunk: int, state: State) -> Pending:
     place, flags, attempts, size_bytes, key_hash, holder, sequence, due_ms = state
-    offset, attempts = chunk * CHUNK + place, min(attempts, MAX_ATTEMPTS)
+    offset = chunk * CHUNK + place
+    attempts = min(attempts, MAX_ATTEMPTS)
     return Pending(source, offset, flags, attempts, size_bytes, key_hash, holder, sequence, due_ms)
 
 
 def decode_chunk(source: Source, chunk: int, value: bytes) -> Iterator[Pending]:
-    """Nothing if ``value`` does not have this form."""
+    """Yield the records of a chunk by offset, or nothing if ``value`` does not have this form."""
     if chunk * CHUNK < 1 << 62:
         for state in sorted(states_in(value)):
             yield record_of(source, chunk, state)

@@ -1,4 +1,8 @@
-"""The subjects of quotas, and the names and ranges of their limits."""
+"""The subjects of quotas, and the names and ranges of their limits. Clients and nodes share them.
+
+A quota is a set of limits for one *subject*. That is a principal (``principal:billing``), or all
+topics, tables and consumer groups whose names have a prefix (``prefix:acme.``).
+"""
 
 from collections.abc import Mapping
 from typing import Final
@@ -28,9 +32,9 @@ LOWEST: Final[Mapping[str, int]] = {
     REQUESTS_S: 1,
     CONNECTIONS: 0,
 }
-"""All limits, in the order in which they are shown."""
+"""All limits with their lowest values, in the order in which they are shown."""
 HIGHEST: Final = (1 << 53) - 1
-"""JSON carries it exactly."""
+"""The largest integer that every reader of JSON keeps exactly."""
 NO_LIMIT: Final = -1
 
 MAX_LISTED_CLIENTS: Final = 10_000

@@ -14,6 +14,9 @@ offset  size  field     meaning
 16      8     requests  rises before the node carries out what may change data
 24      8               zero
 ======  ====  ========  ====================================================
+
+A client remembers the run that has served it. If the directory does not include that run later, it
+was replaced by an older copy.
 """
 
 import os
@@ -31,13 +34,15 @@ SLOT_BYTES: Final = _SLOT.size
 
 
 class Run(NamedTuple):
+    """One slot of the file: a start of the node, and how many requests it has counted since."""
+
     number: int
     id: int
     requests: int
 
     @property
-    def position(self) -> int:
-        """That of its slot in the file."""
+    def byte_position(self) -> int:
+        """Where the slot of this run begins in the file."""
         return self.number % _SLOTS * SLOT_BYTES
 
     def encode(self) -> bytes:
@@ -47,9 +52,9 @@ class Run(NamedTuple):
 def decode_runs(raw: bytes) -> list[Run]:
     """Return the runs in the content of the file, oldest first."""
     runs = []
-    for position in range(0, min(len(raw) // SLOT_BYTES, _SLOTS) * SLOT_BYTES, SLOT_BYTES):
-        run = Run(*_SLOT.unpack_from(raw, position))
-        if 0 < run.number < _LAST_NUMBER and run.position == position:
+    for byte_position in range(0, min(len(raw) // SLOT_BYTES, _SLOTS) * SLOT_BYTES, SLOT_BYTES):
+        run = Run(*_SLOT.unpack_from(raw, byte_position))
+        if 0 < run.number < _LAST_NUMBER and run.byte_position == byte_position:
             runs.append(run)
     return sorted(runs)
 

@@ -1,4 +1,10 @@
-"""The files with which processes find the one that serves their data directory."""
+"""The files with which processes find the one that serves their data directory.
+
+With a ``file:`` address, several programs can use one directory. The first one starts a *serving
+process*, which runs a node, and all programs reach that node through Unix sockets in the directory.
+This module has the names that both sides need, and the lock file that tells whether such a process
+runs and which one it is.
+"""
 
 import os
 from contextlib import suppress
@@ -14,7 +20,7 @@ LOG_NAME: Final = "quorumlog-messages.txt"
 SETTINGS_NAME: Final = "quorumlog.toml"
 
 SURROUNDINGS_VARIABLE: Final = "QUORUMLOG_SURROUNDINGS"
-"""In the environment of the serving process: those of the program that has started it."""
+"""Tells the serving process the ``Surroundings`` of the program that has started it."""
 SUCCESSOR_OPTION: Final = "successor"
 """The process replaces the node to which ``PREDECESSOR_DESCRIPTOR`` is connected."""
 PREDECESSOR_DESCRIPTOR: Final = 3
@@ -34,6 +40,9 @@ def may_write(directory: str) -> bool:
 
 
 class Signature(NamedTuple):
+    """The ids of the serving process and of its process group, as it has written them to the
+    lock."""
+
     process: int
     process_group: int
 
@@ -43,6 +52,7 @@ def sign(directory: str) -> None:
     descriptor of that file."""
     descriptor = os.open(f"{directory}/{LOCK_NAME}", os.O_RDWR)
     with suppress(OSError):  # on macOS, the flock conflicts with this lock, and is seen instead
+        # Each process locks the byte at its own id, so two of them do not conflict.
         os.lseek(descriptor, os.getpid(), os.SEEK_SET)
         os.lockf(descriptor, os.F_TLOCK, 1)
     with suppress(OSError):  # a full disk needs a node, which frees space
@@ -52,7 +62,12 @@ def sign(directory: str) -> None:
 
 
 def is_served(directory: str) -> bool:
-    """A flock can only be tested by taking it, and a client may be suspended at that moment."""
+    """Whether a serving process runs, without taking any lock.
+
+    The serving process also holds a ``flock``, but that can only be tested by taking it. A client
+    that was suspended at that moment would keep every node from starting. So this tests the
+    ``lockf`` of :func:`sign`.
+    """
     with suppress(FileNotFoundError), open(f"{directory}/{LOCK_NAME}", "rb") as file:
         try:
             os.lockf(file.fileno(), os.F_TEST, 0)
@@ -62,8 +77,8 @@ def is_served(directory: str) -> bool:
 
 
 def signature(directory: str) -> Signature | None:
-    """That of the process that has served last. None: there is none, or it is in another container,
-    where its numbers mean other processes."""
+    """The signature of the process that has served last. None if there is none, or if it is in
+    another container, where its ids mean other processes."""
     with suppress(OSError, ValueError), open(f"{directory}/{LOCK_NAME}", "rb") as file:
         process, group, namespace = file.read(100).decode().split()
         if namespace == _namespace() and 1 < int(group) < 1 << 31:

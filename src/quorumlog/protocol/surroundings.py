@@ -1,4 +1,11 @@
-"""What a process inherits from the program that starts it: files, limits, priority and user."""
+"""What a process inherits from the program that starts it: files, limits, priority and user.
+
+With a ``file:`` address, the first program starts the node that serves all programs of that
+directory. If that program has an old release, runs under ``nice``, or may open few files, all
+others would suffer from it. So the node tells each client its *surroundings*, as a part of its
+``Terms``. A client whose own surroundings outrank them can start a better node, and the old one
+*hands over* the directory.
+"""
 
 import os
 import resource
@@ -22,17 +29,20 @@ _ENOUGH: Final = {
     resource.RLIMIT_NPROC: 1024,
     resource.RLIMIT_NOFILE: 65_536,
 }
-"""More of each is not worth the pause of a hand-over."""
+"""A higher limit than these is not worth the pause of a hand-over."""
 _ENOUGH_PROCESSORS: Final = 2
 _CREDENTIALS: Final = ("AWS_", "AZURE_", "GOOGLE_")
 """The beginnings of the variables that object storage reads."""
 _CREDENTIALS_ASPECT: Final = 3
-"""The position in a rank."""
+"""The index in a rank that tells whether there are credentials."""
 _PACKAGE_DIRECTORIES: Final = ("site-packages", "dist-packages")
 _IOPRIO_GET: Final = {"x86_64": 252, "aarch64": 31, "riscv64": 31}
 """The number of this system call of Linux, for which Python has no function."""
 _IO_CLASS_SHIFT: Final = 13
-_BEST_EFFORT, _IDLE = 2, 3
+_IO_LEVEL_MASK: Final = 7
+_BEST_EFFORT: Final = 2
+_IDLE: Final = 3
+"""Two of Linux's classes of priority for disks."""
 _USUAL_IO_LEVEL: Final = 4
 
 CLOUD_LIBRARY: Final = "obstore"
@@ -42,14 +52,16 @@ Stamp = list[object]
 
 
 class Surroundings(NamedTuple):
-    """Those of one program. Two programs can compare theirs.
+    """The conditions under which one program would run a node. Two programs can compare theirs.
 
     Attributes:
-        rank: how well a node works in them, the most important aspect first. Greater is better.
-            It begins with the release, so other releases may add aspects.
+        rank: how well a node works in them, the most important aspect first: the release (two
+            numbers), whether zstd is installed, whether there are credentials, the limits on
+            resources, and the priorities. Greater is better. Because the release decides first,
+            other releases may add aspects.
         origin: a checksum of what is neither better nor worse: the installed files, the user, the
             container and the control group.
-        credentials: a checksum of those for object storage. 0: there are none.
+        credentials: a checksum of the credentials for object storage, or 0 if there are none.
     """
 
     rank: tuple[int, ...]
@@ -58,9 +70,9 @@ class Surroundings(NamedTuple):
 
     @classmethod
     def here(cls) -> Self:
-        """Return those that a process would get from this thread now."""
+        """Return the surroundings that a process would get if this thread started it now."""
         credentials = sorted(
-            each for each in os.environ.items() if each[0].startswith(_CREDENTIALS)
+            (name, value) for name, value in os.environ.items() if name.startswith(_CREDENTIALS)
         )
         release = release_of(_PACKAGE.__version__)
         rank = (*release, int(_has_zstd()), int(bool(credentials)), *_limits(), *_priorities())
@@ -68,7 +80,9 @@ class Surroundings(NamedTuple):
         return cls(rank, _checksum(origin), _checksum(credentials) if credentials else 0)
 
     def without_credentials(self) -> "Surroundings":
-        rank = (0 if at == _CREDENTIALS_ASPECT else each for at, each in enumerate(self.rank))
+        rank = (
+            0 if index == _CREDENTIALS_ASPECT else aspect for index, aspect in enumerate(self.rank)
+        )
         return Surroundings(tuple(rank), self.origin)
 
     def outranks(self, other: "Surroundings") -> bool:
@@ -102,8 +116,8 @@ class Terms(NamedTuple):
     """What a node tells a client that might start a better one.
 
     Attributes:
-        modules: those that the settings of the directory need.
-        files: those that the settings name, and that a node has to read.
+        modules: the Python modules that the settings of the directory need.
+        files: the files that the settings name, and that a node has to read.
     """
 
     surroundings: Surroundings
@@ -145,15 +159,15 @@ def has_own_files() -> bool:
 
 def stamp_of_files() -> Stamp:
     """Return a value that changes when a package is installed, upgraded or removed."""
-    packages = [each for each in sys.path if os.path.basename(each) in _PACKAGE_DIRECTORIES]
+    packages = [path for path in sys.path if os.path.basename(path) in _PACKAGE_DIRECTORIES]
     stamp: Stamp = []
     for path in (f"{_PACKAGE.__path__[0]}/__init__.py", *packages):
         try:
-            found = os.stat(path)
+            status = os.stat(path)
         except OSError:
             stamp.append(None)
         else:
-            stamp.append((found.st_ino, found.st_mtime_ns))
+            stamp.append((status.st_ino, status.st_mtime_ns))
     return stamp
 
 
@@ -183,6 +197,7 @@ def _has_zstd() -> bool:
 
 
 def _limits() -> list[int]:
+    """The hard limit of each resource, but no more than is enough."""
     limits = []
     for kind, enough in _ENOUGH.items():
         _, hard = resource.getrlimit(kind)
@@ -192,7 +207,8 @@ def _limits() -> list[int]:
 
 def _priorities() -> list[int]:
     """Each is 0 unless it was lowered, as by ``chrt``, ``nice``, ``ionice`` and ``taskset``."""
-    is_idle, missing_processors = False, 0
+    is_idle = False
+    missing_processors = 0
     with suppress(AttributeError, OSError):  # only Linux has these
         is_idle = os.sched_getscheduler(0) == os.SCHED_IDLE
         missing_processors = max(_ENOUGH_PROCESSORS - len(os.sched_getaffinity(0)), 0)
@@ -211,7 +227,8 @@ def _io_niceness() -> int:
         return 0
     of_thread, this_one = 1, 0
     priority: int = ctypes.CDLL(None).syscall(number, of_thread, this_one)
-    io_class, level = priority >> _IO_CLASS_SHIFT, priority & 7
+    io_class = priority >> _IO_CLASS_SHIFT
+    level = priority & _IO_LEVEL_MASK
     if io_class == _IDLE:
         return _USUAL_IO_LEVEL  # one more than the lowest level of the usual class
     return max(level - _USUAL_IO_LEVEL, 0) if io_class == _BEST_EFFORT else 0

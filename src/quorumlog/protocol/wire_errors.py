@@ -1,4 +1,9 @@
-"""Errors as every protocol sends them: a reason, a message and metadata."""
+"""Errors as every protocol sends them: a reason, a message and metadata.
+
+The *reason* is a constant that names the class of the error, and the *metadata* are the arguments
+of its constructor, as text. A node encodes with ``on_wire``, ``clip`` and ``metadata_of``. A client
+calls ``error_from``, and raises the same class as the node did.
+"""
 
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final, cast

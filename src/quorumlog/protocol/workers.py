@@ -1,7 +1,8 @@
 """The ids of the workers of a machine (decision 0060).
 
-Inside a cluster, each worker is a node. Worker 0 has the id of the machine. A further worker has
-``MACHINE+NUMBER-RANDOM``, so its id tells its machine for ever, and no other state is needed.
+To use several cores, a machine runs several processes, its *workers*. Inside a cluster, each worker
+is a node. Worker 0 has the id of the machine. A further worker has ``MACHINE+NUMBER-RANDOM``, so
+its id tells its machine for ever, and no other state is needed.
 """
 
 from collections.abc import Iterable
@@ -30,10 +31,12 @@ def is_part_of(node: str, whole: str) -> bool:
 
 
 def number_of(node: str) -> int:
+    """The number of the worker with the id ``node``."""
     number = node.partition(SEPARATOR)[2].partition("-")[0]
     return int(number) if number.isdecimal() else 0
 
 
 def id_prefix(machine: str, number: int) -> str:
-    """The id continues with random digits, because that of a removed worker is never used again."""
+    """The beginning of the id of a further worker. Random digits follow, because the id of a
+    removed worker is never used again."""
     return f"{machine}{SEPARATOR}{number}-"

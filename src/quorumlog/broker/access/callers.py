@@ -17,7 +17,8 @@ FORWARDED: Final = "quorumlog-forwarded"
 """Metadata of the other calls of a node. It proves nothing."""
 
 _MAX_FORWARDED_CHARACTERS: Final = 512
-"""Of a token. A longer one is invalid anyway, and gRPC limits the metadata."""
+"""A forwarded token is cut to this length. A longer one is invalid anyway, and gRPC limits the
+metadata."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,8 +31,13 @@ class Certificate:
 
 
 class Credentials(NamedTuple):
-    """``token`` is not verified yet. ``subject`` is None without a certificate. ``origin`` is the
-    address of a caller of the HTTP port."""
+    """What a caller presents to identify itself.
+
+    Attributes:
+        token: not verified yet.
+        subject: that of its verified certificate, or None without one.
+        origin: the address of a caller of the HTTP port.
+    """
 
     token: str = ""
     subject: str | None = None

@@ -1,4 +1,13 @@
-"""Applies the rule of its method to one call, from its beginning to its end."""
+"""Applies the rule of its method to one call, from its beginning to its end.
+
+``api/serving/methods.py`` creates a ``CheckedCall`` for each call, and passes each request to
+``check``. A *need* is one permission that a request requires. A *permit* is an authenticated
+caller, with the needs that it was already found to have. The ``Gate`` keeps the permits, and
+changes its *version* whenever earlier decisions may no longer hold.
+
+A stream can be open for days. So ``run`` watches the gate, and ends the call when its caller loses
+a permission.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Iterable
@@ -27,9 +36,10 @@ requests. New requests are refused at once."""
 
 
 class CheckedCall:
-    """Creating it admits the caller, before any request is decoded.
+    """The permission checks of one call.
 
-    It and its checks raise PermissionDenied, or Unavailable if the node cannot decide yet.
+    Creating it admits the caller, before any request is decoded. The constructor and the checks
+    raise PermissionDenied, or Unavailable if the node cannot decide yet.
     """
 
     __slots__ = ("_caller", "_ended", "_gate", "_method", "_needs", "_permit", "_rule", "_version")
@@ -40,8 +50,9 @@ class CheckedCall:
         self._rule = rule
         self._caller = caller
         self._needs: set[Need] = set()
-        """Of all its requests, if the call waits."""
+        """The needs of all requests so far. They are kept only for a call that waits."""
         self._ended: QuorumlogError | None = None
+        """The error with which :meth:`run` has cancelled the call."""
         self._permit: Permit | None = None
         """None: the caller may do everything."""
         self._version = gate.version
@@ -68,7 +79,8 @@ class CheckedCall:
     async def run(self, serving: Awaitable[T]) -> T:
         """Return the result of ``serving``, and end the call if it loses its permissions."""
         task = asyncio.current_task()
-        loop, timer = asyncio.get_running_loop(), None
+        loop = asyncio.get_running_loop()
+        timer = None
 
         def end(error: QuorumlogError) -> None:
             if task is not None:
@@ -93,6 +105,7 @@ class CheckedCall:
         try:
             return await serving
         except asyncio.CancelledError:
+            # If others have cancelled the task too, it must stay cancelled.
             if task is None or self._ended is None or task.uncancel():
                 raise
             raise self._ended from None
@@ -103,7 +116,8 @@ class CheckedCall:
 
     async def run_audited(self, request: Any, serving: Awaitable[T]) -> T:
         """Return the result of ``serving``, and write its outcome to the audit log."""
-        was_on, outcome = self._gate.is_on, "OK"
+        was_on = self._gate.is_on
+        outcome = "OK"
         identity, origin = self._identity()  # now, because the call may revoke its own token
         try:
             return await serving
@@ -118,13 +132,14 @@ class CheckedCall:
         """Remove the topics that the caller may not describe from ``response``."""
         if self._permit is not None:
             topics = response.topics
-            for at in reversed(range(len(topics))):
-                if not self.allows((DESCRIBE, STORED, topics[at].name)):
-                    del topics[at]
+            for index in reversed(range(len(topics))):
+                if not self.allows((DESCRIBE, STORED, topics[index].name)):
+                    del topics[index]
         return response
 
     def allows(self, need: Need) -> bool:
-        """For lists, whose omissions are no refusals for the audit log."""
+        """Whether the caller has ``need``. This writes nothing to the audit log, because leaving an
+        entry out of a list is no refusal."""
         if self._permit is not None:
             try:
                 self._gate.check_needs(self._permit, (need,))
@@ -133,14 +148,19 @@ class CheckedCall:
         return True
 
     def _keep(self, needs: Iterable[Need]) -> None:
-        self._needs.update([need for need in needs if len(need[2]) <= MAX_REMEMBERED_NAME])
+        """Remember ``needs``, to check them again after a change. A name that is too long for any
+        topic is left out, so that it takes no memory."""
+        for operation, kind, name in needs:
+            if len(name) <= MAX_REMEMBERED_NAME:
+                self._needs.add((operation, kind, name))
         if len(self._needs) > MAX_SUBSCRIPTIONS:
             raise Overloaded(f"a stream may name {MAX_SUBSCRIPTIONS} topics: open another stream")
 
     def _decide(self) -> None:
         """Admit the caller. After an error, the next check does this again."""
         gate, rule = self._gate, self._rule
-        version, permit = gate.version, None
+        version = gate.version
+        permit = None
         try:
             if rule.callers is _NODES:
                 self._check_node()
@@ -154,6 +174,7 @@ class CheckedCall:
         self._permit, self._version = permit, version
 
     def _admit(self) -> Permit | None:
+        """Authenticate the caller. Returns None if it may do everything."""
         gate, rule = self._gate, self._rule
         if not gate.is_caught_up and rule.always != STATUS:
             gate.check_caught_up()
@@ -172,7 +193,10 @@ class CheckedCall:
         return None if permit.identity.principal == NODE else permit
 
     def _check_node(self) -> None:
-        gate, shown = self._gate, self._caller.certificate()
+        """Raise PermissionDenied unless the caller is a node, or nodes have no way to prove
+        that."""
+        gate = self._gate
+        shown = self._caller.certificate()
         if shown is None and not (gate.needs_node_token or gate.is_on):
             return  # a node accepts clear text only while other nodes may still use it
         if self._caller.credentials(gate.node_tokens).is_node:

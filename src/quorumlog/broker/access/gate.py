@@ -27,10 +27,10 @@ from quorumlog.ports import Clock
 from quorumlog.runtime.system import SystemClock
 
 MAX_REMEMBERED: Final = 50_000
-"""Of callers and their permissions together. At this number, all are forgotten."""
+"""The limit for callers and their permissions together. At this number, all are forgotten."""
 
 MAX_DECISIONS: Final = 10_000
-"""For one request. They block the event loop for some microseconds each."""
+"""The limit for one request. Each decision blocks the event loop for some microseconds."""
 
 MAX_REMEMBERED_NAME: Final = 512
 """Nothing has a longer name."""
@@ -55,12 +55,14 @@ _NODE: Final = Identity(NODE, "node")
 
 
 class Gate:
-    """
+    """The one place on a node that authenticates callers and decides their permissions.
+
     Attributes:
         is_on: permissions are on, as far as this node knows.
         is_open: permissions are known to be off, so calls of clients need no check.
         version: changes when earlier decisions may no longer hold.
-        permits: by credentials, and by the metadata ``authorization`` if that is all that counts.
+        permits: the known callers, by their credentials. A caller with only a token is also found
+            by its unparsed header ``authorization``, which is faster.
     """
 
     def __init__(

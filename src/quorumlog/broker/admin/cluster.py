@@ -1,4 +1,15 @@
-"""Changes nodes, voters, leaders and the placement of replicas."""
+"""An operator's changes of nodes, voters, leaders and the placement of replicas.
+
+The Admin service of any node calls ``ClusterAdmin``. The terms:
+
+- The *voters* are the nodes that vote in the Raft group of the metadata.
+- A partition's ``replicas`` are where it is now, and its ``target`` is where it shall be. Its
+  ``holders`` are both. An operator who assigns replicas *pins* them, so that balancing leaves them
+  alone.
+- *Draining* takes the leaderships off a node, and on request its replicas. An *evacuation* is the
+  set of moves that takes all replicas off a node.
+- A machine may run several *workers*, each of which is a node here (``protocol/workers.py``).
+"""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -55,6 +66,7 @@ from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 _FIRST_WORKER: Final = f"{SEPARATOR}0"
 _NEWS_TIMEOUT_S: Final = 1.0
+"""After a refusal, the time to wait for a change of the voters that would explain it."""
 _PREFER_TIMEOUT_S: Final = 2.0
 
 _log = get_logger(__name__)
@@ -73,17 +85,17 @@ class _Evacuation:
 
 
 class ClusterAdmin:
-    """A node is given by its name or its id.
+    """The operations on the cluster. Callers name a node by its name or its id.
 
-    A change checks whether it is safe in this node's view, commits a metadata command, and
-    returns. The leaders of the partitions then move replicas in the background. All calls are
-    idempotent.
+    A change checks whether it is safe in this node's view, commits a metadata command, and returns.
+    The leaders of the partitions then move replicas in the background. All calls are idempotent.
     """
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
 
     async def can_stop(self, name: str, *, allow_unavailable: bool = False) -> StopCheck:
+        """Tell whether every Raft group keeps its majority while the node ``name`` is stopped."""
         metadata = self._broker.metadata
         node = known_node(metadata, name)
         states = await self._broker.replica_states()
@@ -95,7 +107,9 @@ class ClusterAdmin:
         """Move partition ``number`` of the topic ``name`` to these nodes."""
         metadata = self._broker.metadata
         partition = metadata.partition(name, number)
-        wanted = tuple(known_node(metadata, it.removesuffix(_FIRST_WORKER)).id for it in replicas)
+        wanted = tuple(
+            known_node(metadata, node.removesuffix(_FIRST_WORKER)).id for node in replicas
+        )
         if not wanted or len(machines_of(wanted)) != len(wanted):
             raise InvalidArgument(
                 f"the replicas of {name}/{number} must be at least one node, "
@@ -105,8 +119,10 @@ class ClusterAdmin:
         self._check_eligible([node for node in wanted if node not in partition.target])
         topic = metadata.topic(name)
         _check_may_keep(metadata, partition, wanted)
-        if new_nodes := [node for node in wanted if node not in partition.holders]:
-            (await self._bucket_access_for([topic])).check_admits(topic, new_nodes)
+        new_nodes = [node for node in wanted if node not in partition.holders]
+        if new_nodes:
+            bucket = await self._bucket_access_for([topic])
+            bucket.check_admits(topic, new_nodes)
         led = await self._broker.led_groups([partition.group])
         check_reassignments(metadata, [(topic, partition, wanted)], self._broker.alive_nodes(), led)
         await self._check_room(f"{name}/{number}", partition, wanted)
@@ -118,8 +134,10 @@ class ClusterAdmin:
         """Raise UnsafeChange if the move would have to wait for room."""
         if set(wanted) <= {*partition.replicas, *partition.target}:
             return
-        metadata, reports = self._broker.metadata, await self._broker.usage()
-        others = [each for each in moving_partitions(metadata) if each.group != partition.group]
+        metadata = self._broker.metadata
+        reports = await self._broker.usage()
+        others = [other for other in moving_partitions(metadata) if other.group != partition.group]
+        # As the newest move, it gets room only after all others.
         trial = reassigned(partition, wanted, metadata.applied_index + 1)
         shortage = DiskRoom([*others, trial], reports).shortages.get(partition.group)
         if shortage is not None:
@@ -129,18 +147,21 @@ class ClusterAdmin:
             )
 
     def _worker_for(self, partition: PartitionInfo, name: str, node: NodeId) -> NodeId:
-        """The name of a machine leaves the choice to the cluster: the worker that has the replica,
-        or else the one with the fewest. ``NAME+0`` and an id mean exactly one worker."""
+        """Return the worker that gets the replica which the operator has assigned to ``name``. The
+        name of a machine leaves the choice to the cluster: the worker that has the replica, or else
+        the one with the fewest. ``NAME+0`` and an id mean exactly one worker."""
         metadata = self._broker.metadata
-        workers = [each.id for each in metadata.parts_of(node)]
+        workers = [worker.id for worker in metadata.parts_of(node)]
         if name == node or name.endswith(_FIRST_WORKER) or len(workers) == 1:
             return node
         able = metadata.eligible_nodes(eligible_nodes(self._broker, self._broker.alive_nodes(), 1))
         able = self._broker.bucket.access().candidates(metadata.topic_of(partition.group), able, 1)
         load = load_of(metadata.topics()).replicas
-        return min(
-            workers, key=lambda it: (it not in partition.target, it not in able, load.get(it, 0))
-        )
+
+        def drawbacks(worker: NodeId) -> tuple[bool, bool, int]:
+            return worker not in partition.target, worker not in able, load.get(worker, 0)
+
+        return min(workers, key=drawbacks)
 
     async def _assign(self, group: RaftGroupId, wanted: Sequence[NodeId], *, pin: bool) -> None:
         message = metadata_pb2.AssignReplicas(group=group, wanted=wanted)
@@ -149,7 +170,8 @@ class ClusterAdmin:
         await apply_command(self._broker, metadata_pb2.Command(assign_replicas=message))
 
     async def add_voter(self, name: str) -> tuple[NodeId, ...]:
-        """Return the planned voters of the metadata."""
+        """Let a node vote on the metadata, and return the planned voters. The loop plans again if
+        the voters have changed meanwhile."""
         metadata = self._broker.metadata
         while True:
             node, voters = known_node(metadata, name), self._metadata_voters()
@@ -172,7 +194,8 @@ class ClusterAdmin:
                 return wanted
 
     async def remove_node(self, name: str, replaced_by: str = "") -> int:
-        """Return the number of replicas that move."""
+        """Begin to remove a node, and return the number of replicas that move off it. The loop
+        plans again if the voters have changed meanwhile."""
         metadata, alive = self._broker.metadata, self._broker.alive_nodes()
         if metadata.is_removed(NodeId(name)):
             return 0
@@ -205,7 +228,7 @@ class ClusterAdmin:
                 return len(plan.moves)
 
     async def drain_node(self, name: str, *, undo: bool = False, replicas: bool = False) -> int:
-        """Return the number of replicas that move."""
+        """Drain a node, or with ``undo`` end that. Returns the number of replicas that move."""
         metadata, alive = self._broker.metadata, self._broker.alive_nodes()
         node = known_node(metadata, name)
         if is_further_worker(node.id):
@@ -217,7 +240,7 @@ class ClusterAdmin:
         return await self.drain(node, undo=undo, replicas=replicas)
 
     async def drain(self, node: NodeInfo, *, undo: bool = False, replicas: bool = False) -> int:
-        """As :meth:`drain_node`, also for one further worker."""
+        """Drain ``node`` without the checks of :meth:`drain_node`, so it may be a single worker."""
         alive = self._broker.alive_nodes()
         plan = _Evacuation()
         if replicas and not undo:
@@ -256,7 +279,8 @@ class ClusterAdmin:
         metadata = self._broker.metadata
         partition = metadata.partition(name, number, topic_id)
         if target is not None and target not in partition.holders:
-            target = next((it for it in partition.replicas if is_part_of(it, target)), target)
+            # The operator may have named the machine, and one of its workers has the replica.
+            target = next((node for node in partition.replicas if is_part_of(node, target)), target)
         if target is not None and target not in partition.holders:
             raise InvalidArgument(
                 f"{names_of(metadata, [target])} has no replica of "
@@ -348,7 +372,7 @@ class ClusterAdmin:
         before = metadata.settings.named_voters
         if node in before or not metadata.has_level(LEVEL_0_2):
             return
-        known = [each for each in before if metadata.node(each) is not None]
+        known = [voter for voter in before if metadata.node(voter) is not None]
         nodes = [*known, node][-MAX_NAMED_VOTERS:]
         message = metadata_pb2.SetCluster(named_voters=metadata_pb2.NamedVoters(nodes=nodes))
         await apply_command(self._broker, metadata_pb2.Command(set_cluster=message))
@@ -357,9 +381,10 @@ class ClusterAdmin:
         """Return the nodes that can receive the replicas of ``node``."""
         metadata = self._broker.metadata
         replicas = max(
-            replicas_needed(metadata.groups_of(it.id)) for it in (node, *metadata.parts_of(node.id))
+            replicas_needed(metadata.groups_of(part.id))
+            for part in (node, *metadata.parts_of(node.id))
         )
-        others = (each for each in alive if not is_part_of(each, node.id))
+        others = (other for other in alive if not is_part_of(other, node.id))
         return eligible_nodes(self._broker, others, replicas)
 
     def _check_eligible(self, nodes: Iterable[NodeId]) -> None:
@@ -419,13 +444,13 @@ def known_node(metadata: MetadataState, name_or_id: str) -> NodeInfo:
     by_id = metadata.node(NodeId(name_or_id))
     if by_id is not None:
         return by_id
-    found = [node for node in metadata.nodes() if node.name == name_or_id]
-    if len(found) == 1:
-        return found[0]
-    if found:
+    named = [node for node in metadata.nodes() if node.name == name_or_id]
+    if len(named) == 1:
+        return named[0]
+    if named:
         raise InvalidArgument(
-            f"{len(found)} nodes have the name {name_or_id}: use the id, one of "
-            + ", ".join(node.id for node in found)
+            f"{len(named)} nodes have the name {name_or_id}: use the id, one of "
+            + ", ".join(node.id for node in named)
         )
     known = ", ".join(node.name or node.id for node in metadata.nodes())
     raise NotFound(f"there is no node {name_or_id!r}: the nodes are {known}")

@@ -1,4 +1,9 @@
-"""Applies metadata commands for the services."""
+"""Commits a command of the metadata for a client, and waits until this node has applied it.
+
+The client can therefore read its own change at the same node. A command without effect, such as
+``BARRIER``, uses the same wait to bring this node's metadata up to date. The *feature level* is the
+oldest release that must be able to apply every command.
+"""
 
 from typing import Final
 
@@ -55,9 +60,9 @@ def _check_level(metadata: MetadataState, command: metadata_pb2.Command) -> None
     try:
         check_level(command, metadata.level)
     except InvalidArgument as error:
-        old = nodes_before(
-            metadata, next((each for each in LEVELS if each > metadata.level), NEWEST)
-        )
+        # Name the nodes that keep the cluster from the next level.
+        next_level = next((level for level in LEVELS if level > metadata.level), NEWEST)
+        old = nodes_before(metadata, next_level)
         raise InvalidArgument(f"{error} ({old})" if old else str(error)) from None
 
 

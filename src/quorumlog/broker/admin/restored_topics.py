@@ -1,4 +1,11 @@
-"""The changes of the metadata with which a topic is restored from a backup (decision 0056)."""
+"""The changes of the metadata with which one topic is restored into a running cluster (decision
+0056).
+
+The Backups service calls them. Clients must never see a topic that is half restored. So the topic
+is first *staged*: it is created as a topic that is deleted but kept, under a reserved name. The
+restore then fills its replicas, and *activates* it, which is an undeletion under the real name. If
+the restore is abandoned, the staged topic is purged like any deleted one.
+"""
 
 from typing import Final
 
@@ -16,28 +23,33 @@ from quorumlog.types import RaftGroupId
 _STAGED_MS: Final = 7 * 86_400_000
 """A restore that takes longer counts as abandoned, and its files are purged."""
 _NAME_CHARACTERS: Final = 100
-"""Of the topic, in the name that it has while it is staged."""
+"""The name of a staged topic contains at most this number of characters of the real name."""
 
 
 async def stage_topic(
     broker: Broker, name: str, partitions: int, replicas: int, settings: Settings, owner: str
 ) -> RaftGroupId:
-    """Assign groups and nodes to a topic that nothing can use yet, and return its first group."""
+    """Create a staged topic, and return the Raft group of its first partition, which
+    identifies it."""
     check_topic_name(name)
     check_not_reserved(name)
     if settings.get("table"):
         raise InvalidArgument("a table cannot be restored alone: restore the whole cluster")
     if broker.metadata.has_topic(name):
         raise TopicExists(name)
-    staged, nodes = STAGED + name[:_NAME_CHARACTERS], count_active(broker.metadata.nodes())
+    staged = STAGED + name[:_NAME_CHARACTERS]
+    # A smaller cluster begins with fewer replicas, and adds the others as nodes join.
+    nodes = count_active(broker.metadata.nodes())
     command = creation(broker, staged, partitions, min(replicas, nodes), settings, owner)
     if replicas:
         command.create_topic.target_replicas = replicas
-    until_ms = command.create_topic.staged_until_ms = broker.cluster_time_ms() + _STAGED_MS
+    until_ms = broker.cluster_time_ms() + _STAGED_MS
+    command.create_topic.staged_until_ms = until_ms
     await apply_command(broker, command)
-    for each in reversed(broker.metadata.deleted_topics()):
-        if (each.topic.name, each.kept_until_ms) == (staged, until_ms):
-            return each.first_group
+    # Earlier attempts may have staged the same name. The time tells this one from them.
+    for deleted in reversed(broker.metadata.deleted_topics()):
+        if (deleted.topic.name, deleted.kept_until_ms) == (staged, until_ms):
+            return deleted.first_group
     raise _purged()
 
 
@@ -48,7 +60,7 @@ async def activate_topic(broker: Broker, name: str, first_group: RaftGroupId) ->
     if metadata.has_topic(name) and metadata.partition(name, 0).group == first_group:
         return
     kept = metadata.deleted_topics()
-    if not any(each.first_group == first_group and is_staged(each.topic) for each in kept):
+    if not any(deleted.first_group == first_group and is_staged(deleted.topic) for deleted in kept):
         raise _purged()
     command = metadata_pb2.UndeleteTopic(
         first_group=first_group, name=name, candidates=broker.alive_nodes()

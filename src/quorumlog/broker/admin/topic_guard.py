@@ -1,5 +1,13 @@
 """Refuses changes of topics that would harm what depends on them (docs/guides/topics.md).
 
+``TopicAdmin`` asks the guard before it alters, trims or deletes a topic, unless the operator has
+given ``force``. The guard protects three things:
+
+- Keyed and compacted topics: more partitions would send most keys to another partition.
+- Event stores: retention, trimming or compaction would cut the beginnings off their streams. No
+  setting marks a topic as an event store, so the guard reads some of its records.
+- Tables: one that is deleted may have locks, members, or transactions that are not delivered yet.
+
 These checks run before a command is proposed, and not when it is applied: nodes of all releases
 must apply a command alike, and most checks need the records of a partition.
 """
@@ -36,7 +44,9 @@ HOW_TO_FORCE: Final = "To do it nevertheless, use --force, or force=True in Pyth
 _RETENTION_LIMITS: Final = ("retention_ms", "retention_bytes", "retention_records")
 _READ_BYTES: Final = 128 * 1024
 _SAMPLE_READS: Final = 8
+"""The search for events makes at most this number of reads at each end of the partition."""
 _NEWEST_RECORDS: Final = 100
+"""The search among the newest records begins this far before the end."""
 _PARTIAL_STREAMS: Final = (
     "would delete the first events of its streams, which would then load without them: use "
     "`truncate` or `delete` of the store, and cleanup scavenge"
@@ -44,7 +54,8 @@ _PARTIAL_STREAMS: Final = (
 
 
 class TopicGuard:
-    """Its methods raise UnsafeChange, and Unavailable if the change cannot be checked now."""
+    """The checks before a change of a topic. They raise UnsafeChange if the change would do harm,
+    and Unavailable if it cannot be checked now."""
 
     def __init__(
         self,
@@ -64,6 +75,7 @@ class TopicGuard:
         Raises:
             UnknownTopic, TopicRecreated
         """
+        # When this node has applied a command without effect, it has all earlier ones too.
         no_change = metadata_pb2.Command(alter_topic=metadata_pb2.AlterTopic(name=name))
         try:
             await apply_command(self._broker, no_change)
@@ -75,6 +87,7 @@ class TopicGuard:
     async def check_alteration(
         self, name: str, partitions: int, config: metadata_pb2.TopicConfig, topic_id: TopicId
     ) -> None:
+        """Check a new number of ``partitions``, and the settings that are set in ``config``."""
         topic = self._broker.metadata.topic(name)
         before, after = topic.config, topic.config._changed_by(config)
         if before.table:
@@ -101,9 +114,9 @@ class TopicGuard:
         is_too_early = cleanup == SCAVENGE and not metadata.has_level(LEVEL_0_4)
         if not (cleanup == COMPACT or is_too_early):
             return
-        groups = [each.group for each in topic.partitions]
+        groups = [partition.group for partition in topic.partitions]
         reports = (await self._broker.usage()).values()
-        if not any(each.uploaded.get(group) for each in reports for group in groups):
+        if not any(report.uploaded.get(group) for report in reports for group in groups):
             return
         if is_too_early:
             raise too_low(metadata.level, SCAVENGE_IN_BUCKET, LEVEL_0_4)
@@ -124,13 +137,15 @@ class TopicGuard:
             return topic_id
         if not metadata.has_level(LEVEL_0_3):
             raise too_low(metadata.level, "turning a topic into a table", LEVEL_0_3)
-        offset, end = 0, await self._relay.find_offset(name, 0, Latest(), topic_id)
+        offset = 0
+        end = await self._relay.find_offset(name, 0, Latest(), topic_id)
         try:
             while offset < end:
-                found = await self._relay.fetch(name, 0, offset, _READ_BYTES, 0.0, topic_id)
-                for batch in iterate_batches(found.data):
-                    deque(decode_rows(batch, offset), 0)
-                offset = found.next_offset
+                fetched = await self._relay.fetch(name, 0, offset, _READ_BYTES, 0.0, topic_id)
+                for batch in iterate_batches(fetched.data):
+                    # Decoding is the check. A deque of length 0 discards the rows.
+                    deque(decode_rows(batch, offset), maxlen=0)
+                offset = fetched.next_offset
                 await asyncio.sleep(0)
         except (OffsetOutOfRange, ProtocolError) as error:
             raise InvalidArgument(
@@ -139,6 +154,7 @@ class TopicGuard:
         return topic_id
 
     async def check_trim(self, name: str, partition: int, offset: int, topic_id: TopicId) -> None:
+        """Check the deletion of the records before ``offset``."""
         metadata = self._broker.metadata
         topic = metadata.topic(name)
         if partition == 0 and _can_hold_events(topic.config):
@@ -177,18 +193,19 @@ class TopicGuard:
         return None if start == end else False
 
     async def _has_events_from(self, name: str, topic_id: TopicId, offset: int, end: int) -> bool:
+        """Whether a few reads from ``offset`` on find a record of an event store."""
         from quorumlog.eventstore.translation import is_of_a_store
 
         for _ in range(_SAMPLE_READS):
             if offset >= end:
                 break
-            found = await self._relay.fetch(name, 0, offset, _READ_BYTES, 0.0, topic_id)
-            for batch in iterate_batches(found.data):
+            fetched = await self._relay.fetch(name, 0, offset, _READ_BYTES, 0.0, topic_id)
+            for batch in iterate_batches(fetched.data):
                 if batch.header.kind is Kind.RECORDS and any(
                     map(is_of_a_store, decode_versioned(batch.header, batch.body))
                 ):
                     return True
-            offset = found.next_offset
+            offset = fetched.next_offset
         return False
 
     @contextmanager
@@ -197,7 +214,9 @@ class TopicGuard:
         needed = f"only the leader of {topic.name}/0 can tell whether this change loses data"
         replicas, group = topic.partitions[0].replicas, topic.partitions[0].group
         alive = len(set(replicas).intersection(self._broker.alive_nodes()))
-        if 2 * alive <= len(replicas) and not self._broker.partition_status(group).exact:
+        has_majority = 2 * alive > len(replicas)
+        leads_here = self._broker.partition_status(group).exact
+        if not has_majority and not leads_here:
             raise UnsafeChange(
                 f"{needed}, and {alive} of its {len(replicas)} replicas are up: start the others. "
                 f"{HOW_TO_FORCE}"
@@ -209,6 +228,7 @@ class TopicGuard:
 
 
 def check_growth(topic: Topic) -> None:
+    """Raise UnsafeChange if ``topic`` relies on each key staying in its partition."""
     if topic.config.key_index:
         harm = "has a key index: reads by key and event streams would not find their records"
     elif topic.config.cleanup == COMPACT:
@@ -226,6 +246,8 @@ def _can_hold_events(config: TopicConfig) -> bool:
 
 
 def _harm_to_events(before: TopicConfig, after: TopicConfig) -> str | None:
+    """Describe what the new settings would do to an event store, or return None if they are
+    harmless."""
     if after.cleanup == COMPACT:
         return "cleanup compact would keep only the newest event of each stream: use scavenge"
     if not after.key_index:

@@ -1,4 +1,14 @@
-"""Creates, alters, trims and deletes topics."""
+"""Creates, alters, trims, deletes and brings back topics, for the Admin service of any node.
+
+Each change is one command of the metadata. All nodes must apply that command alike, so it cannot
+depend on what only one node knows. This module therefore puts such knowledge into the command:
+above all the *candidates*, the nodes that may get new replicas because they are up, can be reached,
+and can read the bucket if the topic needs it. A command also names the first Raft group of the
+topic, so that it cannot hit a topic that was created again under the same name.
+
+A deleted topic can be *kept* for some time. It can be *undeleted* until it is *purged*, which
+removes its files. A *tiered* topic moves its old records to the bucket.
+"""
 
 import asyncio
 from collections.abc import Mapping, Sequence
@@ -44,9 +54,9 @@ class Deletion:
     """Whether a deleted topic can be brought back.
 
     Attributes:
-        kept_until_ms: 0: it is not kept.
-        reason: why it is not kept, or what can end that earlier.
-        full_nodes: the names of those of its nodes that may purge it at once to free their disks.
+        kept_until_ms: the time of the purge, or 0 if the topic is not kept.
+        reason: why the topic is not kept, or what can cause an earlier purge.
+        full_nodes: the names of the nodes that may purge the topic at once to free their disks.
     """
 
     kept_until_ms: int = 0
@@ -55,7 +65,8 @@ class Deletion:
 
 
 class TopicAdmin:
-    """A change returns when this node has applied it. ``force`` skips the checks of the guard."""
+    """The operations on topics. Each returns when this node has applied its change. ``force`` skips
+    the checks of the ``TopicGuard``."""
 
     def __init__(self, broker: Broker, guard: TopicGuard) -> None:
         self._broker = broker
@@ -64,9 +75,11 @@ class TopicAdmin:
     async def create(
         self, name: str, partitions: int, replicas: int, settings: Settings, owner: str = ""
     ) -> Topic:
-        """``partitions`` and ``replicas`` may be 0 for their defaults."""
+        """Create a topic. ``partitions`` and ``replicas`` may be 0 for their defaults. The topic
+        counts against the quotas of the principal ``owner``."""
         check_not_reserved(name)
         if _is_tiered(settings):
+            # Wait until it is known which nodes can read the bucket: only those are candidates.
             await self._broker.bucket.settled_access()
         await apply_command(
             self._broker, creation(self._broker, name, partitions, replicas, settings, owner)
@@ -83,7 +96,7 @@ class TopicAdmin:
         *,
         force: bool = False,
     ) -> Topic:
-        """``partitions`` and ``replicas`` may be 0 for no change."""
+        """Change a topic. ``partitions`` and ``replicas`` may be 0 for no change."""
         from quorumlog.broker.admin.cluster import eligible_nodes
 
         config = _config_of(self._broker, settings)
@@ -97,7 +110,9 @@ class TopicAdmin:
         if replicas:
             metadata = self._broker.metadata
             candidates = eligible_nodes(self._broker, usable, replicas)
-            topic, eligible = metadata.topic(name), metadata.eligible_nodes(candidates)
+            topic = metadata.topic(name)
+            eligible = metadata.eligible_nodes(candidates)
+            # Compute the moves that the command will cause, to refuse those that are unsafe now.
             moves = resized(metadata.topics(), topic, replicas, eligible)
             led = await self._broker.led_groups([partition.group for _, partition, _ in moves])
             check_reassignments(metadata, moves, alive, led)
@@ -149,6 +164,7 @@ class TopicAdmin:
         return _with_bucket(self._broker, altered, alive, replicas or topic.replicas)
 
     async def delete(self, name: str, topic_id: TopicId, *, force: bool = False) -> Deletion:
+        """Delete a topic, and return whether and how long it can be brought back."""
         metadata = self._broker.metadata
         # Also with force, because older metadata could have another time for keeping the topic.
         if not force or metadata.has_level(LEVEL_0_3):
@@ -167,9 +183,10 @@ class TopicAdmin:
         return deletion
 
     async def _plan_deletion(self, name: str, *, is_table: bool) -> Deletion:
+        """Decide how long the topic is kept after its deletion."""
         metadata = self._broker.metadata
         if is_table:
-            # The tokens of a table that came back would be below those of its successor.
+            # The fencing tokens of a table that came back would be below those of its successor.
             return Deletion(reason="tables are not kept")
         if not metadata.has_level(LEVEL_0_3):
             return Deletion(reason="a cluster below feature level 0.3 keeps no deleted topics")
@@ -188,12 +205,12 @@ class TopicAdmin:
 
     async def _full_nodes(self, topic: Topic) -> list[str]:
         """The names of the nodes of ``topic`` that report a full disk in time."""
-        holders = {node for each in topic.partitions for node in each.holders}
+        holders = {node for partition in topic.partitions for node in partition.holders}
         full = []
 
         async def ask(node: NodeInfo) -> None:
             reports = await self._broker.usage(nodes=[node.id])
-            if any(each.is_disk_full for each in reports.values()):
+            if any(report.is_disk_full for report in reports.values()):
                 full.append(node.name)
 
         alive = holders.intersection(self._broker.alive_nodes())
@@ -213,7 +230,7 @@ class TopicAdmin:
         if is_staged(deleted.topic):
             raise InvalidArgument(f"{name!r} is an unfinished restore: purge it, and restore again")
         metadata, alive = self._broker.metadata, self._broker.alive_nodes()
-        leaving = {it.id for it in metadata.nodes() if it.status is MembershipStatus.LEAVING}
+        leaving = {node.id for node in metadata.nodes() if node.status is MembershipStatus.LEAVING}
         check_survives(deleted.topic, metadata.is_removed, leaving.difference(alive))
         bucket = self._broker.bucket.access()
         usable = bucket.candidates(deleted.topic, alive, deleted.topic.replicas)
@@ -230,20 +247,22 @@ class TopicAdmin:
         await apply_command(self._broker, purge_command(await self._deleted(name, topic_id)))
 
     async def _deleted(self, name: str, topic_id: TopicId) -> list[DeletedTopic]:
+        """The kept topics with this name and id, after this node's metadata was brought up to date.
+        Raises NotFound if there is none."""
         await apply_command(self._broker, BARRIER)
         metadata = self._broker.metadata
-        found = [
-            each
-            for each in metadata.deleted_topics()
-            if each.topic.name == name
-            and topic_id in (ANY_TOPIC, topic_id_of(metadata.cluster_id, each.first_group))
+        matching = [
+            kept
+            for kept in metadata.deleted_topics()
+            if kept.topic.name == name
+            and topic_id in (ANY_TOPIC, topic_id_of(metadata.cluster_id, kept.first_group))
         ]
-        if not found:
+        if not matching:
             which = f" with the id {text_of(topic_id)}" if topic_id else ""
             raise NotFound(
                 f"no deleted topic {name!r}{which} is kept: see `quorumlog topic list --deleted`"
             )
-        return found
+        return matching
 
     async def delete_before(
         self, name: str, partition: int, offset: int, topic_id: TopicId, *, force: bool = False
@@ -255,6 +274,7 @@ class TopicAdmin:
 
 
 def _config_of(broker: Broker, settings: Settings) -> metadata_pb2.TopicConfig:
+    """Encode ``settings``. Raises InvalidArgument if they need a bucket that this node lacks."""
     if _is_tiered(settings):
         broker.check_has_bucket()
     return metadata_pb2.TopicConfig(**settings)
@@ -293,7 +313,7 @@ def creation(
         Unavailable: the cluster has enough nodes, but not all of them are up.
     """
     candidates = broker.alive_nodes()
-    known = [*broker.cluster_status().roles, *(it.id for it in broker.metadata.nodes())]
+    known = [*broker.cluster_status().roles, *(node.id for node in broker.metadata.nodes())]
     replicas = wanted_replicas or max(1, min(DEFAULT_REPLICAS, len(machines_of(known))))
     # A drained node that is down may be in a rolling restart. One that is up gets no replicas.
     _check_enough_are_up(replicas, candidates, known)

@@ -1,4 +1,13 @@
-"""Removes the workers that a machine has beyond its configured number (decision 0060)."""
+"""Removes the workers that a machine has beyond its configured number (decision 0060).
+
+A *worker* is one process of a node, with its own id and replicas. When a node restarts with fewer
+``--workers``, the surplus ones may hold replicas, so they cannot just vanish. Each takes these
+steps:
+
+1. It is drained, which moves its replicas to other workers or nodes.
+2. It waits until it holds no replica, not even of a topic that is deleted but kept.
+3. It is removed from the cluster. Only then may its directory be deleted.
+"""
 
 import asyncio
 from typing import Final, NoReturn
@@ -16,12 +25,16 @@ from quorumlog.types import NodeId
 
 _INTERVAL_S: Final = 0.5
 _WAITING_S: Final = 10.0
+"""An obstacle is logged only if it lasts this long."""
 
 
 class WorkerCount:
-    """Runs in worker 0, with the commands and checks of an operator. It stores nothing: each round
-    compares the metadata with ``count``, so the number may change again at any restart. A worker
-    that is needed again keeps the replicas that have not moved yet."""
+    """The loop in worker 0 that brings the number of workers down to ``count``.
+
+    It uses the commands and checks of an operator, and stores nothing: each round compares the
+    metadata with ``count``, so the number may change again at any restart. A worker that is needed
+    again keeps the replicas that have not moved yet.
+    """
 
     def __init__(self, broker: Broker, count: int, clock: Clock) -> None:
         self._broker = broker
@@ -43,10 +56,13 @@ class WorkerCount:
             await asyncio.sleep(_INTERVAL_S)
 
     async def _reconcile(self, worker: NodeInfo) -> str:
-        """Take the next step, and return what prevents it."""
+        """Take the next step for ``worker``. Returns what prevents that step, or an empty
+        string."""
         if worker.status is MembershipStatus.LEAVING:
             return ""
         if number_of(worker.id) < self._count:
+            # It is needed. It may have been drained during an earlier run with fewer workers.
+            # That is undone, unless the operator has drained the whole node.
             is_drained = worker.status is MembershipStatus.DRAINING
             if is_drained and self._broker.metadata.may_lead(self._broker.node_id):
                 self._returning.add(worker.id)
@@ -61,10 +77,10 @@ class WorkerCount:
             await self._admin.drain(worker, replicas=True)
             return ""
         if held:
-            return ""
+            return ""  # its replicas are still moving
         for deleted in metadata.deleted_topics():
             # Its replicas do not move, and the topic could not be brought back without them.
-            if any(worker.id in each.holders for each in deleted.topic.partitions):
+            if any(worker.id in partition.holders for partition in deleted.topic.partitions):
                 return (
                     f"it has a replica of the deleted topic {deleted.topic.name!r}: wait until "
                     "that is purged, or run `quorumlog topic purge`"

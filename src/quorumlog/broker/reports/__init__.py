@@ -1,1 +1,1 @@
-"""What nodes report to each other about their groups."""
+"""What nodes report to each other. Each module has the values of one report, and their encoding."""

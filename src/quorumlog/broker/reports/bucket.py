@@ -1,4 +1,11 @@
-"""What a node knows about its object storage (decision 0072)."""
+"""What a node tells the others about its object storage (decision 0072).
+
+All nodes must use the same bucket, and have the keys of its objects. Their settings cannot prove
+that, because one location can mean different buckets on different machines. So each process writes
+a random *token* to its bucket, its *announcement*, and the nodes compare what they can read. The
+report travels as a part of ``Usage``, and ``reconcilers/buckets/identity.py`` draws the
+conclusions.
+"""
 
 from collections.abc import Collection, Mapping
 from dataclasses import field
@@ -20,7 +27,8 @@ class BucketFault(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class BucketReport:
-    """
+    """One node's findings about its bucket.
+
     Attributes:
         token: ``TieringConfig.token`` of the node's process.
         reason: describes the fault. It continues a sentence that begins with the node's name.
@@ -60,6 +68,7 @@ _FAULTS: Final = {fault.value: fault for fault in BucketFault}
 
 
 def bucket_message(report: BucketReport) -> peer_pb2.BucketReport:
+    """Encode for another node."""
     return peer_pb2.BucketReport(
         token=report.token,
         fault=report.fault or "",
@@ -75,6 +84,7 @@ def bucket_message(report: BucketReport) -> peer_pb2.BucketReport:
 
 
 def bucket_report_of(message: peer_pb2.BucketReport) -> BucketReport:
+    """Decode from another node."""
     fault = None
     if message.fault:
         # A fault that a later release has added is a fault too.

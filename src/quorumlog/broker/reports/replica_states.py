@@ -23,6 +23,8 @@ IN_SYNC_S: Final = 2.0
 
 
 class ReplicaState(StrEnum):
+    """How far a replica is with respect to the leader of its Raft group."""
+
     IN_SYNC = "in_sync"
     BEHIND = "behind"
     """The replica answers its leader and is catching up."""

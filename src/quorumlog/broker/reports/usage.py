@@ -1,4 +1,9 @@
-"""The disk space that the replicas of nodes take, and their traffic."""
+"""The report of a node on the disk space that its replicas take, and on their traffic.
+
+``status/usage.py`` makes and collects these reports. Partitions are named by their Raft group, and
+topics by the Raft group of their first partition. Traffic is counted in intervals of
+``INTERVAL_S``, of which a node keeps the last ``KEPT_INTERVALS``.
+"""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import field
@@ -22,10 +27,16 @@ clients wrote, and those that they read."""
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """The report of one node. ``sizes`` has the bytes of the segments of each open replica.
-    ``space`` is that of its file system; None: it has no limit. ``topic_rates`` are by first
-    group, and leave out what had no traffic. ``uploaded`` has the bytes of partitions in object
-    storage. ``bucket`` is None for a node of release 0.3."""
+    """The report of one node.
+
+    Attributes:
+        sizes: the bytes of the segments of each open replica.
+        space: that of its file system, or None if that has no limit.
+        rates: the traffic of the whole node.
+        topic_rates: the traffic of each topic that had any.
+        uploaded: the bytes of each partition in object storage.
+        bucket: None for a node of release 0.3.
+    """
 
     sizes: Mapping[RaftGroupId, int] = field(default_factory=dict)
     space: Space | None = None
@@ -54,12 +65,12 @@ def largest_replicas(reports: Iterable[Usage]) -> dict[RaftGroupId, int]:
 
 def rates_of_topic(reports: Collection[Usage], topic: RaftGroupId, intervals: int) -> Series:
     """The sum over the nodes in up to this number of intervals, aligned at the newest one."""
-    length = min(max((len(each.rates) for each in reports), default=0), intervals * WIDTH)
+    length = min(max((len(report.rates) for report in reports), default=0), intervals * WIDTH)
     total = [0.0] * length
     for report in reports:
         series = report.topic_rates.get(topic, ())
-        for at in range(-min(len(series), length), 0):
-            total[at] += series[at]
+        for index in range(-min(len(series), length), 0):
+            total[index] += series[index]
     return total
 
 

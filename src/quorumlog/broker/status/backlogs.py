@@ -1,4 +1,9 @@
-"""What follows the position of a reader in a partition, as the leader of the partition sees it."""
+"""What follows the position of a reader in a partition, as the leader of the partition sees it.
+
+The metrics for the lag of consumer groups use this. The node that leads a group's table knows the
+positions, but only the leaders of the partitions know their ends and the times of their records.
+``backlogs_at`` asks such a leader, and ``backlogs_here`` answers.
+"""
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -19,12 +24,15 @@ END: Final = (1 << 63) - 1
 """An offset after all records, for a caller that needs no age."""
 
 MAX_POSITIONS: Final = 5000
-"""Of one call between nodes."""
+"""The limit for one call between nodes."""
 
 
 class Backlog(NamedTuple):
-    """The partition has the offsets ``[start, end)``. ``age_ms`` is that of the first record from
-    the position on, or 0 if there is none."""
+    """What a reader has not read yet in one partition.
+
+    The partition has the offsets ``[start, end)``. ``age_ms`` is the age of the first record from
+    the reader's position on, or 0 if there is none.
+    """
 
     start: int
     end: int

@@ -60,6 +60,8 @@ def _latest(members: list[Member]) -> list[Member]:
 
 
 class GossipView:
+    """The present members of gossip, looked up by node id. Each call reads them again."""
+
     def __init__(self, membership: Membership, cluster_id: Callable[[], str]) -> None:
         self._membership = membership
         self._cluster_id = cluster_id

@@ -1,4 +1,8 @@
-"""Tells which moves of replicas do not fit on the disks that they go to; pure (decision 0074).
+"""Tells which moves of replicas do not fit on the disks that they go to (decision 0074).
+
+A move copies a whole replica to a new node, and could fill that node's disk. So a move waits unless
+the free space is enough for its own bytes, for the bytes that are *promised* to earlier moves, and
+for a *margin* that other writes need. The code does no input or output.
 
 All leaders apply this to the same metadata and the same reports. So they agree on which moves get
 the room of a disk, and no node has to store a reservation.
@@ -76,7 +80,8 @@ def receivers_of(partition: PartitionInfo) -> list[NodeId]:
 
 
 class DiskRoom:
-    """Gives the room of the disks to moves. A node without a report is not checked.
+    """One allocation of the free space of all disks to moves. A node without a report is not
+    checked.
 
     Moves that are copying get the room first, then the others in the order of their commands. A
     move that does not fit takes no room, so it does not hold up smaller ones. What a disk gives

@@ -1,4 +1,4 @@
-"""Decides whether a node can be stopped without interrupting any group; pure.
+"""Decides whether a node can be stopped without interrupting any Raft group.
 
 A group continues if a majority of its voters is in sync without the node
 (:mod:`quorumlog.broker.reports.replica_states`). An unknown state counts as an obstacle. So does a
@@ -29,7 +29,7 @@ METADATA_NAME: Final = "metadata"
 
 @dataclass(frozen=True, slots=True)
 class Obstacle:
-    """``name`` is TOPIC/PARTITION, or ``metadata``."""
+    """A Raft group that prevents the stop. ``name`` is TOPIC/PARTITION, or ``metadata``."""
 
     name: str
     reason: str
@@ -60,6 +60,7 @@ def check_stop(
 
     A machine stops with all its workers."""
     check = StopCheck()
+    # Groups in the same state share one view, so each view is judged once.
     verdicts: dict[int, tuple[bool, bool]] = {}
     for name, group, nodes in _groups_on(metadata, states, node):
         view = states.view(group)

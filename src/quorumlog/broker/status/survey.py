@@ -1,9 +1,15 @@
-"""Asks all nodes for the groups that they lead, and for the states of the replicas."""
+"""Asks all nodes for the Raft groups that they lead, and for the states of the replicas.
+
+Only the leader of a Raft group knows its present voters, and which replicas answer and are in sync.
+The status of the cluster needs that, and so does each check of whether a move or a stop is safe.
+``GroupSurvey`` has both sides: ``led_groups`` and ``replica_states`` ask, and ``here`` and
+``states_here`` answer for this node.
+"""
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.broker.peer_calls import QUICK_TIMEOUT_S, PeerCalls
 from quorumlog.broker.reports.led_groups import LedGroup, LedGroups, led_groups_of
@@ -49,8 +55,16 @@ _RETRY_S: Final = 0.25
 _log = get_logger(__name__)
 
 
+class _SharedSurvey(NamedTuple):
+    """A survey of all groups, whose result several callers use."""
+
+    began_s: float
+    next_group: int
+    task: "asyncio.Task[ReplicaStates]"
+
+
 class GroupSurvey:
-    """Any node can do this. The results are not stored."""
+    """This node's part in surveys of Raft groups. Any node can make one, and nothing is stored."""
 
     def __init__(
         self,
@@ -65,7 +79,7 @@ class GroupSurvey:
         self._host = host
         self._calls = calls
         self._closed = closed
-        self._recent: tuple[float, int, asyncio.Task[ReplicaStates]] | None = None
+        self._recent: _SharedSurvey | None = None
 
     def here(self, groups: Iterable[RaftGroupId]) -> dict[RaftGroupId, LedGroup]:
         """The ``groups`` that this node leads."""
@@ -126,10 +140,10 @@ class GroupSurvey:
         ``next_group`` is the same: a newer group would seem to have no leader."""
         now = asyncio.get_running_loop().time()
         recent = self._recent
-        if recent is None or now - recent[0] >= RECENT_S or recent[1] != next_group:
+        if recent is None or now - recent.began_s >= RECENT_S or recent.next_group != next_group:
             task = asyncio.create_task(self.replica_states((), nodes))
-            recent = self._recent = now, next_group, task
-        return await shielded(recent[2])
+            recent = self._recent = _SharedSurvey(now, next_group, task)
+        return await shielded(recent.task)
 
     async def _reports_of(
         self, nodes: Sequence[NodeId], groups: Sequence[RaftGroupId]
@@ -169,6 +183,7 @@ class GroupSurvey:
             members = replica.core.members
             seen = seen_by_leader(self._node_id, replica)
             states = tuple(each.state for each in seen)
+            # Groups that were asked for by number are not combined.
             key = group if groups else (members.voters, members.outgoing, members.learners, states)
             combined = found.get(key)
             if combined is None:
@@ -210,7 +225,8 @@ def _joined(earlier: NodeReport, later: NodeReport) -> NodeReport:
 
 
 class _SameState:
-    """Groups with the same members in the same states."""
+    """The sums for Raft groups that have the same members in the same states. Combining them keeps
+    the report small."""
 
     def __init__(self, members: Members, seen: Sequence[ReplicaView]) -> None:
         self._members = members

@@ -1,4 +1,8 @@
-"""Asks nodes for the disk space that their replicas take, and for their traffic."""
+"""Asks nodes for the disk space that their replicas take, and for their traffic.
+
+The status, quotas on stored bytes and the placement of replicas use these reports. ``UsageSurvey``
+has both sides: ``of`` asks, and ``here`` answers for this node.
+"""
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping
@@ -23,7 +27,11 @@ _TIMEOUT_S: Final = 1.0
 
 
 class UsageSurvey:
-    """A thread reads the sizes, because a disk may hang. It is one thread for all callers."""
+    """This node's part in surveys of sizes and rates.
+
+    An executor reads the sizes, because a disk may hang. All callers share one such read, so that a
+    disk that hangs does not collect more and more of them.
+    """
 
     def __init__(
         self,
@@ -33,7 +41,8 @@ class UsageSurvey:
         add_rates: Callable[[Usage, RaftGroupId | None], Usage],
         index_sizes: Callable[[], Mapping[RaftGroupId, int]],
     ) -> None:
-        """``index_sizes`` returns the bytes of the key indexes. It may block."""
+        """``add_rates`` completes a report with what needs no disk. ``index_sizes`` returns the
+        bytes of the key indexes, and may block."""
         self._node_id = node_id
         self._host = host
         self._calls = calls
@@ -55,8 +64,9 @@ class UsageSurvey:
         return {node: reports[node] for node in nodes if node in reports}
 
     async def pick_by_room(self, metadata: MetadataState, nodes: Collection[NodeId]) -> PickNode:
-        """Prefers those ``nodes`` that have room, for one plan. It waits for their reports for only
-        a second, because a failure detector starts again after a long pause of its caller."""
+        """Return a function that prefers those ``nodes`` that have room for a replica. It serves
+        for one plan. This waits for reports for only a second, because a failure detector starts
+        again after a long pause of its caller."""
         reports: dict[NodeId, Usage] = {}
 
         async def ask(node: NodeId) -> None:
@@ -78,7 +88,8 @@ class UsageSurvey:
         return {}
 
     async def here(self, topic: RaftGroupId | None = None) -> Usage:
-        """Raises Unavailable."""
+        """The report of this node. Raises Unavailable if its disk does not respond within a
+        second."""
         if self._reading is None or self._reading.done():
             read = partial(self._read, self._host.replicas.copy())
             self._reading = asyncio.ensure_future(self._host.executor.run(read))

@@ -58,7 +58,7 @@ class DirectoryWatch:
         run = next_run(read_runs(self._path) or [])
         descriptor = self._open_runs()
         try:
-            if os.pwrite(descriptor, run.encode(), run.position) == SLOT_BYTES:
+            if os.pwrite(descriptor, run.encode(), run.byte_position) == SLOT_BYTES:
                 self.run = run
         finally:
             os.close(descriptor)
@@ -83,14 +83,14 @@ class DirectoryWatch:
             return True  # such as a lack of descriptors, which says nothing about the data
         is_own = True
         try:
-            is_own = os.pread(descriptor, SLOT_BYTES, run.position) == run.encode()
+            is_own = os.pread(descriptor, SLOT_BYTES, run.byte_position) == run.encode()
             if not is_own:
                 # Clients in other processes do not know how far this run has come, and would accept
                 # a copy that was made during it. With another id, they refuse it.
-                os.pwrite(descriptor, run._replace(id=0).encode(), run.position)
+                os.pwrite(descriptor, run._replace(id=0).encode(), run.byte_position)
             elif counts:
                 counted = Run(run.number, run.id, run.requests + 1)
-                os.pwrite(descriptor, counted.encode(), run.position)
+                os.pwrite(descriptor, counted.encode(), run.byte_position)
                 self.run = counted
         except OSError:
             pass  # a disk error says nothing about whose data this is
