@@ -99,7 +99,8 @@ class PeerCalls(ABC):
         self, address: str, method: str, request: Message, timeout_s: float = CALL_TIMEOUT_S
     ) -> Any:
         """Call the method with the name ``method`` at ``address``, and return its response."""
-        return await self.unary(address, _find_method(method, type(request)), request, timeout_s)
+        remote = _find_method(method, request.DESCRIPTOR)
+        return await self.unary(address, remote, request, timeout_s)
 
     async def ask_node(
         self, method: str, request: Message, node: NodeId, timeout_s: float = REPORT_TIMEOUT_S
@@ -164,9 +165,8 @@ class PeerCalls(ABC):
 
 
 @cache
-def _find_method(name: str, request_type: type[Message]) -> RemoteMethod:
-    """Look for the method among the services of the .proto file that defines its request."""
-    request = request_type.DESCRIPTOR
+def _find_method(name: str, request: Any) -> RemoteMethod:
+    """Look for the method in the .proto file of ``request``, the descriptor of a message."""
     for service in request.file.services_by_name.values():
         method = service.methods_by_name.get(name)
         if method is not None and method.input_type.full_name == request.full_name:

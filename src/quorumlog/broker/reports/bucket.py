@@ -2,7 +2,7 @@
 
 All nodes must use the same bucket, and have the keys of its objects. Their settings cannot prove
 that, because one location can mean different buckets on different machines. So each process writes
-a random *token* to its bucket, its *announcement*, and the nodes compare what they can read. The
+its own *token* to its bucket, its *announcement*, and the nodes compare what they can read. The
 report travels as a part of ``Usage``, and ``reconcilers/buckets/identity.py`` draws the
 conclusions.
 """
