@@ -262,7 +262,10 @@ class Tiering:
                 for each in blocks
                 for batch in iterate_batches(
                     decode_block(
-                        stored[head_bytes + each.position :][: each.size_bytes], name, None, each
+                        stored[head_bytes + each.byte_position :][: each.size_bytes],
+                        name,
+                        None,
+                        each,
                     )
                 )
             ]

@@ -1,8 +1,10 @@
 """A later generation of a catalog replaces an earlier one."""
 
+import struct
+
 import pytest
 
-from quorumlog.broker.tiering.catalog import Catalog, Erasure
+from quorumlog.broker.tiering.catalog import Catalog, Erasure, Folder, Generation
 from quorumlog.broker.tiering.objects import Extent, encode_object
 from quorumlog.log.format.batch import gap_batch
 
@@ -46,7 +48,44 @@ def test_no_two_attempts_have_a_page_in_common():
 
 
 def test_an_earlier_generation_changes_only_the_start_of_a_later_one():
-    before = uploaded(8)._replace(start_offset=40, first_number=4, first_position=400)
+    before = uploaded(8)._replace(start_offset=40, first_number=4, first_byte_position=400)
     after = before.replaced("new/2", extents(8)[4:6], 1).catalog._replace(erasure=Erasure(1, 50))
     stale = before.starting_at(45)
     assert stale.merged(after) == after.merged(stale) == after.starting_at(45)
+
+
+def test_the_bytes_of_a_catalog_have_each_field_at_its_place():
+    extent = Extent(
+        base_offset=21,
+        next_offset=22,
+        next_index=23,
+        last_timestamp_ms=24,
+        min_ms=25,
+        max_ms=26,
+        byte_position=27,
+        size_bytes=28,
+        head_bytes=29,
+        crc=30,
+    )
+    catalog = Catalog(
+        start_offset=11,
+        first_number=13,
+        first_byte_position=14,
+        removed_number=12,
+        next_number=17,
+        page_objects=16,
+        folders=(Folder(first_number=0, name="new"),),
+        recent=(extent,),
+        generation=Generation(number=1, attempt=2),
+        erasure=Erasure(step=3, next_offset=4, next_index=5, complete_to=6, former_folders=("a",)),
+    )
+    stored = b"".join(
+        [
+            b"QLG\x01\xff\xff\xff\xff",
+            struct.pack("<6QHH1s", 1, 2, 3, 4, 5, 6, 1, 1, b"a"),
+            struct.pack("<6QHQH3s", 11, 13, 14, 12, 17, 16, 1, 0, 3, b"new"),
+            struct.pack("<7Q3I", *range(21, 31)),
+        ]
+    )
+    assert catalog.encode() == stored
+    assert Catalog.decode(stored) == catalog

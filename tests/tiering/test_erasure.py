@@ -86,7 +86,7 @@ class Store(Tiered):
             objects[name.replace(own, former)] = objects.pop(name)
         for node in "abc":
             machine = self.replica(node).state_machine
-            machine.catalog = machine.catalog._replace(folders=((0, former),))
+            machine.catalog = machine.catalog.in_folder(former)
         return former
 
     def status(self, node="a"):

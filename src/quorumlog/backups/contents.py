@@ -1,4 +1,15 @@
-"""Reads what the backup of a node contains: its manifest, its metadata and its snapshots."""
+"""Reads what the backup of a node contains: its manifest, its metadata and its snapshots.
+
+Backups, restores and recoveries share these functions, all of which block. Such a backup looks like
+the data directory of a node::
+
+    the manifest           a JSON file: the node, the times, and where each log ends
+    groups/0/              the log of the cluster's metadata
+    groups/NUMBER/         the log of the partition with this Raft group
+    workers/NUMBER/        the same again for each further worker of the node
+
+Beside each log are snapshots of its state machine, which this module calls *states*.
+"""
 
 from collections.abc import Mapping
 from contextlib import closing, suppress
@@ -26,7 +37,9 @@ from quorumlog.protocol.releases import release_of
 from quorumlog.types import METADATA_GROUP, Offset
 
 KIND: Final = "node"
+"""The value of ``kind`` in the manifest of a node's backup."""
 SCRATCH: Final = "metadata"
+"""The name of the temporary folder for :func:`read_metadata`."""
 
 
 def manifest_of(disk: Disk, backup: str) -> dict[str, Any]:
@@ -44,7 +57,9 @@ def had_bucket(manifest: Mapping[str, Any]) -> bool:
 
 
 def with_workers(disk: Disk, backup: str) -> list[str]:
-    """Return ``backup``, and those of the further workers in it. Raises as :func:`manifest_of`."""
+    """Return the path ``backup``, and the paths of the backups of further workers in it. Raises as
+    :func:`manifest_of`.
+    """
     further = manifest_of(disk, backup).get("workers", ())
     return [directory_of(backup, number) for number in (0, *further)]
 
@@ -52,7 +67,8 @@ def with_workers(disk: Disk, backup: str) -> list[str]:
 def read_metadata(
     disk: Disk, source: str, scratch: str, config: LogConfig, clock: Clock
 ) -> tuple[MetadataState, LogOrigin]:
-    """Return the metadata at the end of the copied log in ``source``, and the position of that end.
+    """Replay the copied log of the metadata in ``source``. Return the result, and the place at
+    which the log ends, as the origin of a log that continues it.
 
     This opens a temporary copy in ``scratch``, because opening a log writes to it.
     """
@@ -80,7 +96,9 @@ def read_metadata(
 def names_in(
     disk: Disk, backup: str, scratch: str, config: LogConfig, clock: Clock
 ) -> dict[str, int]:
-    """Return the group of each partition in the backup, by name. As :func:`read_metadata`."""
+    """Return the Raft group of each partition in the backup, by ``TOPIC/NUMBER``. It uses
+    ``scratch`` as :func:`read_metadata` does.
+    """
     metadata, _ = read_metadata(disk, f"{backup}/{GROUPS}/{METADATA_GROUP}", scratch, config, clock)
     return {
         f"{topic.name}/{each.partition}": each.group
@@ -92,10 +110,12 @@ def names_in(
 
 def copy_states(disk: Disk, source: str, target: str) -> None:
     """Give ``target`` the snapshots that ``source`` has, and no others. Durable on return."""
-    wanted, present = _states_in(disk, source), _states_in(disk, target)
+    wanted = _states_in(disk, source)
+    present = _states_in(disk, target)
     for name in sorted(present - wanted):
         disk.remove(f"{target}/{name}")
     for name in sorted(wanted - present):
+        # A running node may have replaced this snapshot since it was listed.
         with suppress(FileNotFoundError):
             with closing(disk.open_readonly(f"{source}/{name}")) as read:
                 content = read.read_at(0, read.size_bytes())
@@ -107,7 +127,7 @@ def copy_states(disk: Disk, source: str, target: str) -> None:
 
 
 def remove_states_after(disk: Disk, directory: str, index: int) -> None:
-    """Remove the snapshots that have batches after ``index``."""
+    """Remove the snapshots that include batches after ``index``, for a log that ends there."""
     for name in sorted(_states_in(disk, directory)):
         if (snapshot_index_of(name) or 0) > index:
             disk.remove(f"{directory}/{name}")

@@ -1,4 +1,7 @@
-"""Backs up the data directory of a node.
+"""Backs up the data directory of a node, which may be running (``quorumlog backup``).
+
+It reads the node's files, and makes no request to the node. Each Raft group has a log of its own:
+one for each partition, and one for the cluster's metadata.
 
 Logs are copied one after the other, which can take hours. So further passes copy what was appended
 meanwhile, until a pass is short. Every copy then has all batches from before the start of the last
@@ -53,10 +56,12 @@ if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
 
 _MAX_ATTEMPTS: Final = 20
+"""How often the log of the metadata is copied again, because no snapshot matches it."""
 
 MAX_PASSES: Final = 5
 SHORT_PASS_S: Final = 5.0
-"""Well below the age at which compaction begins to remove records, by default."""
+"""A pass that takes less than this is the last one. It is well below the age at which compaction
+begins to remove records, by default."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +70,8 @@ class NodeBackup:
 
     Attributes:
         partitions: the number of partitions in the backup.
-        skipped: the groups of partitions that are missing, because this node is recovering them.
+        skipped: the Raft groups of the partitions that are missing, because this node is
+            recovering them.
         copied_bytes: size of the data that was copied.
         reused_bytes: size of the data that was taken from the previous backup.
         left_out: the records in object storage, which the backup does not have.
@@ -116,31 +122,24 @@ def copy_node(
             _check_is_of(identity, target, destination.manifest)
         workers = {
             number: _Copies(
-                disk, *(directory_of(it, number) for it in (source, destination.path, target))
+                disk,
+                source=directory_of(source, number),
+                target=directory_of(destination.path, number),
+                previous=directory_of(target, number),
             )
             for number in joined_workers_in(disk, source)
         }
-        times = {"started_ms": clock.wall_ms()}
-        for count in range(MAX_PASSES):
-            times["point_ms"], begin_s = clock.wall_ms(), clock.monotonic_s()
-            earlier = {number: dict(copies.logs) for number, copies in workers.items()}
-            # Each pass covers all workers, because a transaction may span them.
-            for copies in workers.values():
-                copies.catch_up()
-            if count and clock.monotonic_s() - begin_s < SHORT_PASS_S:
-                break
-        times["created_ms"] = clock.wall_ms()
-        first, *further = (workers[it].manifest(earlier[it], clock) | times for it in workers)
+        first, *further = _copy_in_passes(workers, clock)
         if further:
             first["workers"] = list(workers)[1:]
             for number, manifest in zip(first["workers"], further, strict=True):
                 path = directory_of(destination.path, number)
                 write_manifest(disk, path, {"format": FORMAT, **manifest})
             disk.sync_directory(f"{destination.path}/{WORKERS}")
-        found = (each for copies in workers.values() for each in copies.left_out(keys, clock))
-        # Two workers have a partition while it moves between them.
-        left_out = tuple(dict.fromkeys(found))
-        # Before the earlier backup is replaced, which may have these records.
+        uploaded = (each for copies in workers.values() for each in copies.left_out(keys, clock))
+        # Two workers have a partition while it moves between them, so a range may come twice.
+        left_out = tuple(dict.fromkeys(uploaded))
+        # Warn before the earlier backup is replaced, which may have these records.
         warn_of(left_out)
         destination.finish(first)
         logs = [each for copies in workers.values() for each in copies.logs.items()]
@@ -149,28 +148,49 @@ def copy_node(
         return NodeBackup(
             identity.node_id,
             identity.cluster_id,
-            len(copied_groups) - 1,
-            tuple(sorted(recovering - copied_groups)),
-            sum(copied.copied_bytes for _, copied in logs),
-            sum(copied.reused_bytes for _, copied in logs),
+            partitions=len(copied_groups - {METADATA_GROUP}),
+            skipped=tuple(sorted(recovering - copied_groups)),
+            copied_bytes=sum(copied.copied_bytes for _, copied in logs),
+            reused_bytes=sum(copied.reused_bytes for _, copied in logs),
             left_out=left_out,
         )
 
 
-def joined_workers_in(disk: Disk, data_dir: str) -> list[int]:
-    """The numbers of the workers that can have data, beginning with 0."""
-    further = ((it, directory_of(data_dir, it)) for it in further_workers_in(disk, data_dir))
+def _copy_in_passes(workers: Mapping[int, "_Copies"], clock: Clock) -> list[dict[str, Any]]:
+    """Copy all logs in at least two passes, and return the manifest for each worker."""
+    times = {"started_ms": clock.wall_ms()}
+    for passes_made in range(MAX_PASSES):
+        times["point_ms"] = clock.wall_ms()
+        begin_s = clock.monotonic_s()
+        before_pass = {number: dict(copies.logs) for number, copies in workers.items()}
+        # Each pass covers all workers, because a transaction may span them.
+        for copies in workers.values():
+            copies.catch_up()
+        if passes_made and clock.monotonic_s() - begin_s < SHORT_PASS_S:
+            break
+    times["created_ms"] = clock.wall_ms()
     return [
-        0,
-        *(number for number, path in further if disk.exists(f"{path}/{GROUPS}/{METADATA_GROUP}")),
+        copies.manifest(before_pass[number], clock) | times for number, copies in workers.items()
     ]
+
+
+def joined_workers_in(disk: Disk, data_dir: str) -> list[int]:
+    """Return the numbers of the workers that can have data, beginning with 0. A further worker
+    without a log of the metadata has not joined the cluster yet."""
+    further = [
+        number
+        for number in further_workers_in(disk, data_dir)
+        if disk.exists(f"{directory_of(data_dir, number)}/{GROUPS}/{METADATA_GROUP}")
+    ]
+    return [0, *further]
 
 
 def _names_in(
     disk: Disk, backup: str, clock: Clock, keys: "KeyRing | None" = None
 ) -> dict[str, int]:
-    """Return the group of each partition in the backup, by name. Empty if the metadata is
-    encrypted, and ``keys`` lacks its key."""
+    """Return the Raft group of each partition in the backup, by name. The result is empty if the
+    metadata is encrypted, and ``keys`` lacks its key.
+    """
     scratch = f"{backup}/{SCRATCH}"
     try:
         return names_in(disk, backup, scratch, LogConfig(keys=keys), clock)
@@ -201,15 +221,18 @@ def _check_is_of(identity: Identity, target: str, manifest: Mapping[str, Any]) -
 
 
 class _Copies:
-    """The copies of the replicas of one worker.
+    """The copies of the replicas of one worker, while a backup is taken.
 
     Attributes:
-        skipped: the groups without a copy, because the node is recovering them, or because they
-            have moved away.
+        logs: what has been copied of each Raft group so far.
+        skipped: the Raft groups without a copy, because the node is recovering them, or because
+            they have moved away.
     """
 
     def __init__(self, disk: Disk, source: str, target: str, previous: str) -> None:
-        """``previous`` may have an earlier backup."""
+        """Copy from the worker's directory ``source`` to ``target``. ``previous`` may have an
+        earlier backup, whose unchanged segments are then used again.
+        """
         self._identity = identity_in(disk, source)
         self._directories = source, target
         self._had_bucket = has_used_bucket(disk, source)
@@ -233,8 +256,10 @@ class _Copies:
     def catch_up(self) -> None:
         """Make one pass. A replica that is gone, or is being recovered, keeps its earlier copy."""
         groups = groups_in(self._disk, self._source)
+        # The metadata comes last.
         for group in sorted(groups, key=lambda each: each == METADATA_GROUP):
             self._update(group)
+        # Partitions that were created during the pass may be in the copy of the metadata.
         for group in sorted({*groups_in(self._disk, self._source)} - {*groups}):
             self._update(group)
 
@@ -251,24 +276,24 @@ class _Copies:
 
     def left_out(self, keys: "KeyRing | None", clock: Clock) -> list[LeftOut]:
         """The records that the copies lack, because they are in object storage."""
-        found: dict[RaftGroupId, list[LeftOut]] = {}
+        by_group: dict[RaftGroupId, list[LeftOut]] = {}
         for group, copied in sorted(self.logs.items()):
             if group == METADATA_GROUP or not (copied.start_offset or self._had_bucket):
                 continue
             uploads = find_uploads(self._disk, f"{self._target}/{group}", keys, copied.last_index)
             name, log_start = f"group {group}", copied.start_offset
-            found[group] = uploads.left_out(name, log_start, had_bucket=self._had_bucket)
-        if not any(found.values()):
+            by_group[group] = uploads.left_out(name, log_start, had_bucket=self._had_bucket)
+        if not any(by_group.values()):
             return []
         _, target = self._directories
         names = _names_in(self._disk, target, clock, keys)
         if not names:
-            return [each for records in found.values() for each in records]
+            return [each for records in by_group.values() for each in records]
         # A group without a name belongs to a deleted topic, which no restore brings back.
         return [
             replace(each, partition=name)
             for name, group in names.items()
-            for each in found.get(RaftGroupId(group), ())
+            for each in by_group.get(RaftGroupId(group), ())
         ]
 
     def manifest(self, earlier: Mapping[RaftGroupId, CopiedLog], clock: Clock) -> dict[str, Any]:
@@ -297,7 +322,14 @@ class _Copies:
         }
 
     def _update(self, group: RaftGroupId) -> None:
-        disk, source, target = self._disk, f"{self._source}/{group}", f"{self._target}/{group}"
+        """Bring the copy of one replica up to date, or drop it if the replica has gone meanwhile.
+
+        A replica that is being recovered may lack committed records. So the marker of a recovery is
+        checked both before and after the copy.
+        """
+        disk = self._disk
+        source = f"{self._source}/{group}"
+        target = f"{self._target}/{group}"
         if not is_recovering(disk, source):
             try:
                 self.logs[group] = self._copy(group, source, target)

@@ -1,19 +1,28 @@
 """Reads the log of a partition once, and notes what it says about other partitions.
 
+A restore does this for each copied log. :mod:`.cut` then chooses ends at which no log needs
+something that another one lacks, and :mod:`.repair` mends the rest. This module has to know every
+kind of reference between logs:
+
 =========================================  ====================================================
 this batch                                 refers to
 =========================================  ====================================================
-``position/``, ``redrive/`` of a group     the partition, up to that offset
+``position/``, ``redrive/`` of a consumer  the partition, up to that offset
+group or a queue, in its table
 the part of a transaction, in its target   the table that has committed it, up to its revision
 a transaction, in its table                the metadata, which has to know the targets
 =========================================  ====================================================
 
 The states of a queue and its dead letters are before its position, so they need no reference.
 Outputs of groups, ids for deduplication and the marker of an outbox are transactions.
+
+A transaction is committed in a table. That table, the *sender*, then delivers a *part* of it to
+each other partition that it writes to, a *target*. A *revision* is an offset in a table. A
+``group`` in the code is the number of a Raft group.
 """
 
 from collections import deque
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.backups.cut import UNKNOWN, Outline, Place, Reference
@@ -50,7 +59,7 @@ committed: a running replica does not keep an uncommitted one for so long."""
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """What all logs of one restore share.
+    """The metadata and the times that all logs of one restore are measured against.
 
     Attributes:
         cluster_id: that of the old cluster.
@@ -64,7 +73,9 @@ class Moment:
     point_ms: int
 
     def group_of(self, first_group: int, partition: int) -> int | None:
-        """The group of a partition. UNKNOWN: it does not exist yet. None: it was deleted."""
+        """Return the Raft group of a partition of the topic that begins with ``first_group``.
+        UNKNOWN: it does not exist yet in the restored metadata. None: it was deleted.
+        """
         if first_group >= self.metadata.next_group:
             return UNKNOWN
         if self.metadata.group(RaftGroupId(first_group)) is None:
@@ -73,6 +84,7 @@ class Moment:
         return partitions[partition].group if partition < len(partitions) else UNKNOWN
 
     def target_of(self, part: pb.Part) -> int | None:
+        """Return the Raft group that ``part`` is for, as :meth:`group_of`."""
         return self.group_of(first_group_of(TopicId(part.topic_id)), part.partition)
 
     def sender_of(self, group: int) -> int:
@@ -80,25 +92,43 @@ class Moment:
         return topic_id_of(self.cluster_id, group)
 
     def table_of(self, sender: int) -> int | None:
-        """As :meth:`group_of`. Also None if an earlier cluster has committed the transactions."""
+        """Return the Raft group of the table ``sender``, as :meth:`group_of`. It is also None if an
+        earlier cluster has committed the transactions.
+        """
         group = first_group_of(TopicId(sender))
         return self.group_of(group, 0) if sender == self.sender_of(group) else None
 
 
 def sender_of_part(table: int, part: pb.Part) -> int:
-    """The ``DeliverRequest.source`` with which the table in this group delivers ``part``."""
+    """Return the ``DeliverRequest.source`` with which the table in this Raft group delivers
+    ``part``.
+
+    The id of a topic is its first Raft group plus a number that depends on the cluster. The id of
+    the target gives that number, so the result is right also for a part from before an earlier
+    restore.
+    """
     return table + part.topic_id - first_group_of(TopicId(part.topic_id))
 
 
+class LastStart(NamedTuple):
+    """The last command of a log that deletes or compacts records, and its index."""
+
+    command: StartCommand
+    batch_index: int
+
+
 class History:
-    """One log. The attributes describe its end.
+    """The summary of one copied log: what it needs of other logs, and where it may be cut.
+
+    The attributes describe the end of the log.
 
     Attributes:
-        positions: of a group, the highest offset of each source that a key names.
+        outline: the input for the cut.
+        committed_end: the records before this offset are known to have been committed.
         received: by sender, the revision of the last part that this partition has.
         sent: by sender and target, the revision of the last part that this table has committed.
         earlier_checkpoints: where checkpoints were at ``Moment.point_ms``, if they moved later.
-        last_start: the last command that deletes or compacts, and its index.
+        last_start: the last command that deletes or compacts.
         compacted: the last batch from which compaction has removed something.
     """
 
@@ -112,7 +142,7 @@ class History:
         self.received: dict[int, int] = {}
         self.sent: dict[tuple[int, int], int] = {}
         self.earlier_checkpoints: dict[str, int] = {}
-        self.last_start: tuple[StartCommand, int] | None = None
+        self.last_start: LastStart | None = None
         self.compacted: BatchHeader | None = None
         self._copy = copy
         self._start_offset = log.start_offset
@@ -127,7 +157,11 @@ class History:
         self._starts: deque[Place] = deque()
         """The commands that repeat the client state, and that the log can end with."""
         self._point: Place | None = None
+        """Where the log should end by time: before its first batch after ``Moment.point_ms`` that
+        the backup's last pass has copied."""
         self._rewound: Place | None = None
+        """An earlier end for a consumer group or a queue: before its first batch that is newer than
+        the backup of another node. Going back there only repeats records."""
         self._read(log)
 
     @property
@@ -142,10 +176,14 @@ class History:
 
     @property
     def positions(self) -> dict[Source, int]:
+        """For a consumer group or a queue: the highest offset that a key names in
+        each partition."""
         return dict(sorted(self._positions.values()))
 
     def _read(self, log: Log) -> None:
-        outline, moment, follows_command = self.outline, self._moment, False
+        outline = self.outline
+        moment = self._moment
+        follows_command = False
         for batch in log.batches(log.start_index):
             header = batch.header
             if header.timestamp_ms < moment.oldest_ms:
@@ -153,12 +191,15 @@ class History:
             elif header.timestamp_ms > moment.point_ms > 0:
                 self._note_late(header)
             if header.kind is Kind.GAP or header.flags & SPARSE:
-                self.compacted, outline.fixed_index = header, header.next_index - 1
+                # A log that ended earlier would lack both these records and their replacements.
+                self.compacted = header
+                outline.fixed_index = header.next_index - 1
                 self._starts.clear()
             if header.kind is Kind.COMMAND:
                 self._read_command(batch)
             elif self.topic.config.table:
                 self._read_rows(batch)
+            # Only commands change checkpoints, but one may take effect with the batch after it.
             if follows_command or header.kind is Kind.COMMAND:
                 self._machine.apply(batch)
                 follows_command = header.kind is Kind.COMMAND
@@ -173,7 +214,7 @@ class History:
                 self.received[sender] = revision
 
     def _note_late(self, header: BatchHeader) -> None:
-        """Other copies may lack what has caused this batch."""
+        """Note a batch after ``Moment.point_ms``. Other copies may lack what has caused it."""
         if self._point is None and header.index > self._copy.point_index:
             self._point = _before(header)
         if self._rewound is None and self._is_group and self._is_ahead(header):
@@ -184,6 +225,9 @@ class History:
         return 0 < self._moment.point_ms < min(self._copy.point_ms, header.timestamp_ms)
 
     def _refer(self, header: BatchHeader, key: bytes, group: int | None, end: int) -> None:
+        """Note that this batch needs the log of ``group`` up to the offset ``end``. A reference to
+        a deleted topic (None) needs nothing.
+        """
         if group is not None:
             reference = Reference(_before(header), group, end)
             if header.timestamp_ms < self._moment.oldest_ms:
@@ -207,12 +251,18 @@ class History:
             self._read_start(header, StartCommand.decode(batch.body))
 
     def _read_checkpoint(self, header: BatchHeader, name: str, offset: int) -> None:
+        """A partition notes the last part of each sender as a checkpoint, whose offset is the
+        revision in that table.
+        """
         if (sender := delivery_source(name)) is not None:
             self._refer(header, name.encode(), self._moment.table_of(sender), offset)
 
     def _read_start(self, header: BatchHeader, command: StartCommand) -> None:
+        """Read a command that deletes or compacts. The log cannot be cut before the records that it
+        has affected.
+        """
         outline, compaction = self.outline, command.compaction
-        self.last_start = command, header.index
+        self.last_start = LastStart(command, header.index)
         outline.fixed_offset = max(
             outline.fixed_offset, command.start_offset, compaction.compacted_to
         )
@@ -222,6 +272,7 @@ class History:
         self._starts.append(_before(header))
         while self._starts and self._starts[0].offset < outline.fixed_offset:
             self._starts.popleft()
+        # The command repeats all checkpoints, also those whose own commands have left the log.
         known = self.client_state.checkpoints
         for name, offset in command.client_state.checkpoints.items():
             if name not in known or known[name] != offset:
@@ -230,6 +281,7 @@ class History:
     # -- rows ----------------------------------------------------------------------------------
 
     def _read_rows(self, batch: Batch) -> None:
+        """Read the changes of a table's keys."""
         header, moment = batch.header, self._moment
         for key, row, *_ in decode_rows(batch, 0):
             if key == RESTORED:
@@ -238,7 +290,8 @@ class History:
                 self.outline.references.clear()
             elif key.startswith(DELIVERED) and row.value is not None:
                 sender = number_in(key[len(DELIVERED) :], max_digits=20)  # any 64 bits
-                revision = self.received[sender] = number_in(row.value)
+                revision = number_in(row.value)
+                self.received[sender] = revision
                 self._refer(header, key, moment.table_of(sender), revision)
             elif key.startswith(PARTS) and row.value is not None:
                 self._read_parts(header, number_in(key[len(PARTS) :]), row.value)
@@ -246,11 +299,12 @@ class History:
                 self._read_position(header, key, keys.number_of(row.value))
 
     def _read_parts(self, header: BatchHeader, revision: int, value: bytes) -> None:
-        self._rewound = None  # the targets would lose records
+        """Read a transaction of this table that has parts for other partitions."""
+        self._rewound = None  # going back past it would make the targets lose records
         for part in stored.Parts.FromString(value).parts:
             if (target := self._moment.target_of(part)) is not None:
-                at = sender_of_part(self.group, part), target
-                self.sent[at] = max(self.sent.get(at, 0), revision)
+                route = sender_of_part(self.group, part), target
+                self.sent[route] = max(self.sent.get(route, 0), revision)
                 if target == UNKNOWN:
                     self._refer(header, PARTS, UNKNOWN, 0)
 
@@ -262,7 +316,9 @@ class History:
             self._rewound = None  # without a position, a group may begin at the end
         if offset is not None:
             self._positions[key] = source, offset
-        self._refer(header, key, self._moment.group_of(*source[1:]), offset or 0)
+        self._refer(
+            header, key, self._moment.group_of(source.number, source.partition), offset or 0
+        )
 
 
 def _before(header: BatchHeader) -> Place:

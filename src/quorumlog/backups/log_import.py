@@ -1,5 +1,8 @@
 """Creates a new cluster whose topics have the records of embedded logs and tables.
 
+``quorumlog import`` uses this when a program outgrows ``quorumlog.open``. Each log becomes a topic
+with one partition, in the data directory of the cluster's first node.
+
 The files of an embedded log are those of a replica whose batches all have term 1. So they are
 copied as they are, with the key index. Only a command that repeats the start of the log is
 appended.
@@ -130,6 +133,8 @@ def import_logs(
 
 
 class _Import:
+    """One import into the empty directory ``data_dir``, with the topics that it has so far."""
+
     def __init__(
         self, disk: Disk, clock: Clock, keys: KeyFiles | None, data_dir: str, *, allow_missing: bool
     ) -> None:
@@ -143,9 +148,13 @@ class _Import:
         self._cluster = NewCluster(disk, clock, self._config, data_dir)
         self._topics: dict[str, Topic] = {}
         self._last_group = 0
+        """The highest number of a Raft group that is taken."""
         self._left_out: list[LeftOut] = []
 
     def run(self, logs: Mapping[str, str], tables: Sequence[str]) -> ImportedLogs:
+        """Import the tables, then the logs, and write the metadata. The tables come first, so that
+        the numbers of the first directory are still free.
+        """
         for directory in tables:
             with _kept_closed(self._disk, directory, "close it there"):
                 self._import_tables(directory)
@@ -176,6 +185,7 @@ class _Import:
     def _import_log(self, name: str, source: str) -> ImportedTopic:
         with suppress(OSError):  # the copy reports it
             names = self._disk.list_directory(source)
+            # A directory of tables has such a file for each number that a table has had.
             if "1.used" in names and not first_indexes_of(names):
                 raise UnusableDirectory(
                     f"{source} has tables, not a log: import it with --tables, or `tables=`"
@@ -184,6 +194,7 @@ class _Import:
         return self._import(name, source, RaftGroupId(self._last_group), is_table=False)
 
     def _import_tables(self, directory: str) -> None:
+        """Import all tables of one directory of ``open_tables``."""
         disk = self._disk
         with typed_errors(directory):
             names = disk.list_directory(directory)
@@ -192,16 +203,20 @@ class _Import:
             raise UnusableDirectory(
                 f"{directory} has no tables: pass a directory of `quorumlog.open_tables`"
             )
+        # The tables of a further directory move above all numbers of both directories.
         shift = max(self._last_group, last_number) if self._last_group else 0
         self._last_group = shift + last_number
         for name, number in numbers.items():
             check_topic_name(name)
-            source, group = f"{directory}/{number}-{name}", RaftGroupId(shift + number)
+            source = f"{directory}/{number}-{name}"
+            group = RaftGroupId(shift + number)
             with typed_errors(source):
                 if set(disk.list_directory(source)) <= {LOCK_NAME}:
                     continue  # its process ended while it created the table
-            if name == LOCKS_TABLE and (earlier := self._topics.pop(name, None)):
-                # No process holds its locks, and the tokens of the later table are greater.
+            if name == LOCKS_TABLE and name in self._topics:
+                # A cluster has one table of locks, so that of the earlier directory is dropped. No
+                # process holds its locks, and the tokens of the later table are greater.
+                earlier = self._topics.pop(name)
                 disk.remove_directory(self._cluster.path_of(earlier.partitions[0].group))
             end = self._import(name, source, group, is_table=True).end_offset
             # The tokens of a restored table may have reached those of later numbers.
@@ -212,7 +227,9 @@ class _Import:
                     log.advance_commit_floor(log.last_index)
 
     def _leave_out(self, records: Sequence[LeftOut]) -> None:
-        """Raises UnusableDirectory, unless the caller has agreed."""
+        """Note ``records`` as missing. Raises UnusableDirectory, unless the caller has allowed
+        that.
+        """
         if records and not self._allow_missing:
             raise UnusableDirectory(
                 f"nothing was imported, because records would be missing: {summary_of(records)}. "
@@ -225,12 +242,16 @@ class _Import:
     def _import(
         self, name: str, source: str, group: RaftGroupId, *, is_table: bool
     ) -> ImportedTopic:
+        """Make the log in ``source`` the only partition of the topic ``name``. A *foreign* log,
+        which was a replica in another cluster, is written again after it was copied.
+        """
         if name in self._topics:
             raise InvalidArgument(
                 f"{source} cannot be imported as {name!r}, because a table has this name: each "
                 "topic and table needs a name of its own"
             )
-        path, scratch = self._cluster.path_of(group), f"{self._data_dir}/{_SCRATCH}"
+        path = self._cluster.path_of(group)
+        scratch = f"{self._data_dir}/{_SCRATCH}"
         disk = self._disk
         disk.make_directory(path)
         way_out = "close it there, or import a backup of it, which `quorumlog backup` creates"
@@ -239,11 +260,11 @@ class _Import:
             check_keys(disk, source, self._keys)
             if self._keys is not None:
                 self._keys.adopt(disk, path)
-            has_file = disk.exists(f"{source}/{KEY_INDEX_NAME}")
+            has_index_file = disk.exists(f"{source}/{KEY_INDEX_NAME}")
             with closing(self._open(path)) as log:
                 is_foreign = any(map(_is_of_a_cluster, log.headers(log.start_index)))
                 # Backups of a log do not contain its index.
-                has_index = has_file or _has_versions(log)
+                has_index = has_index_file or _has_versions(log)
                 compaction = _compaction_of(log) if is_table else NOT_COMPACTED
             if copied.start_offset:
                 uploads = find_uploads(disk, path, self._keys)
@@ -251,8 +272,8 @@ class _Import:
                 is_foreign = is_foreign or uploads.catalog is not None
                 self._leave_out(uploads.listed(f"{name}/0"))
             # On a full disk, SQLite leaves a part of a closed index in its write-ahead log.
-            is_whole = has_file and not disk.exists(f"{source}/{KEY_INDEX_NAME}-wal")
-            if is_whole and not is_foreign and _is_closed(disk, source):
+            is_index_whole = has_index_file and not disk.exists(f"{source}/{KEY_INDEX_NAME}-wal")
+            if is_index_whole and not is_foreign and _is_closed(disk, source):
                 # The node would need minutes to build it. It does so if the copy is damaged.
                 index = SqliteKeyStores(f"{self._data_dir}/{KEY_INDEXES}").path_of(group)
                 index.parent.mkdir(exist_ok=True)
@@ -300,6 +321,9 @@ def _compaction_of(log: Log) -> CompactionState:
 
 
 def _prepare_for_replication(log: Log, start_offset: Offset, compaction: CompactionState) -> None:
+    """Add what a replica has and an embedded log lacks: a command that tells followers where the
+    log starts and how far it is compacted, and the mark that all batches are committed.
+    """
     for segment in log.segments():
         if segment.cleaned_to or segment.horizon_ms:
             # The topic may be compacted by other rules than the log was.
@@ -326,7 +350,8 @@ def _kept_closed(disk: Disk, source: str, way_out: str) -> Iterator[None]:
             f"{source} belongs to a quorumlog node: create a new cluster from a node with "
             "`quorumlog backup` and `quorumlog restore`"
         ) from error
-    path, lock = f"{source}/{LOCK_NAME}", None
+    path = f"{source}/{LOCK_NAME}"
+    lock = None
     try:
         if disk.exists(path):
             lock = disk.lock(path)

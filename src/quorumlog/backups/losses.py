@@ -1,4 +1,9 @@
-"""Finds what a restore from backups of nodes, or a recovery, will lack, before it writes a log."""
+"""Finds what a restore from backups of nodes, or a recovery, will lack, before it writes a log.
+
+The operator can then still choose other backups. Three things can be lost: records that are only in
+object storage, partitions that were copied in the middle of a move, and deleted topics. The
+*catalog* of a partition, which is in its log, lists its objects.
+"""
 
 from collections.abc import Callable, Sequence
 
@@ -7,7 +12,7 @@ from quorumlog.backups.old_bucket import OldBucket
 from quorumlog.backups.selection import Backups
 from quorumlog.backups.uploads import Uploads, find_uploads, summary_of, warn_of
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.broker.tiering.catalog import Catalog, cluster_of
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.backup.key_files import KeyFiles
 from quorumlog.log.backup.left_out import LeftOut
@@ -18,14 +23,18 @@ _log = get_logger(__name__)
 
 
 def partial_note(partition: str) -> str:
+    """Return the note for a partition whose only copy was still being received from
+    another node."""
     return f"{partition}: may be far behind, because it was being copied"
 
 
 @dataclass(frozen=True, slots=True)
 class Losses:
-    """
+    """What a restore will lack, and the parts of the old bucket on which its result depends.
+
     Attributes:
-        left_out, needed_folders: as in ``RestoredNode``.
+        left_out: the records in object storage that cannot be read, or were not checked.
+        needed_folders: the folders of the bucket that have records of the new cluster.
         partial: the partitions of which the backups have only a copy that a move had not completed.
         deleted: the deleted topics that the old cluster could have brought back.
     """
@@ -73,7 +82,10 @@ def find_losses(
     keys: KeyFiles | None,
     object_storage: str | None,
 ) -> Losses:
-    """With ``object_storage``, this checks each object. Blocks. Raises ConfigError.
+    """Return the losses of a restore from ``backups``. Blocks. Raises ConfigError.
+
+    With ``object_storage``, this checks each object there. Without it, all records in objects count
+    as left out.
 
     Args:
         metadata: the newest one in ``backups``.
@@ -84,7 +96,8 @@ def find_losses(
     partial: list[str] = []
     for topic in metadata.topics():
         for partition in topic.partitions:
-            name, copy = f"{topic.name}/{partition.partition}", backups.newest.get(partition.group)
+            name = f"{topic.name}/{partition.partition}"
+            copy = backups.newest.get(partition.group)
             if copy is None:
                 continue  # the restore names it as missing
             if backups.has_only_partial_copies(partition, metadata_in):
@@ -110,6 +123,6 @@ def find_losses(
 
 def _cluster_folders(catalog: Catalog) -> set[str]:
     """The folders of the clusters that have written the objects which are still needed."""
-    later = [folder for first, folder in catalog.folders if first > catalog.first_number]
+    later = [each.name for each in catalog.folders if each.first_number > catalog.first_number]
     folders = [catalog.folder_of(catalog.first_number), *later]
-    return {folder.partition("/")[0] for folder in folders}
+    return {cluster_of(folder) for folder in folders}

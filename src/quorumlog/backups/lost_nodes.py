@@ -1,4 +1,10 @@
-"""Checks before a recovery that the other nodes of the cluster do not respond."""
+"""Checks before a recovery that the other nodes of the cluster do not respond.
+
+A recovery makes a new cluster of one surviving node. If other nodes still ran, the old cluster
+could go on beside it, and the two would accept different writes. So :mod:`.recovery` calls
+:func:`check_lost` before it asks the operator, and again before it commits. The check cannot tell a
+lost node from one behind a broken network.
+"""
 
 import asyncio
 from collections.abc import Sequence
@@ -31,10 +37,12 @@ def check_lost(
     ids = {each.node_id for each in nodes}
 
     async def objection_to(node: Seat) -> str:
+        """Return why ``node`` does not count as lost, or an empty text if it does."""
         try:
-            found = await calls.identify(node.address)
+            identity = await calls.identify(node.address)
         except QuorumlogError as error:
-            if {node.name, node.node_id} & {*assume_lost} or not await _accepts(node.address):
+            is_assumed_lost = node.name in assume_lost or node.node_id in assume_lost
+            if is_assumed_lost or not await _accepts(node.address):
                 return ""
             return (
                 f"a process listens at {node.address}, the address of {node.name}, and cannot be "
@@ -42,7 +50,7 @@ def check_lost(
                 f"add --assume-lost {node.name} if it is no node"
             )
         # A node that is starting does not name its cluster yet.
-        if found.cluster_id != cluster_id and found.node not in ids:
+        if identity.cluster_id != cluster_id and identity.node not in ids:
             return ""
         return (
             f"{node.name} still responds at {node.address}: start this node again if that makes "
@@ -52,11 +60,13 @@ def check_lost(
     async def ask_all() -> list[str]:
         return await asyncio.gather(*map(objection_to, nodes))
 
-    if objections := [each for each in asyncio.run(ask_all()) if each]:
+    objections = [objection for objection in asyncio.run(ask_all()) if objection]
+    if objections:
         raise UnsafeChange("; ".join(objections))
 
 
 async def _accepts(address: str) -> bool:
+    """Whether any process accepts a TCP connection at ``address``."""
     try:
         async with asyncio.timeout(_CONNECT_TIMEOUT_S):
             _, writer = await asyncio.open_connection(*parse_address("address", address))

@@ -1,6 +1,9 @@
 """Writes the data directory of one of the first nodes of a new cluster, which has topics already.
 
-The ids are new. The metadata group begins with a snapshot in which these nodes have all partitions.
+Every restore, recovery and import ends here. The caller writes the logs of the partitions, and
+:class:`NewCluster` adds what makes them a node: the log of the metadata, and the identity.
+
+The ids are new. The metadata begins with a snapshot in which the first nodes have all partitions.
 The node then starts like any other: it registers its name and address, and more nodes can join.
 The feature level is that of this release.
 """
@@ -34,13 +37,17 @@ from quorumlog.runtime.system import descriptor_limit
 from quorumlog.types import METADATA_GROUP, Buffer, Index, NodeId, RaftGroupId, Term
 
 GROUPS: Final = "groups"
+"""The folder of a data directory that has a subfolder for each Raft group."""
 
 _log = get_logger(__name__)
 
 
 class NewCluster:
-    """Create the log of each partition in :meth:`path_of` its group, and call :meth:`save_term`.
-    Then call :meth:`finish`. All calls block."""
+    """The data directory of a first node of a new cluster, while it is written.
+
+    Create the log of each partition in :meth:`path_of` its Raft group, and call :meth:`save_term`
+    for it. Then call :meth:`finish`. All calls block.
+    """
 
     def __init__(
         self,
@@ -68,10 +75,12 @@ class NewCluster:
         return f"{self._data_dir}/{GROUPS}/{group}"
 
     def replicas_of(self, topic: Topic, group: RaftGroupId) -> tuple[NodeId, ...]:
-        """The nodes of a partition. ``topic`` has a target of replicas."""
+        """Return the nodes that get a partition. They depend only on the number of its Raft group,
+        so all nodes of a restore choose the same ones. ``topic`` must have a target of replicas.
+        """
         nodes = self._nodes
         count = min(topic.target_replicas, len(nodes))
-        return tuple(nodes[(group + at) % len(nodes)] for at in range(count))
+        return tuple(nodes[(group + step) % len(nodes)] for step in range(count))
 
     def agree_on(self, data: Buffer) -> None:
         """The id of a cluster with given nodes depends on ``data``. So nodes that have written
@@ -119,6 +128,7 @@ class NewCluster:
         )
         if [each.address for each in metadata.nodes] == [LOCAL_ADDRESS]:
             contents = self._copy_of_directory(contents, metadata.nodes[0])
+        # The snapshot takes the place of all earlier batches, so it names the voters too.
         configuration = Members(self._nodes).encode()
         state = metadata_snapshot.encode(contents)
         if self._is_planned:
@@ -151,6 +161,7 @@ class NewCluster:
         return replace(contents, settings=replace(contents.settings, keep_deleted_s=keep_s))
 
     def _owned(self, topic: Topic) -> Topic:
+        """Return ``topic`` with its replicas on the new nodes."""
         partitions = tuple(
             PartitionInfo(each.partition, each.group, self.replicas_of(topic, each.group))
             for each in topic.partitions

@@ -1,4 +1,10 @@
-"""Reads the bucket of the cluster whose backup is restored, or whose node is recovered."""
+"""Reads the bucket of the cluster whose backup is restored, or whose node is recovered.
+
+The backup of a node lacks the records in object storage. It has only the *catalog* of each
+partition, which lists the objects. With ``--object-storage``, a restore of the cluster checks that
+these objects can still be read, and the restore of one partition downloads them. Both are blocking
+functions, so :class:`OldBucket` runs an event loop of its own for each call.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -40,7 +46,7 @@ class _Checked:
 
 
 class OldBucket:
-    """All calls block, and write nothing to the bucket.
+    """A reader of the old cluster's bucket. All calls block, and write nothing to the bucket.
 
     Raises:
         ConfigError: ``location`` is invalid, or needs a library that is not installed.
@@ -104,6 +110,8 @@ class OldBucket:
         self._run(download_all)
 
     def _run(self, work: Callable[[BucketReader], Awaitable[T]]) -> T:
+        """Open the bucket, and run ``work`` with a reader of it in a new event loop."""
+
         async def with_reader() -> T:
             with closing(ThreadExecutor(_FOLDER_THREADS)) as executor:
                 bucket = open_bucket("object_storage", self.location, SystemDisk(), executor)
@@ -117,16 +125,21 @@ class OldBucket:
 
         if not _has_running_loop():
             return asyncio.run(with_reader())
+        # A program may call the blocking restore from a coroutine, where `asyncio.run` refuses.
         with ThreadPoolExecutor(1) as thread:
             return thread.submit(asyncio.run, with_reader()).result()
 
 
 async def _check(reader: BucketReader, name: str, catalog: Catalog) -> _Checked:
-    """Read the head and the last block of each object. That shows that the object is the one in the
-    catalog, that it is not truncated, and that the keys fit. Raises Unavailable."""
+    """Read the head and the last block of each object of a partition. Raises Unavailable.
+
+    That shows that the object is the one in the catalog, that it is not truncated, and that the
+    keys fit. All offsets between the objects that pass are left out. This covers the objects of a
+    lost page too, whose offsets are not known.
+    """
     objects: list[ListedObject] = []
     left_out: list[LeftOut] = []
-    next_offset: int = catalog.start_offset
+    next_offset: int = catalog.start_offset  # the end of the last readable object
     first_error: Exception | None = None
     """Of the pages and objects after the last readable object."""
 
@@ -148,7 +161,8 @@ async def _check(reader: BucketReader, name: str, catalog: Catalog) -> _Checked:
                 continue
             leave_out_before(each.extent.base_offset)
             objects.append(each)
-            next_offset, first_error = each.extent.next_offset, None
+            next_offset = each.extent.next_offset
+            first_error = None
     leave_out_before(catalog.recent[-1].next_offset)
     return _Checked(objects, left_out)
 
@@ -156,7 +170,7 @@ async def _check(reader: BucketReader, name: str, catalog: Catalog) -> _Checked:
 async def _errors_of(
     reader: BucketReader, catalog: Catalog, objects: Sequence[ListedObject]
 ) -> dict[int, Exception]:
-    """By the number of the object."""
+    """Read the last record of each object. Return the errors, by the number of the object."""
     errors: dict[int, Exception] = {}
 
     async def read_end(listed: ListedObject) -> None:

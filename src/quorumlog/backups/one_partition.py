@@ -1,4 +1,10 @@
-"""Restores one partition from the backup of a node, as an embedded log."""
+"""Restores one partition from the backup of a node, as an embedded log.
+
+``quorumlog restore --partition`` uses this, so that a program can read old records without a
+cluster. Usually it only copies the files of the replica. If older records are in object storage and
+the operator names the bucket, it writes a new log instead: first the records from the bucket, and
+then those of the backup.
+"""
 
 from collections.abc import Sequence
 from contextlib import closing
@@ -48,7 +54,7 @@ def restore_partition(
 
     Args:
         backup: the backup of a node that had the partition.
-        partition: ``TOPIC/NUMBER``, or the number of its group.
+        partition: ``TOPIC/NUMBER``, or the number of its Raft group.
         keys: as in :func:`restore_node`. Without them, the partitions of an encrypted node have
             only numbers.
         object_storage: the bucket of the node. The records in it are copied into the log.
@@ -60,9 +66,10 @@ def restore_partition(
         Unavailable: the bucket fails.
         Corrupt, KeyMissing, WrongKey, DiskFull, StorageError
     """
-    disk, path = SystemDisk(), real_path("backup", backup)
-    workers = with_workers(disk, path)
-    directory, ring = real_path("target", target), key_files(keys)
+    disk = SystemDisk()
+    workers = with_workers(disk, real_path("backup", backup))
+    directory = real_path("target", target)
+    ring = key_files(keys)
     bucket = OldBucket(object_storage, ring) if object_storage else None
     with typed_errors(directory), Destination(disk, directory, replaces=False) as destination:
         source = _find_copy(disk, workers, partition, ring, f"{destination.path}/{SCRATCH}")
@@ -91,22 +98,23 @@ def _find_copy(
 ) -> Copy:
     """The newest copy of ``partition`` in the backups of the ``workers`` of one node."""
     names: dict[str, int] = {}
-    for each in workers:
-        names |= manifest_of(disk, each).get("partitions", {})
+    for worker in workers:
+        names |= manifest_of(disk, worker).get("partitions", {})
         if ring is not None:
-            check_keys(disk, f"{each}/{GROUPS}/{METADATA_GROUP}", ring)
-            names |= names_in(disk, each, scratch, LogConfig(keys=ring), SystemClock())
+            # The manifest of an encrypted node has no names, so they are read from its metadata.
+            check_keys(disk, f"{worker}/{GROUPS}/{METADATA_GROUP}", ring)
+            names |= names_in(disk, worker, scratch, LogConfig(keys=ring), SystemClock())
     newest = Backups(disk, workers).newest
     copies = {str(group): copy for group, copy in newest.items() if group != METADATA_GROUP}
-    found = copies.get(str(names.get(partition, partition)))
-    if found is None:
+    newest_copy = copies.get(str(names.get(partition, partition)))
+    if newest_copy is None:
         known = ", ".join(names) or "none by name: if the node is encrypted, add --keys"
         raise NotFound(f"{workers[0]} has no partition {partition!r}; it has {known}")
-    return found
+    return newest_copy
 
 
 class _PartitionRestore:
-    """Joins the records in the bucket and in the backup, and notes those that it leaves out."""
+    """The restore of one partition, with the records that it has left out so far."""
 
     def __init__(
         self, disk: Disk, partition: str, ring: KeyFiles | None, *, allow_missing: bool
@@ -119,7 +127,9 @@ class _PartitionRestore:
         self._config = LogConfig(fsync=FSYNC_NEVER, keys=ring)
 
     def leave_out(self, records: Sequence[LeftOut]) -> None:
-        """Raises UnusableDirectory, unless the caller has agreed."""
+        """Note ``records`` as missing. Raises UnusableDirectory, unless the caller has allowed
+        that.
+        """
         if records and not self._allow_missing:
             raise UnusableDirectory(
                 f"nothing was restored, because records would be missing: {summary_of(records)}. "
@@ -133,7 +143,9 @@ class _PartitionRestore:
         self, source: str, bucket: OldBucket, catalog: Catalog, target: str
     ) -> CopiedLog:
         """Write the records of ``catalog``, and then those of the log in ``source``."""
-        disk, local, whole = self._disk, f"{target}/{_LOCAL_PART}", f"{target}/{_WHOLE}"
+        disk = self._disk
+        local = f"{target}/{_LOCAL_PART}"
+        whole = f"{target}/{_WHOLE}"
         disk.make_directory(local)
         disk.make_directory(whole)
         # Opening a log writes to it, so the backup itself is not opened.

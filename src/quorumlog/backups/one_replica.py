@@ -1,4 +1,10 @@
-"""Tells the tools that work on the files of one replica which records these files lack."""
+"""Tells the tools that work on the files of one replica which records these files lack.
+
+The directory of a replica looks like an embedded log, so ``quorumlog log``, ``backup`` and
+``restore`` accept it. But its older records may be in object storage. The log's *catalog* lists
+those. If the log begins later than the readable commands explain, the records before it *may* be
+there: they are *unlisted*. A directory that belongs to no node has neither kind.
+"""
 
 import os
 from collections.abc import Mapping
@@ -47,7 +53,9 @@ def unlisted_records(directory: str, keys: "KeyRing | None") -> list[LeftOut]:
 
 
 def left_out_of_backup(source: str, keys: "KeyRing | None", copied: CopiedLog) -> list[LeftOut]:
-    """What a copy of the replica in ``source`` lacks. It logs a warning for that."""
+    """Return the records that a copy of the replica in ``source`` lacks, and log a warning for
+    them.
+    """
     left_out = uploaded_records(source, copied.start_offset, keys)
     warn_of(left_out)
     return left_out

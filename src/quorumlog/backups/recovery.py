@@ -1,5 +1,8 @@
 """Turns the data directory of a surviving node into that of a new cluster, in place.
 
+``quorumlog cluster recover`` does this when a majority of the nodes is lost for good, so that no
+Raft group can elect a leader any more. The folder ``groups`` has the log of each Raft group.
+
 This is a restore whose only backup is the stopped node (docs/decisions/0051):
 
 1. Each log is sealed, and restored to ``groups.recovered`` with hard links. The node can still
@@ -70,8 +73,14 @@ class Plan:
 
 
 class Outcome(NamedTuple):
-    """``identity`` is that of the directory now. There is no ``plan`` if an earlier attempt has
-    passed the commit point, or if the cluster has no other node."""
+    """The result of a recovery.
+
+    Attributes:
+        identity: that of the directory now.
+        plan: None if an earlier attempt has passed the commit point, or if the cluster has no other
+            node.
+        is_done: False if the operator has declined, so that nothing was changed.
+    """
 
     identity: Identity
     plan: Plan | None
@@ -79,6 +88,8 @@ class Outcome(NamedTuple):
 
 
 class _Worker(NamedTuple):
+    """One process of the surviving node: its directory, and its id in the cluster."""
+
     path: str
     node_id: NodeId
 
@@ -87,6 +98,10 @@ class _Worker(NamedTuple):
 
 
 class _End(NamedTuple):
+    """Where a log of the survivor ends, with the keys of a backup's manifest. Two of them compare
+    as Raft compares logs, because the term and the index are the first fields.
+    """
+
     last_term: int
     last_index: int
     start_offset: int
@@ -114,13 +129,16 @@ def recover_node(
 
 
 def _check_can_replace_files(path: str) -> None:
+    """Refuse at the start what would fail, or leave an unusable node, after the commit point."""
     with suppress(FileNotFoundError):
-        if (owner := os.stat(f"{path}/{IDENTITY_NAME}").st_uid) != os.geteuid():
+        owner = os.stat(f"{path}/{IDENTITY_NAME}").st_uid
+        if owner != os.geteuid():
             raise UnusableDirectory(
                 f"{path} belongs to user {owner}, who could not write to the new files: run this "
                 "command as that user"
             )
-    if os.path.islink(groups := f"{path}/{GROUPS}") or os.path.ismount(groups):
+    groups = f"{path}/{GROUPS}"
+    if os.path.islink(groups) or os.path.ismount(groups):
         raise UnusableDirectory(
             f"{groups} is a link or a mount point, which cannot be replaced: use `quorumlog "
             "backup` and `quorumlog restore --keep-all` instead"
@@ -128,7 +146,7 @@ def _check_can_replace_files(path: str) -> None:
 
 
 class Recovery:
-    """Implements :func:`recover_node` with the given disk and clock."""
+    """The recovery of the node in ``path``: :func:`recover_node` with the given disk and clock."""
 
     def __init__(
         self,
@@ -154,17 +172,20 @@ class Recovery:
     ) -> Outcome:
         """``check_lost`` gets the id of the cluster and its other nodes, and raises if one runs."""
         with self._locked():
-            if (begun := self._file.load()).in_recovery:
+            begun = self._file.load()
+            if begun.in_recovery:
                 return Outcome(self._finish(begun), None, is_done=True)
             old = identity_in(self._disk, self._path)
             self._discard()
             try:
                 paths = (
-                    directory_of(self._path, it) for it in joined_workers_in(self._disk, self._path)
+                    directory_of(self._path, number)
+                    for number in joined_workers_in(self._disk, self._path)
                 )
                 workers = [_Worker(path, identity_in(self._disk, path).node_id) for path in paths]
                 newest, metadata = self._read_metadata(workers)
-                if not (others := _others(old, metadata)):
+                others = _others(old, metadata)
+                if not others:
                     self._discard()
                     return Outcome(old, None, is_done=True)
                 check_lost(old.cluster_id, others)
@@ -178,7 +199,7 @@ class Recovery:
                 with suppress(OSError):
                     self._discard()
                 raise
-            self._file.save(replace(new, in_recovery=True))
+            self._file.save(replace(new, in_recovery=True))  # the commit point
             return Outcome(self._finish(new), plan, is_done=True)
 
     @contextmanager
@@ -206,6 +227,7 @@ class Recovery:
     # -- before the commit point ---------------------------------------------------------------
 
     def _discard(self) -> None:
+        """Remove what an attempt has written before its commit point."""
         for name in self._disk.list_directory(self._path):
             # The restore has its own drafts, whose names begin with that of its target.
             if name.startswith(_SCRATCH) or name == _RECOVERED:
@@ -213,14 +235,18 @@ class Recovery:
         self._disk.sync_directory(self._path)
 
     def _read_metadata(self, workers: Sequence[_Worker]) -> tuple[_Worker, MetadataState]:
-        """Return the newest complete copy, and the worker that has it."""
-        disk, ends = self._disk, dict[_Worker, tuple[int, int]]()
+        """Return the worker with the newest complete copy of the metadata, and that metadata. A
+        copy is complete if a snapshot covers the batches before the start of its log.
+        """
+        disk = self._disk
+        ends: dict[_Worker, tuple[int, int]] = {}
         for worker in workers:
             source = worker.path_of(METADATA_GROUP)
             if _has_log(disk, source) and not is_recovering(disk, source):
                 with closing(self._open(worker, METADATA_GROUP)) as log:
                     state = load_newest(disk, source, log.last_index).snapshot
-                    if (0 if state is None else state.index) >= log.start_index - 1:
+                    state_index = 0 if state is None else state.index
+                    if state_index >= log.start_index - 1:
                         ends[worker] = log.last_term, log.last_index
         if ends:
             newest = max(ends, key=ends.__getitem__)
@@ -257,6 +283,16 @@ class Recovery:
                 log.last_timestamp_ms,
             )
 
+    def _seal_copies(self, workers: Sequence[_Worker], group: RaftGroupId) -> dict[_Worker, _End]:
+        """Seal the logs of a partition, and return those that have batches. Two workers have one
+        while the partition moves between them."""
+        ends = {
+            worker: self._seal(worker, group)
+            for worker in workers
+            if _has_log(self._disk, worker.path_of(group))
+        }
+        return {worker: end for worker, end in ends.items() if end.last_index}
+
     def _prepare(
         self,
         old: Identity,
@@ -265,28 +301,28 @@ class Recovery:
         metadata: MetadataState,
         others: tuple[Seat, ...],
     ) -> tuple[Plan, Identity]:
-        disk, ends = self._disk, {worker: dict[RaftGroupId, _End]() for worker in workers}
+        """Step 1: restore the survivor's logs to ``groups.recovered``. Return what the operator has
+        to confirm, and the identity of the new node.
+        """
+        disk = self._disk
+        ends: dict[_Worker, dict[RaftGroupId, _End]] = {worker: {} for worker in workers}
         ends[newest][METADATA_GROUP] = self._seal(newest, METADATA_GROUP)
         offsets: dict[str, int] = {}
         notes: list[str] = []
         for topic in metadata.topics():
             for each in topic.partitions:
-                name, group = f"{topic.name}/{each.partition}", each.group
-                for worker in workers:
-                    if (
-                        _has_log(disk, worker.path_of(group))
-                        and (end := self._seal(worker, group)).last_index
-                    ):
-                        ends[worker][group] = end
-                if copies := [(ends[it][group], it) for it in workers if group in ends[it]]:
-                    end, worker = max(copies)
+                name = f"{topic.name}/{each.partition}"
+                copies = self._seal_copies(workers, each.group)
+                for worker, end in copies.items():
+                    ends[worker][each.group] = end
+                if copies:
+                    end, worker = max((end, worker) for worker, end in copies.items())
                     offsets[name] = end.end_offset
-                    if (
-                        is_recovering(disk, worker.path_of(group))
-                        or worker.node_id not in each.replicas
-                    ):
+                    is_catching_up = is_recovering(disk, worker.path_of(each.group))
+                    if is_catching_up or worker.node_id not in each.replicas:
                         notes.append(partial_note(name))
         last_write_ms = max(end.time_ms for logs in ends.values() for end in logs.values())
+        # The restore takes each worker's directory for a backup with this manifest.
         manifests = {
             worker.path: {
                 "node_id": worker.node_id,
@@ -313,8 +349,11 @@ class Recovery:
     # -- after the commit point ----------------------------------------------------------------
 
     def _finish(self, new: Identity) -> Identity:
-        """Each step can be repeated. Old logs without a successor are kept."""
-        disk, unused = self._disk, unused_path(self._path, new)
+        """Step 3: put the recovered logs in place, and remove the mark. Each action can be repeated
+        after a crash. Old logs that have no successor are kept in :func:`unused_path`.
+        """
+        disk = self._disk
+        unused = unused_path(self._path, new)
         if disk.exists(self._recovered):
             if disk.exists(self._groups):
                 disk.rename(self._groups, unused)
@@ -361,7 +400,9 @@ def _has_log(disk: Disk, directory: str) -> bool:
 
 
 def _others(identity: Identity, metadata: MetadataState) -> tuple[Seat, ...]:
-    """The first voters count too, because they may not have registered yet."""
+    """Return the other nodes of the old cluster, without the survivor's own workers. The first
+    voters count too, because they may not have registered yet.
+    """
     seats = {
         each.node_id: each for each in identity.voters if not metadata.is_removed(each.node_id)
     }

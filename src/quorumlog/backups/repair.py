@@ -1,11 +1,17 @@
 """Brings the copied logs of a restore into a state that the cluster could have had.
 
-First the logs are cut (:mod:`.cut`). Then batches are appended:
+The logs were copied at different times, so one may refer to records that another one lacks. Every
+restore of a cluster uses :class:`Repair`, in three steps:
 
-- A table gets back the transactions whose parts a target lacks, so it delivers them again. That is
-  a true state too: one in which the delivery was slow.
-- What still dangles is repaired towards repeating: a group moves back to the end of its partition.
-  Then the state is not a true one, and the result says so.
+1. The logs are read (:mod:`.history`), and shortened until they agree (:mod:`.cut`).
+2. A table gets back the transactions whose parts a target lacks, so it delivers them again. That is
+   a true state too: one in which the delivery was slow.
+3. What still dangles is repaired towards repeating: a consumer group moves back to the end of its
+   partition. Then the state is not a true one, and the result says so.
+
+Steps 2 and 3 append batches. A transaction is committed in a table, the *sender*, which delivers a
+*part* to each other partition that it writes to, a *target*. When all parts have arrived, the table
+*forgets* them by deleting their row. A ``group`` in the code is the number of a Raft group.
 
 docs/decisions/0008 has the reasons.
 """
@@ -13,7 +19,7 @@ docs/decisions/0008 has the reasons.
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.backups.contents import remove_states_after
 from quorumlog.backups.cut import UNKNOWN, Outline, Place, cut
@@ -41,10 +47,27 @@ _CLOCK_DIFFERENCE_MS: Final = 60_000
 """A batch counts as written before the first backup if its time is this much earlier."""
 
 _BATCH_BYTES: Final = 512 * 1024
+"""An appended batch ends with the row that reaches this size."""
+
+
+class _LoadedTable(NamedTuple):
+    """A table after the replay of its log.
+
+    Attributes:
+        forgotten: by revision, the parts that it has forgotten and that their targets lack.
+        time_ms, stamp: those of its last rows, with which its clock continues.
+    """
+
+    state: TableState
+    forgotten: dict[int, list[pb.Part]]
+    time_ms: int
+    stamp: bytes
 
 
 class Repair:
-    """Call :meth:`cut`, and then append :meth:`drafts` to each log. All calls block.
+    """The repair of the logs of one restore.
+
+    Call :meth:`cut`, and then append :meth:`drafts` to each log. All calls block.
 
     Attributes:
         notes: what was changed or could not be repaired, for the operator.
@@ -80,18 +103,22 @@ class Repair:
                 suffix = "" if topic.config.table else f"/{each.partition}"
                 self._names[each.group] = topic.name + suffix
         copies = [copy for group, copy in backups.newest.items() if group in self._partitions]
+        has_several_clocks = count_machines(metadata.nodes()) > 1
+        margin_ms = _CLOCK_DIFFERENCE_MS if has_several_clocks else 0
         self._moment = Moment(
             metadata,
             backups.cluster_id,
-            backups.started_ms
-            - (_CLOCK_DIFFERENCE_MS if count_machines(metadata.nodes()) > 1 else 0),
-            min((each.point_ms for each in copies if each.point_ms), default=0),
+            oldest_ms=backups.started_ms - margin_ms,
+            point_ms=min((copy.point_ms for copy in copies if copy.point_ms), default=0),
         )
         self._histories: dict[int, History] = {}
         self._ends: dict[int, int] = dict.fromkeys(self._partitions, 0)
+        """The end offset of each partition. It is 0 without a copy."""
         self._unknown: set[int] = set()
         """Partitions whose history is not known: they are missing, or cannot be read."""
         self._removed_starts: dict[int, StartCommand] = {}
+        """The last command that deletes or compacts, for each log from which the cut has removed
+        it."""
 
     # -- the cut -------------------------------------------------------------------------------
 
@@ -100,7 +127,8 @@ class Repair:
         outlines: dict[int, Outline] = {}
         for group, partition in self._partitions.items():
             if group in self._backups.newest:
-                if (history := self._read(partition.group)) is not None:
+                history = self._read(partition.group)
+                if history is not None:
                     majority_end = self._backups.majority_end(partition)
                     history.outline.trusted_end = max(history.committed_end, majority_end)
                     outlines[group] = history.outline
@@ -121,7 +149,9 @@ class Repair:
         self._report_parts()
 
     def _keep_forgotten_parts(self, target: Outline) -> None:
-        """A table cannot deliver the parts again that compaction has removed from it."""
+        """Keep the cut from removing parts from ``target`` that compaction has removed from their
+        table. The table could not deliver them again.
+        """
         for place, group, revision in target.references:
             table = self._histories.get(group)
             if table is None or not table.topic.config.table or table.compacted is None:
@@ -130,6 +160,7 @@ class Repair:
                 target.fixed_offset = max(target.fixed_offset, place.offset + 1)
 
     def _read(self, group: RaftGroupId) -> History | None:
+        """Read one log and remember its history. If it cannot be read, warn and return None."""
         with closing(self._open_log(group)) as log:
             self._ends[group] = log.end_offset
             try:
@@ -142,9 +173,10 @@ class Repair:
         return history
 
     def _shorten(self, group: RaftGroupId, end: Place, before: Place) -> None:
+        """Make a log end at ``end`` instead of ``before``, and read its history again."""
         start = self._histories[group].last_start
-        if start is not None and start[1] >= end.index:
-            self._removed_starts[group] = start[0]
+        if start is not None and start.batch_index >= end.index:
+            self._removed_starts[group] = start.command
         remove_states_after(self._disk, self._path_of(group), end.index - 1)
         shorten(self._disk, self._path_of(group), end.index - 1)
         self._read(group)
@@ -183,6 +215,9 @@ class Repair:
                     )
 
     def _may_have_forgotten(self, sender: int, target: History) -> bool:
+        """Whether ``target`` may lack parts that no log names any more, because compaction has
+        removed transactions from the table that are newer than the copy of the target.
+        """
         table = self._histories.get(self._moment.table_of(sender) or 0)
         if table is None or table.compacted is None:
             return False
@@ -197,8 +232,10 @@ class Repair:
         history = self._histories.get(group)
         if history is None:
             return
-        if (start := self._removed_starts.get(group)) is not None:
-            # The files may already be as this command has ordered.
+        start = self._removed_starts.get(group)
+        if start is not None:
+            # The files may already be as this command has ordered. So it is appended again, without
+            # anything from the batches that were cut.
             last = Index(log.last_index)
             compaction = start.compaction
             command = replace(
@@ -225,31 +262,41 @@ class Repair:
             yield from self._rows(history, log)
 
     def _needs_rows(self, history: History) -> bool:
-        return any(
+        """Whether a table has to be changed. Only then is it loaded into memory."""
+        has_undelivered = any(
             target == UNKNOWN or self._lacks(target, sender, revision)
             for (sender, target), revision in history.sent.items()
-        ) or any(offset > self._end_of(*at[1:]) for at, offset in history.positions.items())
+        )
+        return has_undelivered or any(
+            offset > self._end_of(source.number, source.partition)
+            for source, offset in history.positions.items()
+        )
 
     def _lacks(self, target: int | None, sender: int, revision: int) -> bool:
+        """Whether ``target`` is known to lack the part with this ``revision`` from ``sender``."""
         if target is None or target == UNKNOWN or target in self._unknown:
             return False
         history = self._histories.get(target)
         return history is None or history.received.get(sender, 0) < revision
 
     def _end_of(self, first_group: int, partition: int) -> float:
+        """Return the end offset of a partition. That of a deleted one is infinite, so that no
+        position in it is moved.
+        """
         group = self._moment.group_of(first_group, partition)
         return float("inf") if group is None else self._ends.get(group, 0)
 
     def _rows(self, history: History, log: Log) -> Iterator[Draft]:
-        state, forgotten, time_ms, stamp = self._load(history.group, log)
+        """Yield the batches with the changes to a table: steps 2 and 3 of the module."""
+        table = self._load(history.group, log)
         writes = {
-            **self._undelivered(history.group, state, forgotten),
-            **self._rewound(history, state),
+            **self._undelivered(history.group, table.state, table.forgotten),
+            **self._rewound(history, table.state),
         }
         changes = None
         for key, value in writes.items():
             if changes is None:
-                changes = Changes(state, time_ms, stamp)
+                changes = Changes(table.state, table.time_ms, table.stamp)
                 changes.begin()
             changes.write(key, value)
             if changes.size_bytes >= _BATCH_BYTES:
@@ -258,31 +305,37 @@ class Repair:
         if changes is not None:
             yield changes.take_draft()
 
-    def _load(
-        self, table: RaftGroupId, log: Log
-    ) -> tuple[TableState, dict[int, list[pb.Part]], int, bytes]:
-        """The state of a table, the parts that it has forgotten and their targets lack, and the
-        time and the stamp with which its clock continues."""
-        state, time_ms, stamp = TableState(), 0, b""
+    def _load(self, table: RaftGroupId, log: Log) -> _LoadedTable:
+        """Replay the log of a table, and collect the parts that it has to deliver again."""
+        state = TableState()
+        time_ms = 0
+        stamp = b""
         forgotten: dict[int, list[pb.Part]] = {}
         for batch in log.batches(log.start_index):
-            if rows := list(decode_rows(batch, 0)):
-                time_ms, stamp = rows[0].time_ms, rows[0].stamp
+            rows = list(decode_rows(batch, 0))
+            if rows:
+                time_ms = rows[0].time_ms
+                stamp = rows[0].stamp
             for key, row, *_ in rows:
+                # Here the table forgets the parts of a transaction, because it has delivered them.
                 if key.startswith(PARTS) and row.value is None and key in state.rows:
                     revision = number_in(key[len(PARTS) :])
                     is_recent = batch.header.timestamp_ms >= self._moment.oldest_ms
                     parts = state.parts[revision].parts
-                    if lacking := [
+                    lacking = [
                         part for part in parts if self._is_owed(table, revision, part, is_recent)
-                    ]:
+                    ]
+                    if lacking:
                         forgotten[revision] = lacking
                 state.set(key, row)
             state.changed_leases.clear()
         state.end = log.end_offset
-        return state, forgotten, time_ms, stamp
+        return _LoadedTable(state, forgotten, time_ms, stamp)
 
     def _is_owed(self, table: RaftGroupId, revision: int, part: pb.Part, is_recent: bool) -> bool:
+        """Whether the table has to deliver ``part`` again. ``is_recent``: it has forgotten the part
+        only since the first backup began.
+        """
         sender = sender_of_part(table, part)
         # A part that the restore of an earlier release has lost would now overwrite newer values.
         if not is_recent and sender != self._moment.sender_of(table):
@@ -298,6 +351,7 @@ class Repair:
         }
         if wanted:
             self._note(table, f"delivers the parts of {len(wanted)} of its transactions again")
+        # A part for a partition that the restored cluster lacks could never be delivered.
         for revision, pending in state.parts.items():
             known = [each for each in pending.parts if self._moment.target_of(each) != UNKNOWN]
             if len(known) < len(pending.parts):
@@ -310,9 +364,13 @@ class Repair:
         }
 
     def _rewound(self, history: History, state: TableState) -> dict[bytes, bytes | None]:
+        """Return the rows that move each position of a consumer group or a queue back to the end of
+        its partition, if it is beyond that.
+        """
         writes: dict[bytes, bytes | None] = {}
         for source, offset in history.positions.items():
-            if offset > (end := self._end_of(source.number, source.partition)):
+            end = self._end_of(source.number, source.partition)
+            if offset > end:
                 self._warn(
                     history.group,
                     f"moved the position in {source.topic}/{source.partition} back from {offset} "
@@ -326,5 +384,6 @@ class Repair:
         self.notes.append(f"{self._names[group]}: {text}")
 
     def _warn(self, group: int, text: str) -> None:
+        """Add a note that makes the result count as not consistent."""
         self._note(group, text)
         self.is_consistent = False

@@ -1,4 +1,13 @@
-"""Restores a new cluster from the backups of nodes.
+"""Restores a new cluster from the backups of nodes (``quorumlog restore``).
+
+1. It reads the newest copy of the metadata, and finds out what would be lost. It can refuse here.
+2. It copies the newest copy of each partition's log.
+3. It shortens the logs until they agree with each other (:mod:`.repair`).
+4. It *takes over* each Raft group: it appends the new members, and what the repair requires.
+5. It writes the metadata and the identity of the node, and gives the directory its name.
+
+A recovery, and the restore from the backup of a cluster, present their logs as backups of nodes,
+and then use these steps too.
 
 A restore creates the data directory of one node of a *new* cluster, with new ids
 (:mod:`quorumlog.backups.new_cluster`). If a copy returned with its old id, it could vote twice in
@@ -119,7 +128,8 @@ def restore_node(
     """
     if not backups or isinstance(backups, str | bytes | os.PathLike):
         raise ConfigError(f"backups must be a list of at least one directory, not {backups!r}")
-    paths, target = [real_path("backup", each) for each in backups], real_path("data_dir", data_dir)
+    paths = [real_path("backup", backup) for backup in backups]
+    target = real_path("data_dir", data_dir)
     ring = key_files(keys)
     with typed_errors(target):
         return restore(
@@ -179,17 +189,26 @@ def restore_copies(
     metadata: tuple[MetadataState, LogOrigin],
     deleted: Sequence[DeletedTopic],
 ) -> RestoredNode:
-    """Write the directory of ``cluster`` from ``copies``, which may change, and must be discarded.
+    """Write the directory of ``cluster`` from logs that the caller has downloaded.
 
-    ``metadata`` has the end of its log. The ``deleted`` topics can be brought back in the result.
+    Args:
+        copies: their files are linked and may be changed, so the caller has to discard them.
+        metadata: the cluster's metadata, and the end of its log.
+        deleted: the deleted topics that can be brought back in the result.
     """
     restore = _Restore(disk, clock, copies, keys, allow_missing=False, links=True)
-    return restore.write(cluster, *metadata, deleted=deleted)[0]
+    state, end = metadata
+    restored, _ = restore.write(cluster, state, end, deleted=deleted)
+    return restored
 
 
 class _Restore:
+    """One restore from backups of nodes. With ``links``, it makes hard links to their sealed
+    segments instead of copies.
+    """
+
     _lost: LostTime
-    """Set when the metadata has been read."""
+    """The time between the backup and the restore. It is set when the metadata has been read."""
 
     def __init__(
         self,
@@ -218,6 +237,9 @@ class _Restore:
         keep_all: bool,
         removed: Sequence[NodeId] = (),
     ) -> RestoredNode:
+        """Create ``data_dir``: all steps of the module. ``removed`` are nodes of the old cluster
+        that must never join the new one.
+        """
         disk = self._disk
         for source in self._newest.values():
             check_keys(disk, source, self._keys, only_last=self._allow_missing)
@@ -252,7 +274,8 @@ class _Restore:
         if not went_back:
             return restored
         advice = "to keep all records and checkpoints, restore again with --keep-all"
-        note = f"{gap}: {advice}" if (gap := self._backups.gap) else advice
+        gap = self._backups.gap
+        note = f"{gap}: {advice}" if gap else advice
         # A program that was written for release 0.2 does not read the notes.
         _log.warning("restore_went_back", hint=note)
         return replace(restored, notes=(*restored.notes, note))
@@ -268,7 +291,8 @@ class _Restore:
         deleted: Sequence[DeletedTopic] = (),
     ) -> tuple[RestoredNode, bool]:
         """Write the directory of ``cluster``. Also return :attr:`Repair.went_back`."""
-        disk, topics = self._disk, metadata.topics()
+        disk = self._disk
+        topics = metadata.topics()
         missing = self._find_missing(topics)
         topic_of = {
             each.group: with_target(topic, count_machines(metadata.nodes()))
@@ -287,7 +311,7 @@ class _Restore:
                 self._take_over(group, topic, cluster, repair)
         # The time for which a deleted topic is kept continues, as times to live do.
         lost_ms = max(self._lost.restore_ms - self._lost.backup_ms, 0)
-        kept = tuple(replace(it, kept_until_ms=it.kept_until_ms + lost_ms) for it in deleted)
+        kept = tuple(replace(old, kept_until_ms=old.kept_until_ms + lost_ms) for old in deleted)
         contents = self._continued(metadata_snapshot.decode(metadata.snapshot()))
         cluster.finish(replace(contents, deleted=kept), end, removed)
         restored = RestoredNode(
@@ -319,7 +343,10 @@ class _Restore:
         return missing
 
     def _continued(self, metadata: metadata_snapshot.Contents) -> metadata_snapshot.Contents:
-        """``metadata`` without the numbers that the old cluster may have given out since."""
+        """Return ``metadata`` with counters above those that the old cluster may have reached after
+        the backup. Otherwise a new producer could get the id of an old one, and a new table could
+        repeat the fencing tokens of a lost one.
+        """
         return replace(
             metadata,
             next_group=max(metadata.next_group, max(self._newest) + 1) + SKIPPED_GROUPS,
@@ -344,11 +371,17 @@ class _Restore:
     def _take_over(
         self, group: RaftGroupId, topic: Topic, cluster: NewCluster, repair: Repair
     ) -> None:
-        """Make the new nodes the only members of a group. A table that has no log gets one."""
+        """Make the new nodes the only members of a Raft group, and append the repairs.
+
+        A table without a copy gets a log too, so that its revisions do not go back. A node that
+        gets no replica also does all this before it removes the log, because the id of the cluster
+        depends on the appended batches.
+        """
         replicas = cluster.replicas_of(topic, group)
         self._disk.make_directory(cluster.path_of(group))
         with closing(self._open(cluster, group)) as log:
-            term, first_index = Term(log.last_term + 1), log.next_index
+            term = Term(log.last_term + 1)
+            first_index = log.next_index
             now_ms = max(self._clock.wall_ms(), log.last_timestamp_ms)
             members = Draft.of(Members(replicas).encode(), kind=Kind.CONFIG)
             for draft in chain([members], repair.drafts(group, log)):

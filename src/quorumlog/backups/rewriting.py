@@ -1,5 +1,9 @@
-"""Writes the records of a partition to a new log, without the terms, members and producers of its
-cluster. Offsets, times and bodies stay the same."""
+"""Writes the records of a partition to a new log, as an embedded log would have written them.
+
+The restore of one partition and the import of a log use this. Offsets, times and bodies stay the
+same. The terms, members, producers and commands of the old cluster are left out, because they mean
+nothing elsewhere. Only *truncations* stay, the commands that delete the older records of a key.
+"""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -15,12 +19,15 @@ EMBEDDED_TERM: Final = Term(1)
 
 
 class Rewriter:
-    """Appends records and truncations to an empty log. Offsets without a record become gaps."""
+    """A writer that appends records and truncations to an empty log. Offsets without a record
+    become gaps.
+    """
 
     def __init__(self, log: Log) -> None:
         self._log = log
         self._next_index = 0
-        """Of the partition. Earlier batches are written."""
+        """The index in the partition's log of the next batch to write. The last object of a bucket
+        and the local log may both have a batch, which is then written once."""
 
     def add(self, batches: Iterable[Batch]) -> None:
         """Write those of ``batches`` that follow the ones of earlier calls."""

@@ -1,5 +1,9 @@
 """Tells from the manifests of backups which copy of each partition to use, and how far to trust it.
 
+A restore gets the backups of several nodes. Each has copies of only that node's replicas, and a
+follower may have been behind. So :class:`Backups` takes the newest copy of each Raft group. It
+reads no log.
+
 docs/reference/format.md describes the manifest. Those of release 0.2 lack some fields.
 """
 
@@ -18,10 +22,14 @@ _UNKNOWN_DURATION_MS: Final = 3_600_000
 """How long a backup is assumed to have taken if its manifest has only its end."""
 
 _NO_LIMIT: Final = 1 << 64
+"""Above all offsets and numbers of Raft groups. It is used where a manifest does not tell."""
 
 
 class Copy(NamedTuple):
-    """The copy of one log. The newest one is the greatest, as Raft compares logs.
+    """The copy of one log in the backup of a node.
+
+    Copies compare as Raft compares logs, by the last term and then the last index, because these
+    are the first fields. So the greatest copy is the newest.
 
     Attributes:
         point_ms: the backup has all batches that its node had at this time. 0: it is not known.
@@ -41,10 +49,10 @@ class Copy(NamedTuple):
 
 
 class Backups:
-    """Backups of nodes of one cluster.
+    """The backups of nodes of one cluster that a restore was given.
 
     Attributes:
-        newest: the newest copy of each group.
+        newest: the newest copy of each Raft group.
         started_ms: the start of the first backup.
         gap: names the first and the last backup, if they are a minute or more apart.
     """
@@ -67,6 +75,7 @@ class Backups:
         self._by_node: dict[str, Mapping[str, Any]] = {
             manifests[path]["node_id"]: manifests[path] for path in by_time
         }
+        """The newest manifest of each node."""
         first, last = by_time[0], by_time[-1]
         self.cluster_id: str = manifests[first]["cluster_id"]
         minutes = (manifests[last]["created_ms"] - manifests[first]["created_ms"]) // 60_000
@@ -80,20 +89,23 @@ class Backups:
             for node, each in self._by_node.items()
             if "skipped" in each
         }
-        """A node creates groups in the order of their numbers. Earlier releases copy the metadata
-        first, so a partition that their backups lack may have been deleted."""
+        """For each node, the number above all Raft groups that it had at its backup. A node creates
+        them in the order of their numbers, so any higher one is newer than the backup.
+
+        Manifests without ``skipped`` are of earlier releases, which copy the metadata first. A
+        partition that such a backup lacks may have been deleted, so their nodes are not here."""
         self.newest: dict[RaftGroupId, Copy] = {}
         for path, manifest in manifests.items():
             for name, log in manifest["logs"].items():
                 copy = Copy(
-                    log["last_term"],
-                    log["last_index"],
-                    manifest.get("point_ms", 0),
-                    manifest["created_ms"],
-                    log.get("point_index", log["last_index"]),
-                    f"{path}/{GROUPS}/{name}",
-                    log.get("start_offset", 0),
-                    had_bucket(manifest),
+                    last_term=log["last_term"],
+                    last_index=log["last_index"],
+                    point_ms=manifest.get("point_ms", 0),
+                    created_ms=manifest["created_ms"],
+                    point_index=log.get("point_index", log["last_index"]),
+                    path=f"{path}/{GROUPS}/{name}",
+                    start_offset=log.get("start_offset", 0),
+                    had_bucket=had_bucket(manifest),
                 )
                 group = RaftGroupId(int(name))
                 self.newest[group] = max(self.newest.get(group, copy), copy)
@@ -105,6 +117,7 @@ class Backups:
 
     def is_new(self, partition: PartitionInfo) -> bool:
         """Whether a partition without a copy was created after the backups of its nodes."""
+        # A partition that has moved may be old, although its present nodes did not have it.
         if partition.reassignment_index or partition.config_index:
             return False
         return all(
@@ -135,8 +148,10 @@ class Backups:
         return True
 
     def majority_end(self, partition: PartitionInfo) -> int:
-        """No majority of the replicas had the records from this offset on when they were copied.
-        So a later leader may have replaced them."""
+        """Return the offset up to which a majority of the replicas had the records when they were
+        copied. A later leader may have replaced the records after it. A replica without a backup
+        counts as having all.
+        """
         if partition.pending_replicas:
             return _NO_LIMIT
         logs = (self._by_node.get(node, {}).get("logs", {}) for node in partition.replicas)

@@ -2,6 +2,15 @@
 
 Such records are in no copy of these files. So everything that copies, restores or checks them asks
 here first, and names what it leaves out. It needs no bucket, and changes nothing.
+
+A partition moves the start of its log by a command, after it has deleted or uploaded records. The
+command and the snapshots of the state have the *catalog*, which lists the objects::
+
+    0 ........... catalog.start_offset ........ explained_to ........ start of the log
+    deleted       listed: in the bucket         unexplained
+
+The last range is empty unless a command cannot be read, because it is damaged or its key is
+missing.
 """
 
 from collections.abc import Sequence
@@ -80,13 +89,16 @@ def find_uploads(
     Raises:
         UnusableDirectory: there is no log in ``directory``.
     """
-    catalog, explained_to, first_offset = None, 0, 0
+    catalog = None
+    explained_to = 0
+    first_offset = 0
     snapshot = load_newest(disk, directory, last_index).snapshot
     if snapshot is not None:
         # The logs of the metadata and of other state machines have other states.
         with suppress(ProtocolError):
             state = PartitionState.decode(snapshot.state)
-            catalog, explained_to = state.catalog, state.start.offset
+            catalog = state.catalog
+            explained_to = state.start.offset
         first_offset = snapshot.next_offset
     for item in dump(disk, directory, first_offset, keys):
         command = _start_command_in(item) if isinstance(item, DumpedBatch) else None
@@ -108,14 +120,15 @@ def _start_command_in(batch: DumpedBatch) -> StartCommand | None:
 
 
 def summary_of(left_out: Sequence[LeftOut]) -> str:
-    """For an error: the first ones, and the number of the others."""
+    """Return a text for an error that names the first ranges, and counts the others."""
     text = "; ".join(map(str, left_out[:_MAX_NAMED]))
     more = len(left_out) - _MAX_NAMED
     return f"{text}; and {more:,} more like these" if more > 0 else text
 
 
 def warn_of(left_out: Sequence[LeftOut]) -> None:
-    """Call this before the result appears. A program that was written for an earlier release does
-    not look for them in the result."""
+    """Log a warning for each range. Call this before the result of a backup or restore appears. A
+    program that was written for an earlier release does not look for ``left_out`` in the result.
+    """
     for each in left_out:
         _log.warning("records_left_out", records=str(each))

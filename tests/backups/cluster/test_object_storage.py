@@ -458,7 +458,7 @@ async def test_damage_to_a_copy_is_found_and_the_next_backup_replaces_it(site, i
     victim = listed.stored if is_list else listed.copies[0].stored
     lost = Offsets(listed.copies[0].offsets.start, listed.copies[-1 if is_list else 0].offsets.end)
     data = bytearray(site.bucket.objects[victim.name])
-    data[(victim.position or 0) + victim.size_bytes - 1] ^= 1
+    data[(victim.byte_position or 0) + victim.size_bytes - 1] ^= 1
     site.bucket.objects[victim.name] = bytes(data)
 
     assert len(await damage_of(site.archive, first)) == 1
@@ -729,7 +729,7 @@ async def test_a_node_reads_and_writes_only_the_objects_of_the_named_partition(s
     await calls.describe()
     catalog = site.cluster.nodes["n1"].host.replicas[group].state_machine.catalog
     number, extent = catalog.next_number - 1, catalog.recent[-1]
-    foreign = catalog._replace(folders=((0, f"another-cluster/{group}"),))
+    foreign = catalog.in_folder(f"another-cluster/{group}")
     stored = site.objects.objects[catalog.object_name(number, extent)]
     site.objects.objects[foreign.object_name(number, extent)] = stored
 
@@ -741,11 +741,11 @@ async def test_a_node_reads_and_writes_only_the_objects_of_the_named_partition(s
     with pytest.raises(StorageError, match="has no objects in the folder 'another-cluster"):
         await read(catalog=foreign.encode())
     # In a restored cluster, this could be a partition that only its origin has.
-    unknown = catalog._replace(folders=((0, f"{calls.cluster_id}/1000"),)).encode()
+    unknown = catalog.in_folder(f"{calls.cluster_id}/1000").encode()
     request = pb.ListObjectsRequest(
         cluster_id=calls.cluster_id, group=1000, catalog=unknown, page=catalog.recent_page
     )
-    with pytest.raises(NotFound, match="no partition with group 1000"):
+    with pytest.raises(NotFound, match="no partition with Raft group 1000"):
         await calls.call("ListObjects", request, pb.ListObjectsResponse)
     for changes in ({"catalog": b"?"}, {"extent": b"?"}, {"block": 1000}):
         with pytest.raises(InvalidArgument):

@@ -1,4 +1,13 @@
-"""The calls of the service Backups. They name groups, which the client's routes do not know."""
+"""The requests that a backup, or the restore of a topic, sends to the nodes (service Backups).
+
+An ordinary client finds a leader by the name of its topic. These requests name a Raft group
+instead, because they also concern the metadata and deleted topics. So :class:`ClusterCalls` keeps
+its own copy of the cluster's metadata, finds the nodes of a Raft group there, and tries them in
+turn.
+
+A *staged* topic is one that is being restored. The metadata has it as a deleted topic until it is
+complete.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -27,7 +36,7 @@ from quorumlog.runtime.backoff import Backoff
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 _FIRST_ATTEMPT_S: Final = 5.0
-"""Each further attempt gets this much more, for slow networks."""
+"""The time limit of a request in the first round. Each round adds as much, for slow networks."""
 
 _BucketResponse = TypeVar("_BucketResponse", pb.ListObjectsResponse, pb.ReadObjectResponse)
 
@@ -36,10 +45,13 @@ Read = Callable[[int, bool], Awaitable[pb.ReadLogResponse]]
 
 
 class ClusterCalls:
-    """Call :meth:`describe` first. Each call is repeated for ``timeout_s``.
+    """A client of the service Backups, with the cluster's metadata as it was last described.
+
+    Call :meth:`describe` first. A call that fails is repeated for ``timeout_s``.
 
     Attributes:
-        metadata, time_ms: of the newest description.
+        metadata: the newest metadata that a node has described.
+        time_ms: the time of the last description, by the clock of the node that gave it.
         is_encrypted: whether a node that has responded encrypts its logs.
     """
 
@@ -56,67 +68,74 @@ class ClusterCalls:
         return self.metadata.cluster_id
 
     async def call(self, method: str, request: Message, kind: type[MessageT]) -> MessageT:
-        """At any node."""
+        """Send a request that any node can answer. ``kind`` is the class of the response."""
         return await self._nodes.call(BACKUPS_SERVICE + method, request, kind, self._timeout_s)
 
     async def describe(self) -> None:
-        """Raises WrongCluster: another cluster responds than before."""
+        """Update the attributes. Raises WrongCluster if another cluster responds than before."""
         request = pb.DescribeClusterRequest()
-        found = await self.call("DescribeCluster", request, pb.ClusterDescription)
-        if self.cluster_id not in ("", found.cluster_id):
+        description = await self.call("DescribeCluster", request, pb.ClusterDescription)
+        if self.cluster_id not in ("", description.cluster_id):
             raise WrongCluster(
-                f"nodes of the clusters {self.cluster_id} and {found.cluster_id} respond: name the "
-                "servers of one cluster"
+                f"nodes of the clusters {self.cluster_id} and {description.cluster_id} respond: "
+                "name the servers of one cluster"
             )
         metadata = MetadataState()
-        metadata.cluster_id = found.cluster_id
-        metadata.restore(found.metadata)
+        metadata.cluster_id = description.cluster_id
+        metadata.restore(description.metadata)
+        # This node may be behind the one that has answered before.
         if metadata.applied_index >= self.metadata.applied_index:
             self.metadata = metadata
-        self.time_ms = found.time_ms
-        self.is_encrypted |= found.encrypted
+        self.time_ms = description.time_ms
+        self.is_encrypted |= description.encrypted
         self._nodes.learn({node.id: node.address for node in self.metadata.nodes()})
 
     async def read(self, group: RaftGroupId, index: int, state: bool) -> pb.ReadLogResponse:
-        """At the leader. Raises NotFound if the topic was deleted."""
+        """Read the committed batches from ``index`` on at the leader, or with ``state`` its
+        snapshot. Raises NotFound if the topic was deleted.
+        """
 
         def addresses() -> list[str]:
             partition = self.metadata.group(group)
             if partition is None and group != METADATA_GROUP:
-                raise NotFound(f"the topic of group {group} was deleted")
-            nodes = partition.holders if partition else [it.id for it in self.metadata.nodes()]
+                raise NotFound(f"the topic of Raft group {group} was deleted")
+            nodes = partition.holders if partition else [node.id for node in self.metadata.nodes()]
             known = [self._leaders.get(group), *map(self._nodes.address_of, nodes)]
-            return [each for each in known if each]
+            return list(filter(None, known))
 
         request = pb.ReadLogRequest(cluster_id=self.cluster_id, group=group, index=index)
         request.state = state
-        address, found = await self._at_one_of(
+        address, response = await self._at_one_of(
             addresses, "ReadLog", request, pb.ReadLogResponse, name_of(self.metadata, group)
         )
         self._leaders[group] = address
-        self.is_encrypted |= found.encrypted
-        return found
+        self.is_encrypted |= response.encrypted
+        return response
 
     async def read_deleted(
         self, node: NodeId, group: RaftGroupId, index: int, state: bool
     ) -> pb.ReadLogResponse:
-        """One attempt at ``node``."""
+        """As :meth:`read`, from the files that ``node`` keeps of a deleted topic. Such a topic has
+        no leader, so the caller chooses the node. It makes one attempt.
+        """
         request = pb.ReadLogRequest(
             cluster_id=self.cluster_id, group=group, index=index, state=state, deleted=True
         )
         limit_s = _FIRST_ATTEMPT_S if state else self._timeout_s
-        found = await self._nodes.call_once(
+        response = await self._nodes.call_once(
             self._address_of(node),
             BACKUPS_SERVICE + "ReadLog",
             request,
             pb.ReadLogResponse,
             limit_s,
         )
-        self.is_encrypted |= found.encrypted
-        return found
+        self.is_encrypted |= response.encrypted
+        return response
 
     async def write(self, node: NodeId, request: pb.WriteLogRequest) -> None:
-        """Raises NotFound if the staged topic was purged."""
+        """Append to the replica of a staged partition on ``node``. Raises NotFound if the staged
+        topic was purged.
+        """
 
         addresses = partial(self._of_staged, RaftGroupId(request.group), [node])
         known = self.metadata.node(node)
@@ -126,7 +145,9 @@ class ClusterCalls:
     async def write_object(
         self, partition: PartitionInfo, catalog: Catalog | None, batches: bytes
     ) -> Catalog:
-        """Add an object to the ``catalog`` of a staged partition. Raises as :meth:`write`."""
+        """Let a node of a staged partition store ``batches`` as an object in its bucket. Return
+        ``catalog`` with that object. Raises as :meth:`write`.
+        """
         request = pb.WriteObjectRequest(
             cluster_id=self.cluster_id,
             group=partition.group,
@@ -134,18 +155,18 @@ class ClusterCalls:
             batches=batches,
         )
         addresses = partial(self._of_staged, partition.group, partition.replicas)
-        _, found = await self._at_one_of(
+        _, response = await self._at_one_of(
             addresses, "WriteObject", request, pb.WriteObjectResponse, "the nodes' object storage"
         )
-        return Catalog.decode(found.catalog)
+        return Catalog.decode(response.catalog)
 
     async def list_objects(self, request: pb.ListObjectsRequest) -> pb.ListObjectsResponse:
-        """Raises as :meth:`read_object`."""
+        """Let a node read one page of a partition's catalog. Raises as :meth:`read_object`."""
         group = RaftGroupId(request.group)
         return await self._from_bucket("ListObjects", group, request, pb.ListObjectsResponse)
 
     async def read_object(self, request: pb.ReadObjectRequest) -> pb.ReadObjectResponse:
-        """At any node of the partition that can read the object.
+        """Let a node of the partition read from an object in its bucket.
 
         Raises:
             StorageError: none of those that respond can.
@@ -161,6 +182,8 @@ class ClusterCalls:
         request: pb.ListObjectsRequest | pb.ReadObjectRequest,
         kind: type[_BucketResponse],
     ) -> _BucketResponse:
+        """Ask the nodes of a partition, until one can read what the request names from
+        its bucket."""
         request.cluster_id = self.cluster_id
         what = f"the object storage of {name_of(self.metadata, group)}"
         failures: dict[str, str] = {}
@@ -173,7 +196,7 @@ class ClusterCalls:
         while not failures or addresses():
             try:
                 # After a failure, a node that is down must not delay the backup of each object.
-                address, found = await self._at_one_of(
+                address, response = await self._at_one_of(
                     addresses, method, request, kind, what, is_once=bool(failures)
                 )
             except NodeTooOld as error:
@@ -182,13 +205,14 @@ class ClusterCalls:
                 if not failures:
                     raise
                 break
-            if not found.failure:
-                return found
-            failures[address] = found.failure
+            if not response.failure:
+                return response
+            failures[address] = response.failure
         raise StorageError(next(iter(failures.values())))
 
     def _holders(self, group: RaftGroupId) -> Sequence[NodeId]:
-        """Of a partition or a deleted one. Raises NotFound."""
+        """Return the nodes with a replica of a partition, also of a deleted one.
+        Raises NotFound."""
         partition = self.metadata.group(group)
         if partition is not None:
             return list(partition.holders)
@@ -196,9 +220,10 @@ class ClusterCalls:
             for each in deleted.topic.partitions:
                 if each.group == group:
                     return list(each.holders)
-        raise NotFound(f"the topic of group {group} was purged")
+        raise NotFound(f"the topic of Raft group {group} was purged")
 
     def _of_staged(self, group: RaftGroupId, nodes: Sequence[NodeId]) -> list[str]:
+        """Return the addresses of ``nodes``. Raises NotFound if the staged partition is gone."""
         if not self.metadata.is_kept(group):
             raise NotFound(
                 "the unfinished topic was purged, by an operator or because a disk is full"
@@ -220,15 +245,29 @@ class ClusterCalls:
         *,
         is_once: bool = False,
     ) -> tuple[str, MessageT]:
-        """Try the addresses and the leaders that they name, in rounds with new metadata. A node of
-        an earlier release is passed over if another one responds."""
-        loop, backoff, limit_s = asyncio.get_running_loop(), Backoff(0.05, 1.0), 0.0
+        """Send a request to one address after the other, and return the first that answers with its
+        response.
+
+        If no node answers, it loads the metadata again and begins another round, until
+        ``timeout_s`` has passed. A node whose release lacks the call is an error only if no other
+        node answers in that round.
+
+        Args:
+            addresses: is called for each round, because replicas may have moved.
+            what: names the subject of the request in errors.
+            is_once: make only one round.
+        """
+        loop = asyncio.get_running_loop()
+        backoff = Backoff(0.05, 1.0)
+        limit_s = 0.0
         deadline_s = loop.time() + self._timeout_s
         failure: QuorumlogError = Unavailable("none of its nodes is in the cluster")
         while True:
-            left, limit_s = list(dict.fromkeys(addresses())), limit_s + _FIRST_ATTEMPT_S
+            limit_s += _FIRST_ATTEMPT_S
+            # The loop below adds the leaders that the nodes name to this list.
+            candidates = list(dict.fromkeys(addresses()))
             too_old: list[NodeTooOld] = []
-            for address in left:
+            for address in candidates:
                 try:
                     call = self._nodes.call_once(
                         address, BACKUPS_SERVICE + method, request, kind, limit_s
@@ -240,8 +279,12 @@ class ClusterCalls:
                     if not is_transient(error):
                         raise
                     failure = error
-                    if isinstance(error, NotLeader) and error.leader and error.leader not in left:
-                        left.append(error.leader)
+                    if (
+                        isinstance(error, NotLeader)
+                        and error.leader
+                        and error.leader not in candidates
+                    ):
+                        candidates.append(error.leader)
             if too_old:
                 raise too_old[0]
             if is_once:
@@ -254,16 +297,19 @@ class ClusterCalls:
 
 
 def is_transient(error: QuorumlogError) -> bool:
-    """The metadata of a node may be behind, and another cluster may have an old address."""
+    """Whether another node, or a later attempt, may succeed. That includes NotFound, because the
+    metadata of a node may be behind, and WrongCluster, because another cluster may have an old
+    address.
+    """
     return can_retry(error) or isinstance(error, NotFound | WrongCluster)
 
 
 def name_of(metadata: MetadataState, group: RaftGroupId) -> str:
-    """What messages call a group."""
+    """Return what messages call a Raft group, such as ``orders/0``."""
     if (partition := metadata.group(group)) is not None:
         return f"{metadata.topic_of(group).name}/{partition.partition}"
     for topic in (each.topic for each in metadata.deleted_topics()):
         for partition in topic.partitions:
             if partition.group == group:
                 return f"{topic.name}/{partition.partition} (deleted)"
-    return "the metadata" if group == METADATA_GROUP else f"group {group}"
+    return "the metadata" if group == METADATA_GROUP else f"Raft group {group}"

@@ -1,8 +1,16 @@
 """Finds the catalog of a partition in its log, and removes it from there.
 
+The *catalog* lists the objects that a partition has in object storage. It is stored in the *start
+commands* of the log, which move the start of the local log after an upload or a deletion, and in
+the snapshots of the state.
+
+A backup needs the catalog to know which objects to copy (:func:`catalog_at_node`).
+
 A restored partition must not name the objects of the original, which may be gone, and which it
-could not remove. So it gets the log as it would have been without uploads. A last command then
-gives it a catalog of its own.
+could not remove. So a restore takes two steps:
+
+1. It writes the log as it would have been without uploads (:func:`batch_without_catalog`).
+2. It ends the log with a command that has a catalog of the new objects (:func:`last_command`).
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -22,11 +30,12 @@ from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, decode_snapsh
 
 
 class Starts:
-    """Follows the commands that move the start of a partition and of its local log.
+    """A replay of only the start commands of a log, which gives its catalog and its local start.
 
     Attributes:
-        next_index: that of the first batch which is not in the state that it began with.
-        last_index: that of the last such command after the state. 0: there is none.
+        next_index: the first batch that the snapshot, with which the replay began, does not
+            include.
+        last_index: the last start command after that snapshot. 0: there is none.
     """
 
     def __init__(self, state: StateSnapshot | None) -> None:
@@ -53,13 +62,15 @@ class Starts:
 
 
 async def catalog_at_node(read: Read) -> Catalog | None:
-    """The present catalog of a partition. Raises as ``read``."""
-    found = await read(0, True)
-    state = decode_snapshot(found.state, "the state from the node") if found.state else None
+    """Ask a node for the present catalog of a partition. None: it has never uploaded. Raises as
+    ``read``.
+    """
+    response = await read(0, True)  # the state, and no batches
+    state = decode_snapshot(response.state, "the state from the node") if response.state else None
     starts = Starts(state)
     # The state of a deleted topic is its last snapshot, which may be older than its log.
-    index = max(starts.next_index, found.origin.start_index)
-    while index <= found.last_index:
+    index = max(starts.next_index, response.origin.start_index)
+    while index <= response.last_index:
         batches = list(iterate_batches((await read(index, False)).batches))
         if not batches:
             raise Unavailable(f"the log of a deleted topic has changed at index {index}")
@@ -81,6 +92,9 @@ async def catalog_in_backup(
 
 
 def start_command_in(batch: Batch) -> StartCommand | None:
+    """Decode ``batch`` if it is a start command. The other commands of a partition are changes of
+    checkpoints and fencing tokens, and truncations of keys.
+    """
     body = batch.body
     if batch.header.kind is not Kind.COMMAND or is_client_state_command(body):
         return None
@@ -88,13 +102,16 @@ def start_command_in(batch: Batch) -> StartCommand | None:
 
 
 def with_command(batch: Batch, command: StartCommand) -> Batch:
-    """A batch that takes the place of ``batch``."""
-    header, draft = batch.header, Draft.of(command.encode(), kind=Kind.COMMAND)
+    """Return a batch with ``command``, and with the index, term, offset and time of ``batch``."""
+    header = batch.header
+    draft = Draft.of(command.encode(), kind=Kind.COMMAND)
     return draft.stamp(header.index, header.term, header.base_offset, header.timestamp_ms)
 
 
 def batch_without_catalog(batch: Batch) -> Batch:
-    """A command that has moved records to the bucket then only repeats what was deleted."""
+    """Return ``batch`` as if nothing had been uploaded. A command that has moved records to the
+    bucket then only repeats which records were deleted. Other batches stay as they are.
+    """
     command = start_command_in(batch)
     if command is None or command.catalog is None:
         return batch
@@ -102,8 +119,13 @@ def batch_without_catalog(batch: Batch) -> Batch:
 
 
 def last_command(machine: PartitionMachine, catalog: Catalog | None, origin: LogOrigin) -> Draft:
-    """Ends a log without catalogs, which begins at ``origin``, and which ``machine`` has applied.
-    The records before it are in ``catalog``, or else count as deleted."""
+    """Return the command that says what became of the records before a restored log.
+
+    Args:
+        machine: has applied the whole log, whose commands have no catalogs.
+        catalog: lists the new objects with those records. None: they count as deleted.
+        origin: where the log begins.
+    """
     free_index = origin.start_index - 1
     if catalog is None:
         return machine.start_draft(origin.base_offset, free_index)

@@ -3,6 +3,11 @@
 It is a backup of a cluster into a temporary folder, followed by its restore as one node. So it
 reads through the client's connection, and needs no access to the original's files. All files are
 written by the calling process, with its permissions.
+
+1. :class:`_Copy` locks the target, and creates a draft of it under another name.
+2. The backup goes to the folder ``archive`` in that draft.
+3. The restore writes the files of a node beside that folder, and removes the folder.
+4. The draft gets the name of the target. After an error or a cancellation, it is removed instead.
 """
 
 import asyncio
@@ -57,6 +62,8 @@ async def back_up_to_directory(
     with closing(ThreadExecutor(_THREADS)) as executor, typed_errors(path):
         ring = await executor.run(partial(key_files, key_path))
         _check_can_copy(calls, ring)
+        # The executor creates the copy even if this task is cancelled meanwhile. `finish` waits for
+        # that, and puts the copy into this list, so that its lock is released.
         begun: list[_Copy] = []
         try:
             begin = partial(_Copy, path, key_path, ring, executor)
@@ -66,11 +73,12 @@ async def back_up_to_directory(
             # A restore blocks on the disk, so it gets a thread with an event loop of its own.
             await finish(executor.run(lambda: asyncio.run(copy.restore())))
         finally:
-            for each in begun:
-                await finish(executor.run(each.end))
+            for started in begun:
+                await finish(executor.run(started.end))
 
 
 def _check_can_copy(calls: ClusterCalls, keys: KeyFiles | None) -> None:
+    """Refuse, before anything is written, a copy that would be in clear text or lack records."""
     if calls.is_encrypted and (keys is None or not keys.active):
         raise ConfigError(
             "the data is encrypted, so its backup must be too: pass the path of a key file with an "
@@ -89,7 +97,7 @@ def _needs_bucket(subject: str) -> ConfigError:
 
 
 class _Copy:
-    """The new directory, which is locked until :meth:`end`. Its methods block."""
+    """The draft of the new directory, which is locked until :meth:`end`. Its methods block."""
 
     def __init__(
         self, path: str, key_path: str | None, keys: KeyFiles | None, executor: ThreadExecutor
@@ -113,12 +121,14 @@ class _Copy:
 
     async def restore(self) -> None:
         point = await Point.find(self.archive, self._keys)
-        plan = Plan.new(point.last.id, 0, SystemClock().wall_ms(), 1, SystemRandom())
+        now_ms = SystemClock().wall_ms()
+        plan = Plan.new(point.last.id, time_ms=0, restore_ms=now_ms, nodes=1, rng=SystemRandom())
         try:
             await restore_cluster(
                 point, plan, self._disk, self._destination, self._keys, on_end=self._complete
             )
         except ConfigError as error:
+            # A topic that uploads no more has passed `_check_can_copy`, but still has objects.
             raise _needs_bucket("a topic has moved") from error
 
     def end(self) -> None:
@@ -126,6 +136,9 @@ class _Copy:
         self._destination.__exit__()
 
     def _complete(self, restored: RestoredNode) -> None:
+        """Check the result, remove the backup, and name the key file in the settings of the copy.
+        The restore calls this just before the draft gets its name.
+        """
         if not restored.is_consistent or restored.left_out:
             raise Unavailable(
                 f"no backup was made, because the copy is not consistent: try again "

@@ -1,7 +1,11 @@
-"""Reads the objects of a partition from the bucket, for a backup.
+"""Reads the objects of a partition from the node's bucket, for the command that backs up a cluster.
 
-The client names the catalog, because a deleted topic has no open replica that would know it. The
-blocks bypass the cache, so that a backup does not evict those of consumers.
+That command may have neither the credentials of the bucket nor the keys of the nodes. So a node
+lists the objects for it, and then either checks an object, which the store copies, or returns its
+decrypted *blocks*. The blocks bypass the cache, so that a backup does not evict those of consumers.
+
+The command sends the partition's *catalog*, which lists the objects, with each request, because a
+deleted topic has no open replica that would know it.
 """
 
 from collections.abc import Callable
@@ -25,8 +29,11 @@ UNREADABLE: Final = (FileNotFoundError, StorageError, ConfigError)
 
 
 class ObjectReading:
-    """Its methods raise ``UNREADABLE``, Unavailable if the bucket fails, and NotFound if the
-    metadata of this node does not have the group."""
+    """The part of a node that reads objects for backups.
+
+    Its methods raise ``UNREADABLE``, Unavailable if the bucket fails, and NotFound if the metadata
+    of this node does not have the Raft group.
+    """
 
     def __init__(
         self, host: GroupHost, metadata: Callable[[], MetadataState], reader: BucketReader
@@ -43,20 +50,22 @@ class ObjectReading:
     async def extents_in(self, group: RaftGroupId, catalog: Catalog, page: int) -> list[Extent]:
         """The objects of a page that may not be removed yet."""
         if page not in catalog.pages:
-            raise InvalidArgument(f"the catalog of group {group} has no page {page}")
+            raise InvalidArgument(f"the catalog of Raft group {group} has no page {page}")
         self._check_folders(group, catalog)
         return [each.extent for each in await self._reader.objects_in(catalog, page)]
 
     async def find(
         self, group: RaftGroupId, catalog: Catalog, number: int, extent: Extent
     ) -> ListedObject:
+        """Return the object with this number, or the one that an erasure has put in its place."""
         self._check_folders(group, catalog)
         name = catalog.object_name(number, extent)
         return await self._reader.located(ListedObject(number, name, extent))
 
-    async def check(self, found: ListedObject) -> tuple[bytes, int]:
+    async def check(self, listed: ListedObject) -> tuple[bytes, int]:
         """Read a whole object. Return its head as it is stored, and the checksum of all bytes."""
-        name, extent = found.name, found.extent
+        name = listed.name
+        extent = listed.extent
         stored = await self._storage.get(name)
 
         def check() -> tuple[bytes, int]:
@@ -67,34 +76,39 @@ class ObjectReading:
 
         return await self._host.executor.run(check)
 
-    async def blocks_from(self, found: ListedObject, first: int) -> tuple[list[Block], bool]:
+    async def blocks_from(self, listed: ListedObject, first: int) -> tuple[list[Block], bool]:
         """Some blocks from number ``first`` on, and whether the object ends with them."""
-        name, extent = found.name, found.extent
+        name = listed.name
+        extent = listed.extent
         raw = await self._storage.get(name, 0, extent.head_bytes)
         head = decode_head(raw, name, self._storage.config.keys, extent.crc)
         if first >= len(head.extents):
             raise InvalidArgument(f"the object {name} has no block {first}")
         wanted, *rest = head.extents[first:]
-        limit = wanted.position + READ_BYTES
-        extents = [wanted, *(each for each in rest if each.next_position <= limit)]
-        size_bytes = extents[-1].next_position - wanted.position
-        stored = await self._storage.get(name, extent.head_bytes + wanted.position, size_bytes)
+        limit = wanted.byte_position + READ_BYTES
+        extents = [wanted, *(each for each in rest if each.next_byte_position <= limit)]
+        size_bytes = extents[-1].next_byte_position - wanted.byte_position
+        stored = await self._storage.get(name, extent.head_bytes + wanted.byte_position, size_bytes)
         decode = partial(decode_blocks, stored, name, head.cipher, extents)
         return await self._host.executor.run(decode), extents[-1] == head.extents[-1]
 
     def _check_folders(self, group: RaftGroupId, catalog: Catalog) -> None:
-        """Other clusters may share the bucket, and the caller has no rights in them."""
+        """Raise unless ``catalog`` names only folders of this partition. The catalog comes from the
+        caller, who has no rights in other clusters that may share the bucket.
+        """
         metadata = self._metadata()
         # The origin of a restored cluster has partitions that were not in the backup.
         if metadata.group(group) is None and not metadata.is_kept(group):
-            raise NotFound(f"there is no partition with group {group}")
+            raise NotFound(f"there is no partition with Raft group {group}")
         known = {partition_folder(metadata.cluster_id, group)}
         if metadata.restored is not None:
             known.add(partition_folder(metadata.restored.cluster_id, group))
         replica = self._host.replicas.get(group)
         own = None if replica is None else catalog_of(replica)
         if own is not None:
-            known.update(folder for _, folder in own.folders)
-        for _, folder in catalog.folders:
-            if folder not in known:
-                raise StorageError(f"group {group} has no objects in the folder {folder[:100]!r}")
+            known.update(folder.name for folder in own.folders)
+        for folder in catalog.folders:
+            if folder.name not in known:
+                raise StorageError(
+                    f"Raft group {group} has no objects in the folder {folder.name[:100]!r}"
+                )

@@ -1,4 +1,12 @@
-"""Reads the batches and the state of a group for a backup."""
+"""Reads the batches and the state of a Raft group, for the command that backs up a cluster.
+
+Unlike a consumer, a backup reads by index, and gets batches of all kinds. It asks the leader, which
+answers only with committed batches. A deleted topic that is still kept has no leader and no open
+replicas, so any of its nodes reads the files instead.
+
+With each response the command learns enough to decide whether the log still continues its copy: the
+term before the requested index, and how far compaction has come.
+"""
 
 from collections.abc import Callable
 from contextlib import closing
@@ -22,11 +30,25 @@ from quorumlog.replication.replica import Replica
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 READ_BYTES: Final = 2 * 1024 * 1024
+"""About the most that one response has of batches or blocks."""
 
 
 @dataclass(frozen=True, slots=True)
 class LogPart:
-    """The fields are those of ``ReadLogResponse`` in ``backup.proto``."""
+    """The answer to one read. It becomes a ``ReadLogResponse`` of ``backup.proto``.
+
+    Attributes:
+        origin: where the log begins.
+        last_index: the last committed batch, or the last batch of a deleted topic.
+        last_term, last_timestamp_ms: those of the last batch of the log.
+        prev_term: the term of the batch before the requested index. None: the log neither has that
+            index nor ends just before it.
+        batches: encoded, and not encrypted. Empty if the state was requested.
+        state: a snapshot of the state machine, if it was requested and there is one.
+        size_bytes: the size of a compacted log, with the state. The command copies the log again if
+            its copy is much larger.
+        compaction: how far compaction had come after the batches were read.
+    """
 
     origin: LogOrigin
     last_index: int
@@ -40,6 +62,8 @@ class LogPart:
 
 
 class LogReading:
+    """The part of a node that answers the reads of backups."""
+
     def __init__(
         self,
         host: GroupHost,
@@ -63,20 +87,22 @@ class LogReading:
 
         Raises:
             NotLeader, Unavailable.
-            NotFound: the metadata of this node does not have the group.
+            NotFound: the metadata of this node does not have the Raft group.
             Corrupt: the log is damaged, and no other node has a copy.
         """
         if group != METADATA_GROUP and self._metadata().group(group) is None:
-            raise NotFound(f"there is no partition with group {group}")
+            raise NotFound(f"there is no partition with Raft group {group}")
         replica = self._host.replicas.get(group)
         if replica is None:
             raise NotLeader("this node has no replica of the partition")
         try:
+            # A deposed leader would answer without the newest committed batches.
             await replica.read_barrier()
             return await self._read_led(replica, index, wants_state)
         except (NotLeader, Closed, LogFenced) as error:
             raise NotLeader(leader=self._address_of(replica.core.leader_id)) from error
         except Corrupt as error:
+            # If the replica can be recovered from another node, the caller should ask there.
             if not self._host.report_damage(group, error):
                 raise
             raise NotLeader("this node's replica of the partition is damaged") from error
@@ -102,10 +128,11 @@ class LogReading:
         """As :meth:`read`, from the files of a deleted topic. They may be behind those of other
         nodes, and may end with batches that were never committed."""
         if not self._metadata().is_kept(group):
-            raise NotFound(f"no deleted topic with group {group} is kept")
+            raise NotFound(f"no deleted topic with Raft group {group} is kept")
         if group in self._host.replicas:
             raise NotLeader("this node has not closed the partition yet")
-        host, keys = self._host, self._log_config(TopicConfig()).keys
+        host = self._host
+        keys = self._log_config(TopicConfig()).keys
         directory = host.path_of(group)
 
         def read() -> LogPart:
@@ -126,12 +153,16 @@ def _compaction_of(replica: Replica) -> CompactionState:
 
 
 def _read(log: ReadableLog, index: int, last_index: int, wants_batches: bool) -> LogPart:
-    prev_term, batches = None, b""
+    """Read the batches from ``index`` through at most ``last_index``. Blocks."""
+    prev_term = None
+    batches = b""
     if log.start_index <= index <= last_index + 1:
         try:
             if wants_batches and index <= last_index:
-                found = log.slice(index, READ_BYTES)
-                batches = join_batches([each for each in found if each.header.index <= last_index])
+                sliced = log.slice(index, READ_BYTES)
+                batches = join_batches(
+                    [batch for batch in sliced if batch.header.index <= last_index]
+                )
             prev_term = log.term_at(index - 1)
         except IndexOutOfRange:  # retention has just removed the segment
             batches = b""

@@ -1,7 +1,11 @@
-"""Writes the replicas and the objects of a topic that is being restored.
+"""Writes the replicas and the objects of a topic that is being restored (``topic restore``).
 
-The metadata has such a topic as a deleted one that is kept. So no node opens its replicas, one
-command brings it into service, and the files of an abandoned restore are purged.
+Such a topic is *staged*: the metadata has it as a deleted one that is kept. So no node opens its
+replicas, one command brings it into service, and the files of an abandoned restore are purged.
+
+The restoring command sends the batches of each partition to each of its nodes, without Raft. It may
+repeat any request, so a node skips the batches that it has. The last request also writes the
+replica's hard state, the file with its term. That file marks the replica as complete.
 """
 
 import asyncio
@@ -40,6 +44,8 @@ from quorumlog.types import RaftGroupId
 
 
 class Staging:
+    """The part of a node that receives the partitions of staged topics."""
+
     def __init__(
         self,
         host: GroupHost,
@@ -67,20 +73,24 @@ class Staging:
         calls change nothing.
 
         Raises:
-            NotFound: this node has no replica of a staged topic with this group.
+            NotFound: this node has no replica of a staged topic with this Raft group.
             InvalidArgument: the batches do not continue the log.
             Unavailable, StorageError
         """
         write = partial(self._write_files, group, origin, batches, state, is_last)
         # The lock must be held as long as the executor writes, also if the caller gives up.
         task = asyncio.ensure_future(self._write(group, write))
+        # If the caller has given up, this takes the task's error, so that asyncio does not log it.
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
         await shielded(task)
 
     async def write_object(
         self, group: RaftGroupId, before: Catalog | None, batches: Sequence[Batch]
     ) -> Catalog:
-        """Store ``batches`` in the bucket, and return the catalog ``before`` with that object.
+        """Store ``batches`` as one object in the bucket, and return the catalog ``before`` with it.
+
+        The catalog lists the objects of the partition. The node keeps nothing between the calls:
+        the caller passes the result to the next one, and None to the first.
 
         Raises:
             NotFound: as :meth:`write`.
@@ -89,19 +99,21 @@ class Staging:
             Unavailable: the bucket fails, or another node of the partition cannot read it yet.
         """
         topic, partition = self._staged(group)
-        metadata, storage = self._metadata(), self._storage
-        config, folder = storage.config, partition_folder(metadata.cluster_id, group)
+        storage = self._storage
+        config = storage.config
+        folder = partition_folder(self._metadata().cluster_id, group)
         first_offset = batches[0].header.base_offset
         if before is None:
             await self._register(topic, partition)
-        elif before.folders != ((0, folder),) or first_offset < before.recent[-1].next_offset:
-            raise InvalidArgument(f"the batches do not continue the objects of group {group}")
+        elif before != before.in_folder(folder) or first_offset < before.recent[-1].next_offset:
+            raise InvalidArgument(f"the batches do not continue the objects of Raft group {group}")
         encode = partial(encode_object, batches, config.keys, config.block_bytes)
         data, extent = await self._host.executor.run(encode)
         catalog = before or Catalog.before_first(first_offset, config.page_objects)
         catalog = catalog.with_object(folder, extent)
         await storage.put(catalog.object_name(catalog.next_number - 1, extent), data)
         if before is not None and catalog.recent_page > before.recent_page:
+            # The new object has begun the next page of the catalog, so the full one is stored.
             page = encode_page(before.recent, config.keys)
             await storage.put(catalog.page_name(before.recent_page), page)
         return catalog
@@ -125,7 +137,8 @@ class Staging:
     async def _write(self, group: RaftGroupId, write: Callable[[LogConfig], None]) -> None:
         async with self._lock:
             topic, _ = self._staged(group)
-            config, metadata = self._log_config(topic.config), self._metadata()
+            config = self._log_config(topic.config)
+            metadata = self._metadata()
             if self._host.space.is_low:
                 raise DiskFull("the disk of this node is nearly full: free space, then try again")
             try:
@@ -134,22 +147,27 @@ class Staging:
                 raise InvalidArgument(f"the batches do not continue the log: {error}") from error
             except OSError as error:
                 kind = DiskFull if is_full(error) else Unavailable
-                raise kind(f"this node cannot write group {group}: {error}") from error
+                raise kind(f"this node cannot write Raft group {group}: {error}") from error
             finally:
                 if not metadata.is_kept(group) and metadata.group(group) is None:
                     await self._host.delete_group(group)  # it was purged during the write
 
     def _staged(self, group: RaftGroupId) -> tuple[Topic, PartitionInfo]:
+        """Return the staged partition with this Raft group. Raises unless this node has a replica
+        of it, so that no request can write to the files of any other topic.
+        """
         metadata = self._metadata()
         if group >= metadata.next_group:
-            raise Unavailable(f"this node does not know group {group} yet: try again in a moment")
+            raise Unavailable(
+                f"this node does not know Raft group {group} yet: try again in a moment"
+            )
         for topic in (each.topic for each in metadata.deleted_topics() if is_staged(each.topic)):
             for partition in topic.partitions:
                 if partition.group == group and self._host.node_id in partition.replicas:
                     return topic, partition
         raise NotFound(
-            f"this node has no replica of group {group} that is being restored: it may have been "
-            "purged"
+            f"this node has no replica of Raft group {group} that is being restored: it may have "
+            "been purged"
         )
 
     def _write_files(
@@ -161,6 +179,7 @@ class Staging:
         is_last: bool,
         config: LogConfig,
     ) -> None:
+        """The blocking part of :meth:`write`."""
         disk, directory = self._host.disk, self._host.path_of(group)
         hard_state = f"{directory}/{HARD_STATE_NAME}"
         if disk.exists(hard_state):

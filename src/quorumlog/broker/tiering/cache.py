@@ -1,4 +1,13 @@
-"""Keeps what was downloaded in a limited amount of memory, and downloads nothing twice at once."""
+"""Keeps what was downloaded in a limited amount of memory, and downloads nothing twice at once.
+
+The reader of a node's bucket keeps the heads and blocks of objects here. A key passes through three
+states::
+
+    loading  --download ends-->  unread  --get()-->  read  --cache is full-->  evicted
+
+*Unread* values were usually read ahead, and a consumer will need them soon. *Read* values have
+served their reader, so they are evicted first, the least recently used first.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
@@ -11,19 +20,26 @@ _UNREAD_S: Final = 10.0
 """After this time, the reader for which something was read ahead counts as gone."""
 
 Sizes = Mapping[Hashable, int]
+"""The keys that one download brings, each with the bytes that its value takes in memory."""
 Load = Callable[[], Awaitable[Sequence[Any]]]
 """Returns a value for each key of its ``Sizes``."""
 
 
 class _Kept(NamedTuple):
+    """A value in the cache, with its size and the time of its download by the event
+    loop's clock."""
+
     value: Any
     size_bytes: int
     loaded_s: float
 
 
 class DownloadCache:
-    """What was read is evicted before what was read ahead, which takes at most half of the cache.
-    With many concurrent readers, each one reads ahead less instead of evicting others' blocks."""
+    """A cache of at most ``limit_bytes``, whose readers share the downloads that are under way.
+
+    What was read ahead takes at most half of it. So with many concurrent readers, each one reads
+    ahead less, instead of evicting the blocks of the others.
+    """
 
     def __init__(self, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes
@@ -40,13 +56,20 @@ class DownloadCache:
         return key in self._read or key in self._unread or key in self._loading
 
     def has_room_ahead(self, size_bytes: int) -> bool:
+        """Whether this many more bytes may be read ahead. Values that have been unread for too long
+        first become read ones, so that a reader that has left does not keep its share."""
         oldest_s = asyncio.get_running_loop().time() - _UNREAD_S
-        while self._unread and self._unread[key := next(iter(self._unread))].loaded_s < oldest_s:
+        while self._unread:
+            key = next(iter(self._unread))
+            if self._unread[key].loaded_s >= oldest_s:
+                break
             self._take(key)
         return 2 * (self._unread_bytes + self._loading_bytes + size_bytes) <= self._limit_bytes
 
     def start(self, sizes: Sizes, load: Load) -> None:
-        """Load keys that are not in the cache. It continues if its readers are cancelled."""
+        """Start one download for keys that are not in the cache. It has a task of its own, so it
+        continues if a reader that waits for it is cancelled.
+        """
 
         async def loaded() -> dict[Hashable, Any]:
             return dict(zip(sizes, await load(), strict=True))
@@ -57,7 +80,9 @@ class DownloadCache:
         task.add_done_callback(partial(self._ended, sizes))
 
     async def get(self, key: Hashable, size_bytes: int, load: Load) -> Any:
-        """The value of ``key``. Raises what the load raises."""
+        """Return the value of ``key``. ``load`` is called only if the key is neither in the cache
+        nor being loaded. Raises what the download raises.
+        """
         if (kept := self._take(key)) is not None:
             return kept.value
         if key not in self._loading:
@@ -77,16 +102,19 @@ class DownloadCache:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def _take(self, key: Hashable) -> _Kept | None:
-        """Make ``key`` the one that was read last."""
-        if (kept := self._unread.pop(key, None)) is not None:
+        """Make ``key`` the one that was read last, and return its entry, or None if it has none."""
+        kept = self._unread.pop(key, None)
+        if kept is not None:
             self._unread_bytes -= kept.size_bytes
             self._read_bytes += kept.size_bytes
-        elif (kept := self._read.pop(key, None)) is None:
-            return None
-        self._read[key] = kept
+        else:
+            kept = self._read.pop(key, None)
+        if kept is not None:
+            self._read[key] = kept  # a dict keeps the order of insertion, so it is now the last
         return kept
 
     def _ended(self, sizes: Sizes, task: "asyncio.Task[dict[Hashable, Any]]") -> None:
+        """Store the values of a download that has ended, and evict others until they fit."""
         self._loading_bytes -= sum(sizes.values())
         for key in sizes:
             del self._loading[key]

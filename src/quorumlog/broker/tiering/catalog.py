@@ -1,24 +1,43 @@
-"""The objects of one partition, as a part of its replicated state, and their names.
+"""The *catalog* of a partition: the list of its objects in the bucket, and their names.
 
-Objects are numbered from 0. The state has the extents of only the newest ones, because every
-command that moves the start of the log repeats it. The others are in pages in the bucket.
+The catalog is a part of the partition's replicated state. The leader changes it by a command in the
+log, after an upload, a deletion or an erasure. Every replica uses it to find old records.
+
+Objects are numbered from 0, and an *extent* describes one of them. Each command that moves the
+start of the log repeats the whole catalog, so it has to stay small. It therefore has the extents of
+only the newest objects. The older extents are in *pages*, which are in the bucket too. With four
+objects to a page::
+
+    object     0   1   2   3 | 4   5   6   7 | 8   9 |   the local log
+    extents    in page 0     | in page 1     | recent|
+                       ^           ^                 ^
+          removed_number           first_number      next_number
+
+Objects 0 and 1 are removed from the bucket. Objects 2 to 4 have only deleted records, and wait for
+their removal. Objects 5 to 9 can be read.
+
+An erasure writes some objects again without their deleted records. The catalog that lists the new
+objects is of the next *generation*.
+
+A catalog is stored like this:
 
 ======  ====  ============  ====================================================================
 offset  size  field         meaning (little-endian)
 ======  ====  ============  ====================================================================
-0       48    numbers       the first six fields of :class:`Catalog`
+0       48    numbers       ``start_offset``, ``first_number``, ``first_byte_position``,
+                            ``removed_number``, ``next_number``, ``page_objects``
 48      2     folder count
 50      n     folders       each: its first number (8), the length of its name (2), the name
 50+n    68m   recent        :class:`~quorumlog.broker.tiering.objects.Extent`
 ======  ====  ============  ====================================================================
 
-A catalog that has replaced another one, or from which records were erased, needs feature level 0.4.
-It has these fields before the others:
+A catalog of a later generation, or one from which records were erased, needs feature level 0.4. It
+has these fields before the others:
 
 ======  ====  ============  ====================================================================
 0       8     magic         ``QLG``, 1, and four bytes 0xFF, so that it is no offset
-8       16    generation    :class:`Generation`
-24      32    erasure       the numbers of :class:`Erasure`
+8       16    generation    ``number``, ``attempt``
+24      32    erasure       ``step``, ``next_offset``, ``next_index``, ``complete_to``
 56      2     folder count
 58      n     folders       ``Erasure.former_folders``. Each: the length of its name (2), the name
 ======  ====  ============  ====================================================================
@@ -31,7 +50,6 @@ from typing import Final, NamedTuple
 
 from quorumlog.broker.tiering.objects import Extent, decode_extents, encode_extents
 from quorumlog.errors import ProtocolError
-from quorumlog.log.filtering.matching import NO_TIMES
 from quorumlog.types import Buffer, Index, Offset
 
 _NUMBERS: Final = struct.Struct("<6QH")
@@ -42,8 +60,15 @@ _NAME_LENGTH: Final = struct.Struct("<H")
 _PAGE: Final = "catalog"
 
 
+class Folder(NamedTuple):
+    """A folder of the bucket, which has the objects from ``first_number`` up to the next folder."""
+
+    first_number: int
+    name: str
+
+
 class Generation(NamedTuple):
-    """Tells a catalog from those that it has replaced.
+    """The version of a catalog's list of objects. It changes when an erasure replaces objects.
 
     Attributes:
         number: a catalog replaces all catalogs with a lower number.
@@ -59,7 +84,8 @@ class Generation(NamedTuple):
 
 
 class Erasure(NamedTuple):
-    """How far cleanup ``scavenge`` has come in the bucket (decision 0073).
+    """The progress of cleanup ``scavenge`` in the bucket, which removes the records of deleted and
+    truncated streams from the objects (decision 0073).
 
     Attributes:
         step: counts the changes of this value, so that the later of two is known.
@@ -77,48 +103,71 @@ class Erasure(NamedTuple):
     complete_to: Offset = Offset(0)
     former_folders: tuple[str, ...] = ()
 
+    def later_of(self, other: "Erasure") -> "Erasure":
+        """Return the value with the higher step. The other fields only break a tie."""
+
+        def rank(erasure: Erasure) -> tuple[int, tuple[int, int], int, tuple[str, ...]]:
+            place = (erasure.next_offset, erasure.next_index)
+            return (erasure.step, place, erasure.complete_to, erasure.former_folders)
+
+        return other if rank(other) > rank(self) else self
+
 
 FIRST_GENERATION: Final = Generation()
 NOT_ERASED: Final = Erasure()
 
 
 class Catalog(NamedTuple):
-    """The objects have the records from ``start_offset`` up to the start of the local log.
+    """The list of the objects of one partition. It is immutable: methods return a new one.
+
+    The objects have the records from ``start_offset`` up to the start of the local log.
 
     Attributes:
-        start_offset: the records before it are deleted.
+        start_offset: the records before it are deleted. It may be inside an object.
         first_number: the objects before it have only deleted records, and may be removed.
-        first_position: the size of these objects.
-        removed_number: the objects before it are removed.
+        first_byte_position: the size of all objects before ``first_number``.
+        removed_number: the objects before it are removed from the bucket.
+        next_number: the number that the next uploaded object gets.
         page_objects: the number of objects in a page.
-        folders: the first number in each folder. A restored cluster continues in another one.
+        folders: where the objects are, the oldest first. Each cluster writes to a folder of its
+            own, so a cluster that was restored from backups of nodes has several.
         recent: the objects that are in no page yet: at least one, at most ``page_objects``.
     """
 
     start_offset: Offset
     first_number: int
-    first_position: int
+    first_byte_position: int
     removed_number: int
     next_number: int
     page_objects: int
-    folders: tuple[tuple[int, str], ...]
+    folders: tuple[Folder, ...]
     recent: tuple[Extent, ...]
     generation: Generation = FIRST_GENERATION
     erasure: Erasure = NOT_ERASED
 
     @staticmethod
     def before_first(start_offset: Offset, page_objects: int) -> "Catalog":
-        """A catalog that is only valid after :meth:`with_object`."""
-        return Catalog(start_offset, 0, 0, 0, 0, page_objects, (), ())
+        """Return a catalog without objects. It is valid only after :meth:`with_object`."""
+        return Catalog(
+            start_offset=start_offset,
+            first_number=0,
+            first_byte_position=0,
+            removed_number=0,
+            next_number=0,
+            page_objects=page_objects,
+            folders=(),
+            recent=(),
+        )
 
     @property
     def has_records(self) -> bool:
+        """Whether an object has a record that is not deleted."""
         return self.start_offset < self.recent[-1].next_offset
 
     @property
     def size_bytes(self) -> int:
-        """Of the objects that may not be removed yet."""
-        return self.recent[-1].next_position - self.first_position
+        """The size of the objects from ``first_number`` on."""
+        return self.recent[-1].next_byte_position - self.first_byte_position
 
     @property
     def recent_page(self) -> int:
@@ -127,34 +176,56 @@ class Catalog(NamedTuple):
 
     @property
     def pages(self) -> range:
-        """The pages with objects that may not be removed yet. ``recent_page`` is not stored."""
+        """The numbers of the pages with objects from ``first_number`` on. The last one is
+        ``recent_page``, which is not in the bucket.
+        """
         return range(self.first_number // self.page_objects, self.recent_page + 1)
 
     def with_object(self, folder: str, extent: Extent) -> "Catalog":
-        """If ``recent`` is full, its page has to be stored before the result is committed."""
-        folders, recent = self.folders, self.recent
-        if not folders or folders[-1][1] != folder:
-            folders = (*folders, (self.next_number, folder))
-        position = recent[-1].next_position if recent else self.first_position
-        extent = extent._replace(position=position)
-        recent = (extent,) if len(recent) == self.page_objects else (*recent, extent)
+        """Return the catalog with one more object, which is in ``folder``.
+
+        If ``recent`` is full, the new object begins the next page. The caller then has to store
+        the old ``recent`` as a page before it commits the result.
+        """
+        folders = self.folders
+        if not folders or folders[-1].name != folder:
+            folders = (*folders, Folder(self.next_number, folder))
+        if self.recent:
+            extent = extent._replace(byte_position=self.recent[-1].next_byte_position)
+        else:
+            extent = extent._replace(byte_position=self.first_byte_position)
+        is_page_full = len(self.recent) == self.page_objects
+        recent = (extent,) if is_page_full else (*self.recent, extent)
         return self._replace(next_number=self.next_number + 1, folders=folders, recent=recent)
 
+    def in_folder(self, folder: str) -> "Catalog":
+        """Return the catalog as if all its objects were in ``folder``."""
+        return self._replace(folders=(Folder(0, folder),))
+
     def merged(self, other: "Catalog | None") -> "Catalog":
-        """The later value of each field. So a command cannot undo one that was proposed before it
-        and not applied yet. Of an earlier generation, only the start and the erasure count."""
+        """Combine two versions of a catalog, so that no change in either of them is undone.
+
+        A leader may propose a command while an earlier one is not applied yet, such as a deletion
+        during an upload. The second command then has an outdated catalog. So each field gets the
+        later of its two values.
+        """
         if other is None:
             return self
-        newer = max(self, other, key=lambda each: (each.generation, each.next_number))
+
+        def version_of(catalog: Catalog) -> tuple[int, int, int]:
+            return catalog.generation.number, catalog.generation.attempt, catalog.next_number
+
+        newer = max(self, other, key=version_of)
+        # Numbers and sizes of objects can be compared only within one generation.
         if self.generation == other.generation:
             newer = newer._replace(
                 first_number=max(self.first_number, other.first_number),
-                first_position=max(self.first_position, other.first_position),
+                first_byte_position=max(self.first_byte_position, other.first_byte_position),
                 removed_number=max(self.removed_number, other.removed_number),
             )
         return newer._replace(
             start_offset=max(self.start_offset, other.start_offset),
-            erasure=max(self.erasure, other.erasure),
+            erasure=self.erasure.later_of(other.erasure),
         )
 
     def replaced(
@@ -164,7 +235,7 @@ class Catalog(NamedTuple):
 
         Args:
             folder: has all objects and pages of the result.
-            extents: at least one, in the order of their offsets. Their positions are ignored.
+            extents: at least one, in the order of their offsets. Their byte positions are ignored.
             attempt: as in :class:`Generation`.
             first_number: the number of the first of these objects.
         """
@@ -173,18 +244,18 @@ class Catalog(NamedTuple):
         catalog = Catalog(
             start_offset=self.start_offset,
             first_number=first_number,
-            first_position=self.first_position,
+            first_byte_position=self.first_byte_position,
             removed_number=min(self.removed_number, first_number),
             next_number=first_number - removed_count,
             page_objects=size,
-            folders=((0, folder),),
+            folders=(Folder(0, folder),),
             recent=(),
             generation=self.generation.following(attempt),
             erasure=self.erasure,
         )
         # An object is found by its place in its page, so removed objects keep an empty extent.
         first_offset = extents[0].base_offset
-        removed = Extent(first_offset, first_offset, Index(0), 0, *NO_TIMES, 0, 0, 0, 0)
+        removed = Extent.unstored(first_offset, first_offset, Index(0), last_timestamp_ms=0)
         pages: dict[str, Sequence[Extent]] = {}
         for extent in [removed] * removed_count + list(extents):
             if len(catalog.recent) == size:
@@ -193,33 +264,54 @@ class Catalog(NamedTuple):
         return Replacement(catalog, pages)
 
     def starting_at(self, offset: int) -> "Catalog":
+        """Return the catalog in which the records before ``offset`` are deleted."""
         return self._replace(start_offset=Offset(max(offset, self.start_offset)))
 
     def outline(self, oldest: Sequence[Extent]) -> list[Extent]:
-        """Extents for all records: ``oldest``, which are the first objects or none, ``recent``, and
-        one for all objects between them. It counts as no older than the object after it."""
-        recent = self.recent[0]
-        known = [each for each in oldest if each.position < recent.position]
+        """Return extents that cover all records, without a request to the bucket.
+
+        They are ``oldest``, then one made-up extent for all objects in between, and ``recent``.
+        The made-up extent has the time of the first recent object. So retention never takes the
+        records in it for older than they are.
+
+        Args:
+            oldest: the first objects, if the caller has loaded their page. It may be empty.
+        """
+        first_recent = self.recent[0]
+        known = [extent for extent in oldest if extent.byte_position < first_recent.byte_position]
         offset = known[-1].next_offset if known else self.start_offset
-        position = known[-1].next_position if known else self.first_position
-        if position < recent.position:
-            between = recent._replace(base_offset=offset, next_offset=recent.base_offset)
-            known.append(between._replace(size_bytes=recent.position - position))
+        byte_position = known[-1].next_byte_position if known else self.first_byte_position
+        if byte_position < first_recent.byte_position:
+            between = first_recent._replace(
+                base_offset=offset,
+                next_offset=first_recent.base_offset,
+                size_bytes=first_recent.byte_position - byte_position,
+            )
+            known.append(between)
         return [*known, *self.recent]
 
     # -- names ---------------------------------------------------------------------------------
 
     def folder_of(self, number: int) -> str:
-        return next(name for first, name in reversed(self.folders) if first <= number)
+        """Return the folder of the object with this number."""
+        return next(
+            folder.name for folder in reversed(self.folders) if folder.first_number <= number
+        )
 
     def object_name(self, number: int, extent: Extent) -> str:
-        """The checksum keeps a late upload of a deposed leader from replacing another object."""
+        """Return ``CLUSTER/GROUP/PAGE/NUMBER-FIRST_OFFSET-NEXT_OFFSET-CHECKSUM``.
+
+        The checksum keeps a late upload of a deposed leader from replacing another object.
+        """
         folder = page_folder(self.folder_of(number), number // self.page_objects)
         return f"{folder}/{number:010d}-{extent.base_offset}-{extent.next_offset}-{extent.crc:08x}"
 
     def page_name(self, page: int) -> str:
-        """A page lists committed objects, so all leaders write the same one. It is written with the
-        first object after it."""
+        """Return the name of a page. It is written together with the first object after it, and so
+        is in the folder of that object's cluster.
+
+        The name needs no checksum: a page lists committed objects, so all leaders write the same.
+        """
         folder = page_folder(self.folder_of((page + 1) * self.page_objects), page)
         if self.generation == FIRST_GENERATION:
             return f"{folder}/{_PAGE}"
@@ -236,44 +328,81 @@ class Catalog(NamedTuple):
     # -- bytes ---------------------------------------------------------------------------------
 
     def encode(self) -> bytes:
-        """In the oldest format that can hold it, so that release 0.3 can read it."""
+        """Encode the catalog in the oldest format that can hold it, so that release 0.3 can read it
+        unless there was an erasure."""
         parts = []
         if self.generation != FIRST_GENERATION or self.erasure != NOT_ERASED:
             parts.append(_encode_prefix(self.generation, self.erasure))
-        parts.append(_NUMBERS.pack(*self[:6], len(self.folders)))
-        for first, name in self.folders:
-            parts += _FOLDER.pack(first, len(name.encode())), name.encode()
-        return b"".join((*parts, encode_extents(self.recent)))
+        parts.append(
+            _NUMBERS.pack(
+                self.start_offset,
+                self.first_number,
+                self.first_byte_position,
+                self.removed_number,
+                self.next_number,
+                self.page_objects,
+                len(self.folders),
+            )
+        )
+        for folder in self.folders:
+            name = folder.name.encode()
+            parts.append(_FOLDER.pack(folder.first_number, len(name)) + name)
+        parts.append(encode_extents(self.recent))
+        return b"".join(parts)
 
     @staticmethod
     def decode(encoded: Buffer) -> "Catalog":
-        """Raises ProtocolError."""
+        """The inverse of :meth:`encode`. Raises ProtocolError."""
         try:
             generation, erasure, encoded = _split_prefix(encoded)
-            *numbers, count = _NUMBERS.unpack_from(encoded)
-            at, folders = _NUMBERS.size, []
-            for _ in range(count):
-                first, length = _FOLDER.unpack_from(encoded, at)
-                at += _FOLDER.size + length
-                folders.append((first, str(encoded[at - length : at], "utf-8")))
+            (
+                start_offset,
+                first_number,
+                first_byte_position,
+                removed_number,
+                next_number,
+                page_objects,
+                folder_count,
+            ) = _NUMBERS.unpack_from(encoded)
+            at = _NUMBERS.size
+            folders = []
+            for _ in range(folder_count):
+                first_in_folder, length = _FOLDER.unpack_from(encoded, at)
+                at += _FOLDER.size
+                folders.append(Folder(first_in_folder, str(encoded[at : at + length], "utf-8")))
+                at += length
             recent = decode_extents(encoded[at:])
-            catalog = Catalog._make((*numbers, tuple(folders), recent, generation, erasure))
         except (struct.error, UnicodeDecodeError) as error:
             raise ProtocolError(f"the catalog of a partition is malformed: {error}") from error
-        if not _is_valid(catalog, folders):
+        catalog = Catalog(
+            start_offset=start_offset,
+            first_number=first_number,
+            first_byte_position=first_byte_position,
+            removed_number=removed_number,
+            next_number=next_number,
+            page_objects=page_objects,
+            folders=tuple(folders),
+            recent=recent,
+            generation=generation,
+            erasure=erasure,
+        )
+        if not _is_valid(catalog):
             raise ProtocolError("the catalog of a partition contradicts itself")
         return catalog
 
 
 class Replacement(NamedTuple):
-    """A new generation. Before it is committed, its objects have to be stored, and each of
-    ``pages``, by its name, as ``encode_page`` encodes it."""
+    """A catalog of a new generation, with the extents of each of its pages by the page's name.
+
+    The caller has to store the objects and these pages before it commits the catalog.
+    """
 
     catalog: Catalog
     pages: Mapping[str, Sequence[Extent]]
 
 
 def partition_folder(cluster_id: str, group: int) -> str:
+    """Return the folder to which a cluster uploads the partition with this Raft group."""
     return f"{cluster_id}/{group}"
 
 
@@ -284,7 +413,7 @@ def is_of_a_catalog(name: str) -> bool:
 
 
 def page_prefix(name: str) -> str:
-    """How the names of all later generations of this page begin."""
+    """Return the text with which the page ``name`` begins in all later generations."""
     return f"{name.rpartition('/')[0]}/{_PAGE}-"
 
 
@@ -294,14 +423,24 @@ def cluster_of(name: str) -> str:
 
 
 def page_folder(folder: str, page: int) -> str:
+    """Return the subfolder for one page and its objects. So they can be listed by themselves."""
     return f"{folder}/{page:08d}"
 
 
 def _encode_prefix(generation: Generation, erasure: Erasure) -> bytes:
-    numbers = erasure.step, erasure.next_offset, erasure.next_index, erasure.complete_to
-    names = [each.encode() for each in erasure.former_folders]
-    fields = _GENERATION_AND_ERASURE.pack(*generation, *numbers, len(names))
-    return _WITH_GENERATION + fields + b"".join(_NAME_LENGTH.pack(len(it)) + it for it in names)
+    """Encode the fields of level 0.4."""
+    numbers = _GENERATION_AND_ERASURE.pack(
+        generation.number,
+        generation.attempt,
+        erasure.step,
+        erasure.next_offset,
+        erasure.next_index,
+        erasure.complete_to,
+        len(erasure.former_folders),
+    )
+    names = [folder.encode() for folder in erasure.former_folders]
+    folders = b"".join(_NAME_LENGTH.pack(len(name)) + name for name in names)
+    return _WITH_GENERATION + numbers + folders
 
 
 def _split_prefix(encoded: Buffer) -> tuple[Generation, Erasure, Buffer]:
@@ -310,26 +449,35 @@ def _split_prefix(encoded: Buffer) -> tuple[Generation, Erasure, Buffer]:
     at = len(_WITH_GENERATION)
     if bytes(encoded[:at]) != _WITH_GENERATION:
         return FIRST_GENERATION, NOT_ERASED, encoded
-    number, attempt, *progress, count = _GENERATION_AND_ERASURE.unpack_from(encoded, at)
+    numbers = _GENERATION_AND_ERASURE.unpack_from(encoded, at)
+    number, attempt, step, next_offset, next_index, complete_to, folder_count = numbers
     at += _GENERATION_AND_ERASURE.size
     folders = []
-    for _ in range(count):
+    for _ in range(folder_count):
         (length,) = _NAME_LENGTH.unpack_from(encoded, at)
         at += _NAME_LENGTH.size + length
         folders.append(str(encoded[at - length : at], "utf-8"))
-    generation, erasure = Generation(number, attempt), Erasure._make((*progress, tuple(folders)))
+    generation = Generation(number=number, attempt=attempt)
+    erasure = Erasure(
+        step=step,
+        next_offset=next_offset,
+        next_index=next_index,
+        complete_to=complete_to,
+        former_folders=tuple(folders),
+    )
     if generation == FIRST_GENERATION and erasure == NOT_ERASED:
         raise ProtocolError("the catalog of a partition has a newer format than it needs")
     return generation, erasure, encoded[at:]
 
 
-def _is_valid(catalog: Catalog, folders: Sequence[tuple[int, str]]) -> bool:
-    paged = catalog.next_number - len(catalog.recent)
+def _is_valid(catalog: Catalog) -> bool:
+    """Whether the fields agree. The methods of a catalog rely on that without a check."""
+    objects_in_pages = catalog.next_number - len(catalog.recent)
     return (
         0 < len(catalog.recent) <= catalog.page_objects
-        and paged >= 0
-        and paged % catalog.page_objects == 0
+        and objects_in_pages >= 0
+        and objects_in_pages % catalog.page_objects == 0
         and catalog.removed_number <= catalog.first_number <= catalog.next_number
-        and bool(folders)
-        and folders[0][0] == 0
+        and bool(catalog.folders)
+        and catalog.folders[0].first_number == 0
     )

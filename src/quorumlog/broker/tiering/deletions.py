@@ -1,5 +1,10 @@
 """Finds the tombstones and truncations in a log, and removes what they delete from batches.
 
+A *tombstone* is a record that deletes all earlier records of its key. A *truncation* is a command
+that deletes those before a given offset. Erasure uses this module in each of its rounds: it first
+collects the deletions of a part of the log, and then passes the batches of old objects through
+them.
+
 The rules are those of local compaction with ``keeps_history``. Nothing here makes a request.
 """
 
@@ -19,7 +24,8 @@ _MAP_BYTES: Final = 4 * 1024 * 1024
 """For 131,000 keys. Further deletions wait for the next round."""
 
 _KEEPS_COMMANDS: Final = Order(Offset(0), Offset(0), Index(0), Index(0))
-"""It keeps no empty batches either: the state of a partition has its producers."""
+"""Tells the filter to remove no command. It keeps no emptied batch for the sake of its producer,
+because the state of a partition has its producers."""
 
 
 class Deletions:
@@ -78,6 +84,8 @@ class Deletions:
         return True
 
     def _put(self, key: bytes, offset: int) -> bool:
+        """Note that the records of ``key`` before ``offset`` are deleted. False: the map
+        is full."""
         return self._keys.put(key, max(offset, self._keys.newest(key)))
 
     def removed_from(self, batches: Sequence[Batch]) -> list[Batch] | None:

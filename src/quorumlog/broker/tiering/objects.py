@@ -1,4 +1,8 @@
-"""The format of the objects in a bucket. All functions are pure. Little-endian.
+"""The bytes of the objects in which a bucket holds the old records of a partition.
+
+Uploads, reads, erasure and backups all use these functions, which make no request. An object is a
+*head* and some *blocks*. A reader downloads the head, finds the block with its offset there, and
+then downloads only that block. Numbers are little-endian.
 
 An object begins with a head:
 
@@ -38,7 +42,10 @@ _EXTENT: Final = struct.Struct("<QQQqqqQIII")
 _CRC: Final = struct.Struct("<I")
 _EXTENTS_AT: Final = len(_MAGIC) + HEADER_BYTES
 _OF_EXTENTS: Final = b"extents"
+"""What the extents are sealed with. A block is sealed with its byte position, so that no encrypted
+part can take the place of another one."""
 _ALL_TIMES: Final[Bounds] = NO_TIMES[1], NO_TIMES[0]
+"""The bounds of a batch that cannot be decoded: no read by time skips it."""
 _BATCH: Final = struct.Struct("<8xII16xQ28xB")
 """``body_length``, ``record_count``, ``base_offset`` and ``kind`` of a header."""
 
@@ -46,14 +53,20 @@ EXTENT_BYTES: Final = _EXTENT.size
 
 
 class Extent(NamedTuple):
-    """Consecutive batches: a block of an object, or an object of a partition.
+    """The description of consecutive batches: a block of an object, or an object of a partition.
+
+    The order of the fields is that in which they are stored.
 
     Attributes:
+        base_offset, next_offset: the half-open range of the offsets.
+        next_index: the index after the last batch.
+        last_timestamp_ms: the append time of the last batch.
         min_ms, max_ms: no event time of a record is outside of them.
-        position: the size of the earlier blocks of the object, or objects of the partition.
-        head_bytes: the size of the head of an object. In its first block, the attempt that has
-            written it (:func:`encode_object`), and 0 in the others.
-        crc: of a block as it is stored, or of the head of an object.
+        byte_position: the size of the earlier blocks of the object, or objects of the partition.
+        size_bytes: the size as it is stored. That of an object includes its head.
+        head_bytes: for an object, the size of its head. A block has no head, so the first block
+            uses this field for the attempt that has written it (:func:`encode_object`).
+        crc: the checksum of a block as it is stored, or of the head of an object.
     """
 
     base_offset: Offset
@@ -62,27 +75,54 @@ class Extent(NamedTuple):
     last_timestamp_ms: int
     min_ms: int
     max_ms: int
-    position: int
+    byte_position: int
     size_bytes: int
     head_bytes: int
     crc: int
 
-    @property
-    def first_timestamp_ms(self) -> None:
-        """For ``SegmentExtent``. Retention needs it only of the active segment."""
+    @staticmethod
+    def unstored(
+        base_offset: Offset,
+        next_offset: Offset,
+        next_index: Index,
+        last_timestamp_ms: int,
+        event_times: Bounds = NO_TIMES,
+    ) -> "Extent":
+        """Return the extent of batches that are not encoded yet, so that it has no sizes."""
+        min_ms, max_ms = event_times
+        return Extent(
+            base_offset=base_offset,
+            next_offset=next_offset,
+            next_index=next_index,
+            last_timestamp_ms=last_timestamp_ms,
+            min_ms=min_ms,
+            max_ms=max_ms,
+            byte_position=0,
+            size_bytes=0,
+            head_bytes=0,
+            crc=0,
+        )
 
     @property
-    def next_position(self) -> int:
-        return self.position + self.size_bytes
+    def first_timestamp_ms(self) -> None:
+        """Always None. It lets retention treat an object as a segment (``SegmentExtent``), and
+        retention needs this time only of the active segment.
+        """
+
+    @property
+    def next_byte_position(self) -> int:
+        return self.byte_position + self.size_bytes
 
 
 class Head(NamedTuple):
+    """A decoded head: the cipher of its object, or None, and the extents that it lists."""
+
     cipher: SegmentCipher | None
     extents: Sequence[Extent]
 
 
 class Block(NamedTuple):
-    """A block that is not encrypted."""
+    """A decrypted block: its extent, and its batches as a log encodes them."""
 
     extent: Extent
     batches: bytes
@@ -100,47 +140,57 @@ def decode_extents(encoded: Buffer) -> tuple[Extent, ...]:
 def encode_object(
     batches: Iterable[Batch], keys: "KeyRing | None", block_bytes: int, attempt: int = 0
 ) -> tuple[bytes, Extent]:
-    """An object with ``batches``, at least one, and its extent at position 0.
+    """Return the bytes of an object with ``batches``, at least one, and its extent.
 
     ``attempt`` has 32 bits. Objects that differ only in it have different checksums, and so
     different names. It cannot be in the segment header: that ends with a CRC of its own, so a CRC
-    over all of it is the same for every header."""
+    over all of it is the same for every header.
+    """
     first, *others = map(_block_of, _in_blocks(batches, block_bytes))
     marked = Block(first.extent._replace(head_bytes=attempt), first.batches)
     return encode_blocks([marked, *others], keys)
 
 
 def encode_blocks(blocks: Iterable[Block], keys: "KeyRing | None") -> tuple[bytes, Extent]:
-    """As :func:`encode_object`. The positions, sizes and checksums of ``blocks`` are ignored."""
+    """As :func:`encode_object`, from blocks. It computes their byte positions, sizes and checksums
+    itself.
+    """
     cipher, header = _new_cipher(keys)
     stored: list[bytes] = []
     extents: list[Extent] = []
     for block in blocks:
-        position = extents[-1].next_position if extents else 0
-        data = block.batches if cipher is None else cipher.seal(block.batches, b"%d" % position)
+        byte_position = extents[-1].next_byte_position if extents else 0
+        data = (
+            block.batches if cipher is None else cipher.seal(block.batches, b"%d" % byte_position)
+        )
         stored.append(data)
         extents.append(
-            block.extent._replace(position=position, size_bytes=len(data), crc=crc32c(data))
+            block.extent._replace(
+                byte_position=byte_position, size_bytes=len(data), crc=crc32c(data)
+            )
         )
     head = _encode_head(cipher, header, extents)
     return b"".join((head, *stored)), extent_of_object(head, extents)
 
 
 def extent_of_object(head: bytes, blocks: Sequence[Extent]) -> Extent:
-    """The extent at position 0 of the object that has this stored ``head``."""
+    """Return the extent of the object with this stored ``head`` and these blocks. Its byte position
+    is 0 until a catalog takes it.
+    """
     min_ms, max_ms = _joined((each.min_ms, each.max_ms) for each in blocks)
     return blocks[-1]._replace(
         base_offset=blocks[0].base_offset,
         min_ms=min_ms,
         max_ms=max_ms,
-        position=0,
-        size_bytes=len(head) + blocks[-1].next_position,
+        byte_position=0,
+        size_bytes=len(head) + blocks[-1].next_byte_position,
         head_bytes=len(head),
         crc=crc32c(head[: -_CRC.size]),
     )
 
 
 def encode_page(objects: Sequence[Extent], keys: "KeyRing | None") -> bytes:
+    """Return the bytes of a page of the catalog that lists ``objects``."""
     return _encode_head(*_new_cipher(keys), objects)
 
 
@@ -151,8 +201,12 @@ def decode_head(raw: bytes, name: str, keys: "KeyRing | None", crc: int | None =
         StorageError: it is damaged, or it is another object.
         KeyMissing, WrongKey
     """
-    found = crc32c(raw[: -_CRC.size])
-    if not raw.startswith(_MAGIC) or not raw.endswith(_CRC.pack(found)) or crc not in (None, found):
+    actual_crc = crc32c(raw[: -_CRC.size])
+    if (
+        not raw.startswith(_MAGIC)
+        or not raw.endswith(_CRC.pack(actual_crc))
+        or crc not in (None, actual_crc)
+    ):
         raise _damaged(name, "its head")
     try:
         cipher = SegmentCipher.open(keys, decode_segment_header(raw[len(_MAGIC) :], name), name)
@@ -167,7 +221,9 @@ def decode_head(raw: bytes, name: str, keys: "KeyRing | None", crc: int | None =
 
 
 def head_size(raw: bytes, name: str, crc: int) -> int:
-    """The size of the head with this ``crc``, with which ``raw`` begins. Raises StorageError."""
+    """Return the size of the head with which ``raw`` begins, for an object that no catalog
+    describes. A head ends with its checksum, so this searches for ``crc``. Raises StorageError.
+    """
     at = raw.find(_CRC.pack(crc), _EXTENTS_AT)
     while at >= 0 and crc32c(raw[:at]) != crc:
         at = raw.find(_CRC.pack(crc), at + 1)
@@ -187,7 +243,7 @@ def decode_block(stored: bytes, name: str, cipher: SegmentCipher | None, block: 
     try:
         if crc32c(stored) != block.crc:
             raise ValueError("wrong checksum")
-        return stored if cipher is None else cipher.unseal(stored, b"%d" % block.position)
+        return stored if cipher is None else cipher.unseal(stored, b"%d" % block.byte_position)
     except ValueError as error:
         offsets = f"[{block.base_offset}, {block.next_offset})"
         raise _damaged(name, f"the offsets {offsets}") from error
@@ -197,10 +253,10 @@ def decode_blocks(
     stored: bytes, name: str, cipher: SegmentCipher | None, extents: Sequence[Extent]
 ) -> list[Block]:
     """Consecutive blocks. ``stored`` begins with the first one. Raises StorageError."""
-    first = extents[0].position
+    first = extents[0].byte_position
     blocks = []
     for each in extents:
-        data = stored[each.position - first : each.next_position - first]
+        data = stored[each.byte_position - first : each.next_byte_position - first]
         blocks.append(Block(each, decode_block(data, name, cipher, each)))
     return blocks
 
@@ -208,15 +264,24 @@ def decode_blocks(
 def records_in(
     blocks: Iterable[bytes], offset: int, max_bytes: int
 ) -> tuple[list[memoryview], int]:
-    """The RECORDS batches from the one with ``offset`` on, and the next offset: at least one batch
-    if there is any, and otherwise up to ``max_bytes``. The next offset is 0 if that was all."""
+    """Select the batches that a consumer gets from decrypted ``blocks``, without a copy.
+
+    These are the RECORDS batches from the one with ``offset`` on, up to ``max_bytes``, but at least
+    one if there is any.
+
+    Returns:
+        Runs of adjacent batches, and the offset of the first batch that did not fit. That offset is
+            0 if all did.
+    """
     parts: list[memoryview] = []
     taken_bytes = 0
     for block in blocks:
+        # `at` is the byte position of the next batch, and `kept_at` that of the present run.
         view, at, kept_at = memoryview(block), 0, 0
         while at < len(block):
             body_length, record_count, base_offset, kind = _BATCH.unpack_from(block, at)
             size_bytes = HEADER_SIZE + body_length
+            # Kind 0 is RECORDS. Any other batch, or one before `offset`, ends the run.
             if kind or base_offset + record_count <= offset:
                 if at > kept_at:
                     parts.append(view[kept_at:at])
@@ -243,10 +308,15 @@ def _in_blocks(batches: Iterable[Batch], block_bytes: int) -> Iterator[list[Batc
 
 
 def _block_of(batches: Sequence[Batch]) -> Block:
-    first, last = batches[0].header, batches[-1].header
-    place = first.base_offset, last.next_offset, last.next_index, last.timestamp_ms
-    times = _joined(map(_times_of, batches))
-    return Block(Extent(*place, *times, 0, 0, 0, 0), join_batches(batches))
+    last = batches[-1].header
+    extent = Extent.unstored(
+        base_offset=batches[0].header.base_offset,
+        next_offset=last.next_offset,
+        next_index=last.next_index,
+        last_timestamp_ms=last.timestamp_ms,
+        event_times=_joined(map(_times_of, batches)),
+    )
+    return Block(extent, join_batches(batches))
 
 
 def _times_of(batch: Batch) -> Bounds:
@@ -262,6 +332,7 @@ def _joined(bounds: Iterable[Bounds]) -> Bounds:
 
 
 def _new_cipher(keys: "KeyRing | None") -> tuple[SegmentCipher | None, SegmentHeader]:
+    """An object has a segment header only to name its key, so the other fields are 0."""
     return SegmentCipher.create(keys, SegmentHeader(Index(0), Offset(0), Term(0), 0, 0))
 
 

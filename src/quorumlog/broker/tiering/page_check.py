@@ -2,6 +2,13 @@
 
 It lists their folder for the sizes, and reads the head of each object, whose checksum is in the
 catalog. Of the records, it reads only those that a reader has found damaged.
+
+The *catalog* of a partition lists its objects in *pages*, by default of 64 each. All pages but the
+newest are objects in the bucket too. The background check of a leader and ``quorumlog cluster
+check-objects`` both call :func:`check_page`, one page at a time.
+
+A *successor* is an object or a page that an erasure has written in the place of another one. A
+restored cluster may find only the successors of what its catalog lists, and these count as present.
 """
 
 from collections import Counter
@@ -39,7 +46,9 @@ class LostObject:
 
 @dataclass(slots=True)
 class PageFindings:
-    """The counters include the page itself, and ``objects`` does not.
+    """The result of the check of one page.
+
+    ``folders`` and ``keys`` count the stored page itself too, and ``objects`` does not.
 
     Attributes:
         folders: the number of objects in the folder of each cluster.
@@ -64,43 +73,47 @@ async def check_page(reader: BucketReader, catalog: Catalog, page: int) -> PageF
 
     An object that seems lost may have been removed by a newer catalog. Raises Unavailable.
     """
-    found, storage = PageFindings(), reader.storage
+    findings = PageFindings()
+    storage = reader.storage
     extents: Sequence[Extent] = catalog.recent
     if page != catalog.recent_page:
-        extents = await _check_stored_page(reader, catalog, page, found)
+        extents = await _check_stored_page(reader, catalog, page, findings)
     listed = listed_objects(catalog, page, extents)
     needed = [each for each in listed if each.extent.next_offset > catalog.start_offset]
     sizes: dict[str, int] = {}
     for folder in sorted({each.name.rpartition("/")[0] for each in needed}):
-        found.requests += 1
+        findings.requests += 1
         sizes |= await storage.sizes_in(folder)
-    await for_each(needed, partial(_check_object, reader, sizes, found), _HEADS_AT_ONCE)
-    found.lost.sort(key=lambda each: each.next_offset)
-    return found
+    await for_each(needed, partial(_check_object, reader, sizes, findings), _HEADS_AT_ONCE)
+    findings.lost.sort(key=lambda each: each.next_offset)
+    return findings
 
 
 async def _check_stored_page(
-    reader: BucketReader, catalog: Catalog, page: int, found: PageFindings
+    reader: BucketReader, catalog: Catalog, page: int, findings: PageFindings
 ) -> Sequence[Extent]:
-    """The extents in the page; none if it cannot be read."""
+    """Read a page from the bucket, add it to ``findings``, and return its extents. If it cannot be
+    read, there are none.
+    """
     name = catalog.page_name(page)
-    found.requests += 1
+    findings.requests += 1
     try:
         head = await _read_page(reader, name)
         extents = decode_head(head, name, reader.storage.config.keys).extents
     except (KeyMissing, WrongKey):
         key = key_name_of(head, name)
-        found.missing_keys.add(key)
-        _count(found, name, key, catalog.recent[0].base_offset)
+        findings.missing_keys.add(key)
+        _count(findings, name, key, catalog.recent[0].base_offset)
         return ()
     except (FileNotFoundError, StorageError) as error:
-        found.requests += 1
+        findings.requests += 1
+        # Only the next page tells where the lost one ends, and so whether its records are needed.
         next_offset = await _first_offset_of(reader, catalog, page + 1)
         if next_offset is None or next_offset > catalog.start_offset:
-            found.lost.append(LostObject(name, _cause_of(error), next_offset or 0))
+            findings.lost.append(LostObject(name, _cause_of(error), next_offset or 0))
         return ()
     if extents[-1].next_offset > catalog.start_offset:
-        _count(found, name, key_name_of(head, name), extents[-1].next_offset)
+        _count(findings, name, key_name_of(head, name), extents[-1].next_offset)
     return extents
 
 
@@ -116,6 +129,7 @@ async def _read_page(reader: BucketReader, name: str) -> bytes:
 
 
 async def _first_offset_of(reader: BucketReader, catalog: Catalog, page: int) -> int | None:
+    """Return the first offset of the objects in ``page``, or None if the page cannot be read."""
     if page == catalog.recent_page:
         return catalog.recent[0].base_offset
     name = catalog.page_name(page)
@@ -127,17 +141,20 @@ async def _first_offset_of(reader: BucketReader, catalog: Catalog, page: int) ->
 
 
 async def _check_object(
-    reader: BucketReader, sizes: Mapping[str, int], found: PageFindings, listed: ListedObject
+    reader: BucketReader, sizes: Mapping[str, int], findings: PageFindings, listed: ListedObject
 ) -> None:
-    name, extent, storage = listed.name, listed.extent, reader.storage
-    found.objects += 1
-    found.size_bytes += extent.size_bytes
+    """Check the size and the head of one object. ``sizes`` is the listing of its folder."""
+    name = listed.name
+    extent = listed.extent
+    storage = reader.storage
+    findings.objects += 1
+    findings.size_bytes += extent.size_bytes
     size_bytes = sizes.get(name, extent.size_bytes)
     if size_bytes != extent.size_bytes:
         cause = f"damaged: it has {size_bytes:,} bytes instead of {extent.size_bytes:,}"
-        found.lost.append(LostObject(name, cause, extent.next_offset))
+        findings.lost.append(LostObject(name, cause, extent.next_offset))
         return
-    found.requests += 1
+    findings.requests += 1
     try:
         if name not in sizes:
             successor = await reader.successor_of(name, extent)
@@ -148,17 +165,17 @@ async def _check_object(
         decoded = decode_head(head, name, storage.config.keys, extent.crc)
         await reader.check_known_damage(name, extent, decoded)
     except (KeyMissing, WrongKey):
-        found.missing_keys.add(key_name_of(head, name))
+        findings.missing_keys.add(key_name_of(head, name))
     except (FileNotFoundError, StorageError) as error:
-        found.lost.append(LostObject(name, _cause_of(error), extent.next_offset))
+        findings.lost.append(LostObject(name, _cause_of(error), extent.next_offset))
         return
-    _count(found, name, key_name_of(head, name), extent.next_offset)
+    _count(findings, name, key_name_of(head, name), extent.next_offset)
 
 
-def _count(found: PageFindings, name: str, key: str, next_offset: int) -> None:
-    found.folders[cluster_of(name)] += 1
-    found.keys[key] += 1
-    found.key_ends[key] = max(next_offset, found.key_ends.get(key, 0))
+def _count(findings: PageFindings, name: str, key: str, next_offset: int) -> None:
+    findings.folders[cluster_of(name)] += 1
+    findings.keys[key] += 1
+    findings.key_ends[key] = max(next_offset, findings.key_ends.get(key, 0))
 
 
 def _cause_of(error: Exception) -> str:

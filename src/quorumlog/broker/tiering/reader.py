@@ -1,4 +1,20 @@
-"""Reads the objects of partitions: by offset, by time and by index, with read-ahead for replays."""
+"""Reads the objects of partitions: by offset, by time and by index, with read-ahead for replays.
+
+A node uses :class:`BucketReader` when a consumer, a key index or an erasure needs records from
+before the start of the local log. The caller passes the partition's *catalog*, which lists its
+objects. A read takes three steps, and each download goes through one cache:
+
+1. Find the object. The catalog describes the newest objects itself, and the others in *pages* in
+   the bucket, among which the reader makes a binary search.
+2. Download the object's *head*, which describes its *blocks*.
+3. Download the blocks with the wanted batches.
+
+An *extent* describes an object or a block: its offsets, last index, times and size.
+
+A cluster that was restored from backups of nodes reads objects in the folder of the old cluster.
+That cluster may have rewritten one since, to erase records. So if an object in another cluster's
+folder is missing, the reader looks for its *successor*.
+"""
 
 import asyncio
 import re
@@ -30,6 +46,7 @@ from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import Index, Offset, Term
 
 Field = Callable[[Extent], int]
+"""Returns the number of an extent by which a search goes. It never decreases along a log."""
 
 BY_OFFSET: Final[Field] = attrgetter("next_offset")
 _BY_INDEX: Final[Field] = attrgetter("next_index")
@@ -38,9 +55,13 @@ _BY_TIME: Final[Field] = attrgetter("last_timestamp_ms")
 _GROUP_BLOCKS: Final = 16
 """The blocks of one request that reads ahead."""
 _MAX_AHEAD_BLOCKS: Final = 64
+"""How far a replay reads ahead: 16 MiB with blocks of the default size."""
 _MAX_LOST_PAGES: Final = 32
+"""A search gives up after this many pages that it cannot read."""
 _CRC_DIGITS: Final = 8
+"""The name of an object ends with its checksum in hexadecimal."""
 _MAX_REPLAYS: Final = 10_000
+"""Beyond this number of places at which reads have ended, the oldest one is forgotten."""
 _MAX_DAMAGED: Final = 10_000
 """Beyond this number of objects with damaged blocks, the first one is forgotten."""
 _DECODED_FACTOR: Final = 6
@@ -56,6 +77,8 @@ class ListedObject(NamedTuple):
 
 
 class _Object(NamedTuple):
+    """An object whose head has been read, so that its blocks can be found."""
+
     name: str
     extent: Extent
     head: Head
@@ -70,7 +93,9 @@ class _Object(NamedTuple):
 
 
 class BucketReader:
-    """One for each node. Offsets have to be before the end of the catalog.
+    """The reader of all partitions in one bucket, with its cache. Each node has one.
+
+    The offsets of reads have to be before the end of the catalog.
 
     Reads raise:
         Unavailable: the bucket has failed.
@@ -95,19 +120,22 @@ class BucketReader:
 
     async def fetch(self, catalog: Catalog, offset: int, max_bytes: int) -> tuple[bytes, int]:
         """As ``Log.fetch``: RECORDS batches, and the next offset."""
-        found, first = await self._at(catalog, offset)
-        numbers = _within(found.blocks, first, max_bytes)
-        parts, stop = records_in(await self._blocks(found, numbers), offset, max_bytes)
-        stop = stop or found.blocks[numbers[-1]].next_offset
+        opened, first = await self._at(catalog, offset)
+        numbers = _within(opened.blocks, first, max_bytes)
+        parts, stop = records_in(await self._blocks(opened, numbers), offset, max_bytes)
+        stop = stop or opened.blocks[numbers[-1]].next_offset
         self._read_on(catalog, offset, stop, len(numbers))
         return b"".join(parts), stop
 
     async def candidates(
         self, catalog: Catalog, offset: int, wanted: ReadFilter, max_bytes: int
     ) -> tuple[bytes, int]:
-        """As :meth:`fetch`, but skips batches whose event times ``wanted`` excludes."""
+        """As :meth:`fetch`, but it may return no batches and a later offset instead, if ``wanted``
+        excludes the event times of the objects or blocks in between.
+        """
 
         def skipped(extents: Sequence[Extent]) -> int:
+            """Return the end of the excluded ``extents`` that follow ``offset`` without a hole."""
             end = offset
             for each in extents[bisect_right(extents, offset, key=BY_OFFSET) :]:
                 if each.base_offset > end or not wanted.excludes(each.min_ms, each.max_ms):
@@ -116,19 +144,22 @@ class BucketReader:
             return end
 
         if wanted.has_times:
-            end = skipped((await self.page_with(catalog, BY_OFFSET, offset))[1])
+            # Whole objects first, because skipping them needs no download of their heads.
+            _, objects = await self.page_with(catalog, BY_OFFSET, offset)
+            end = skipped(objects)
             if end == offset:
-                end = skipped((await self._at(catalog, offset))[0].blocks)
+                opened, _ = await self._at(catalog, offset)
+                end = skipped(opened.blocks)
             if end > offset:
                 return b"", end
         return await self.fetch(catalog, offset, max_bytes)
 
     async def offset_for_time(self, catalog: Catalog, timestamp_ms: int) -> int | None:
         """As ``Log.offset_for_time``. None: all records in the bucket are older."""
-        found = await self._find(catalog, _BY_TIME, timestamp_ms - 1)
-        if found is None:
+        opened = await self._find(catalog, _BY_TIME, timestamp_ms - 1)
+        if opened is None:
             return None
-        first = found.blocks[found.place_of(_BY_TIME, timestamp_ms - 1)]
+        first = opened.blocks[opened.place_of(_BY_TIME, timestamp_ms - 1)]
         offset: int = max(first.base_offset, catalog.start_offset)
         while offset < catalog.recent[-1].next_offset:
             data, stop = await self.fetch(catalog, offset, self.storage.config.block_bytes)
@@ -140,38 +171,39 @@ class BucketReader:
 
     async def batch_at(self, catalog: Catalog, offset: int) -> Batch:
         """The batch with the record at ``offset``, or a GAP if compaction has removed it."""
-        found, number = await self._at(catalog, offset)
-        (block,) = await self._blocks(found, range(number, number + 1))
-        for batch in iterate_batches(b"".join(records_in([block], offset, 1)[0])):
+        opened, number = await self._at(catalog, offset)
+        (block,) = await self._blocks(opened, range(number, number + 1))
+        parts, _ = records_in([block], offset, max_bytes=1)
+        for batch in iterate_batches(b"".join(parts)):
             if batch.header.base_offset <= offset:
                 return batch
         return gap_batch(Index(0), 1, Offset(offset), 1, Term(0), 0)
 
     async def batches_from(self, catalog: Catalog, index: int) -> Iterator[Batch]:
         """Some batches of all kinds from ``index`` on, without those of deleted objects."""
-        found = await self._find(catalog, _BY_INDEX, index)
-        if found is None:
+        opened = await self._find(catalog, _BY_INDEX, index)
+        if opened is None:
             return iter(())
-        first = found.place_of(_BY_INDEX, index)
-        numbers = range(first, min(first + _GROUP_BLOCKS, len(found.blocks)))
+        first = opened.place_of(_BY_INDEX, index)
+        numbers = range(first, min(first + _GROUP_BLOCKS, len(opened.blocks)))
         return (
             batch
-            for block in await self._blocks(found, numbers)
+            for block in await self._blocks(opened, numbers)
             for batch in iterate_batches(block)
             if batch.header.next_index > index
         )
 
     async def located(self, listed: ListedObject) -> ListedObject:
         """The object, or what erasure has put in its place. It reads only the head."""
-        found = await self._open(listed.name, listed.extent)
-        return ListedObject(listed.number, found.name, found.extent)
+        opened = await self._open(listed.name, listed.extent)
+        return ListedObject(listed.number, opened.name, opened.extent)
 
     async def batches_of(self, listed: ListedObject) -> list[Batch]:
         """All batches of an object. They do not pass through the cache."""
-        found = await self._open(listed.name, listed.extent)
-        size_bytes = found.blocks[-1].next_position
-        stored = await self.storage.get(found.name, found.extent.head_bytes, size_bytes)
-        blocks = decode_blocks(stored, found.name, found.head.cipher, found.blocks)
+        opened = await self._open(listed.name, listed.extent)
+        size_bytes = opened.blocks[-1].next_byte_position
+        stored = await self.storage.get(opened.name, opened.extent.head_bytes, size_bytes)
+        blocks = decode_blocks(stored, opened.name, opened.head.cipher, opened.blocks)
         return [batch for block in blocks for batch in iterate_batches(block.batches)]
 
     async def check_known_damage(self, name: str, extent: Extent, head: Head) -> None:
@@ -179,8 +211,8 @@ class BucketReader:
         StorageError while it is damaged."""
         block = self._damaged.get(name)
         if block is not None:
-            position = extent.head_bytes + block.position
-            stored = await self.storage.get(name, position, block.size_bytes)
+            byte_position = extent.head_bytes + block.byte_position
+            stored = await self.storage.get(name, byte_position, block.size_bytes)
             decode_block(stored, name, head.cipher, block)
             self._damaged.pop(name, None)
 
@@ -205,11 +237,14 @@ class BucketReader:
         """The first object whose ``field`` is above ``value``: its number, and the extents from it
         to the end of its page. They are empty if there is no such object."""
         size = catalog.page_objects
+        # The earliest page seen so far that may have the object, and its extents.
         page, extents = catalog.recent_page, catalog.recent
+        # The half-open ranges of pages that are left to search.
         ranges = [(catalog.first_number // size, page)]
         lost: dict[int, Exception] = {}
 
         def is_found() -> bool:
+            """Whether no earlier page can have the object."""
             first = extents[0]
             return (first.base_offset if field is BY_OFFSET else field(first)) <= value
 
@@ -232,6 +267,7 @@ class BucketReader:
                 ranges.append((low, middle))
             else:
                 ranges = [(middle + 1, high)]
+        # The object may be in the lost page, and the reader must not skip its records.
         if page - 1 in lost and not is_found():
             raise lost[page - 1]
         at = max(bisect_right(extents, value, key=field), catalog.first_number - page * size)
@@ -249,12 +285,14 @@ class BucketReader:
         return head.extents
 
     async def _find(self, catalog: Catalog, field: Field, value: int) -> _Object | None:
+        """Open the first object whose ``field`` is above ``value``, if there is one."""
         number, extents = await self.page_with(catalog, field, value)
         if not extents:
             return None
         return await self._open(catalog.object_name(number, extents[0]), extents[0])
 
     async def _open(self, name: str, extent: Extent) -> _Object:
+        """Read the head of an object, or of its successor if it is missing."""
         try:
             return _Object(name, extent, await self._head(name, extent.head_bytes, extent))
         except FileNotFoundError:
@@ -292,16 +330,21 @@ class BucketReader:
 
     async def _at(self, catalog: Catalog, offset: int) -> tuple[_Object, int]:
         """The object and the number of the block with ``offset``."""
-        found, end = await self._find(catalog, BY_OFFSET, offset), catalog.recent[-1].next_offset
-        if found is None or found.extent.base_offset > offset:
+        opened = await self._find(catalog, BY_OFFSET, offset)
+        end = catalog.recent[-1].next_offset
+        if opened is None or opened.extent.base_offset > offset:
             # `quorumlog log repair` has dropped these records.
-            start = end if found is None else found.extent.base_offset
+            start = end if opened is None else opened.extent.base_offset
             raise OffsetOutOfRange(offset, start, end)
-        return found, found.place_of(BY_OFFSET, offset)
+        return opened, opened.place_of(BY_OFFSET, offset)
 
     # -- downloads -----------------------------------------------------------------------------
 
     async def _head(self, name: str, size_bytes: int, extent: Extent | None) -> Head:
+        """Return a head from the cache or the bucket. Without ``extent``, ``name`` is a page, which
+        consists of only a head.
+        """
+
         async def load() -> list[Head]:
             with self._counting():
                 raw = await self.storage.get(name, 0, size_bytes if extent else None)
@@ -311,57 +354,65 @@ class BucketReader:
         head: Head = await self.cache.get(name, size_bytes * _DECODED_FACTOR, load)
         return head
 
-    async def _blocks(self, found: _Object, numbers: range) -> list[bytes]:
-        self._start(found, numbers)
+    async def _blocks(self, opened: _Object, numbers: range) -> list[bytes]:
+        """Return the decrypted blocks with these numbers, from the cache or the bucket."""
+        self._start(opened, numbers)
         return [
             await self.cache.get(
-                (found.name, number),
-                found.blocks[number].size_bytes,
-                partial(self._download, found, [number]),
+                (opened.name, number),
+                opened.blocks[number].size_bytes,
+                partial(self._download, opened, [number]),
             )
             for number in numbers
         ]
 
-    def _start(self, found: _Object, numbers: range, *, is_ahead: bool = False) -> None:
+    def _start(self, opened: _Object, numbers: range, *, is_ahead: bool = False) -> None:
         """Download the blocks that the cache lacks, with one request for each run of them."""
-        for is_known, run in groupby(numbers, lambda each: (found.name, each) in self.cache):
+        for is_known, run in groupby(numbers, lambda each: (opened.name, each) in self.cache):
             if not is_known:
                 missing = list(run)
-                sizes = [found.blocks[each].size_bytes for each in missing]
+                sizes = [opened.blocks[each].size_bytes for each in missing]
                 if not is_ahead or self.cache.has_room_ahead(sum(sizes)):
                     self.cache.start(
-                        {(found.name, n): size for n, size in zip(missing, sizes, strict=True)},
-                        partial(self._download, found, missing),
+                        {(opened.name, n): size for n, size in zip(missing, sizes, strict=True)},
+                        partial(self._download, opened, missing),
                     )
 
-    async def _download(self, found: _Object, numbers: Sequence[int]) -> list[bytes]:
-        blocks = [found.blocks[each] for each in numbers]
-        first = blocks[0].position
-        size_bytes = blocks[-1].next_position - first
+    async def _download(self, opened: _Object, numbers: Sequence[int]) -> list[bytes]:
+        """Download consecutive blocks with one request, and check and decrypt them."""
+        blocks = [opened.blocks[each] for each in numbers]
+        first = blocks[0].byte_position
+        size_bytes = blocks[-1].next_byte_position - first
         with self._counting():
             try:
                 raw = await self.storage.get(
-                    found.name, found.extent.head_bytes + first, size_bytes
+                    opened.name, opened.extent.head_bytes + first, size_bytes
                 )
             except FileNotFoundError:
-                self.cache.forget(found.name)  # so that the next read looks for a successor
+                self.cache.forget(opened.name)  # so that the next read looks for a successor
                 raise
             return [
-                self._decode(found, each, raw[each.position - first : each.next_position - first])
+                self._decode(
+                    opened, each, raw[each.byte_position - first : each.next_byte_position - first]
+                )
                 for each in blocks
             ]
 
-    def _decode(self, found: _Object, block: Extent, stored: bytes) -> bytes:
+    def _decode(self, opened: _Object, block: Extent, stored: bytes) -> bytes:
+        """Decode one block. Damage is remembered for :meth:`check_known_damage`, because the check
+        of objects would not find it by itself: it reads only their heads.
+        """
         try:
-            return decode_block(stored, found.name, found.head.cipher, block)
+            return decode_block(stored, opened.name, opened.head.cipher, block)
         except StorageError:
-            self._damaged[found.name] = block
+            self._damaged[opened.name] = block
             if len(self._damaged) > _MAX_DAMAGED:
                 del self._damaged[next(iter(self._damaged))]
             raise
 
     @contextmanager
     def _counting(self) -> Iterator[None]:
+        """Count an error in the block as a failure of object storage, and raise it."""
         try:
             yield
         except QuorumlogError as error:
@@ -373,7 +424,7 @@ class BucketReader:
     def _read_on(self, catalog: Catalog, offset: int, stop: int, blocks: int) -> None:
         """Read ahead for a reader that has continued where a read has ended. The distance grows
         with what it has read, so a reader of one page costs no more than that."""
-        folder = catalog.folders[-1][1]
+        folder = catalog.folders[-1].name
         before = self._replays.pop((folder, offset), 0)
         self._replays[folder, stop] = min(before + blocks, _MAX_AHEAD_BLOCKS)
         if len(self._replays) > _MAX_REPLAYS:
@@ -382,14 +433,17 @@ class BucketReader:
             self._tasks.start(self._read_ahead(catalog, stop, before), "read ahead")
 
     async def _read_ahead(self, catalog: Catalog, offset: int, blocks: int) -> None:
+        """Start the downloads of about this many ``blocks`` from ``offset`` on."""
         # The read itself reports errors.
         with suppress(QuorumlogError, FileNotFoundError):
             while blocks > 0 and offset < catalog.recent[-1].next_offset:
-                found, first = await self._at(catalog, offset)
-                end = min((first // _GROUP_BLOCKS + 1) * _GROUP_BLOCKS, len(found.blocks))
-                self._start(found, range(first, end), is_ahead=True)
+                opened, first = await self._at(catalog, offset)
+                # Up to a multiple of the request's size, so that the next call makes a full
+                # request.
+                end = min((first // _GROUP_BLOCKS + 1) * _GROUP_BLOCKS, len(opened.blocks))
+                self._start(opened, range(first, end), is_ahead=True)
                 blocks -= end - first
-                offset = found.blocks[end - 1].next_offset
+                offset = opened.blocks[end - 1].next_offset
 
 
 def listed_objects(catalog: Catalog, page: int, extents: Sequence[Extent]) -> list[ListedObject]:
@@ -403,7 +457,7 @@ def listed_objects(catalog: Catalog, page: int, extents: Sequence[Extent]) -> li
 
 def _within(blocks: Sequence[Extent], first: int, max_bytes: int) -> range:
     """The blocks from ``first`` on that have at most ``max_bytes``, and at least that one."""
-    limit = blocks[first].position + max_bytes
+    limit = blocks[first].byte_position + max_bytes
     return range(
-        first, max(first + 1, bisect_right(blocks, limit, key=attrgetter("next_position")))
+        first, max(first + 1, bisect_right(blocks, limit, key=attrgetter("next_byte_position")))
     )

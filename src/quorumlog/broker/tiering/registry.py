@@ -2,6 +2,15 @@
 
 A leader uploads only when it finds the objects of all nodes of the partition. Otherwise a node with
 another bucket, or with a folder that only it can see, would take the only copy of the records.
+
+======================================  ========================================================
+``CLUSTER/nodes/NODE``                  the *announcement* of a node: its token, and its keys
+``CLUSTER/partitions/RAFT_GROUP``       says that this partition may have objects
+======================================  ========================================================
+
+The *token* is new for each start of a node, and gossip has it too. So an announcement with the
+present token shows that the running process writes to this bucket. The list of partitions lets the
+cluster find the objects of purged topics, which the metadata no longer has.
 """
 
 import json
@@ -21,7 +30,9 @@ TOKEN_TAG: Final = "bucket"
 
 
 class Registry:
-    """Its methods raise as those of :class:`ObjectStorage`."""
+    """The announcements and the list of partitions of one cluster in a bucket. Its methods raise as
+    those of :class:`ObjectStorage`.
+    """
 
     def __init__(self, storage: ObjectStorage, cluster_id: str) -> None:
         self._storage = storage
@@ -33,8 +44,8 @@ class Registry:
         """Announce this process, which runs ``node``, and its keys."""
         config = self._storage.config
         keys = config.keys
-        prints = [fingerprint_of(keys, name) for name in keys.names] if keys else []
-        announcement = _encoded(keys=prints, token=config.token)
+        fingerprints = [fingerprint_of(keys, name) for name in keys.names] if keys else []
+        announcement = _encoded(keys=fingerprints, token=config.token)
         await self._storage.put_unchecked(f"{self._nodes}/{node}", announcement)
 
     async def has_node(self, node: NodeId, token: str) -> bool:
@@ -44,22 +55,23 @@ class Registry:
     async def check_node(self, node: NodeId, name: str, token: str | None) -> None:
         """Raise ConfigError unless ``node`` can read what this node uploads. ``token`` is that of
         its process, or None if it does not run."""
-        prints = await self._keys_of(node, token)
-        if prints is None:
+        fingerprints = await self._keys_of(node, token)
+        if fingerprints is None:
             raise ConfigError(
                 f"nothing is uploaded, because {name} has not written to this node's bucket since "
                 "its start: start all nodes with the same --object-storage, which all of them "
                 "can reach"
             )
         keys = self._storage.config.keys
-        if keys and keys.active and fingerprint_of(keys, keys.active) not in prints:
+        if keys and keys.active and fingerprint_of(keys, keys.active) not in fingerprints:
             raise ConfigError(
                 f"nothing is uploaded, because {name} lacks this node's key {keys.active!r}: "
                 "start all nodes with the same key file"
             )
 
     async def add_partition(self, group: RaftGroupId, name: str) -> None:
-        """Call this before its first upload."""
+        """List a partition. Call this before its first upload, or a purge would miss
+        its objects."""
         await self._storage.put(f"{self._partitions}/{group}", _encoded(partition=name))
 
     async def partitions(self) -> Sequence[RaftGroupId]:
@@ -73,13 +85,14 @@ class Registry:
         return len(names)
 
     async def remove_partition(self, group: RaftGroupId) -> None:
+        """Take a partition off the list, when it has no objects and can get none any more."""
         await self._storage.delete([f"{self._partitions}/{group}"])
 
     async def _keys_of(self, node: NodeId, token: str | None) -> list[object] | None:
         """The fingerprints in the announcement of ``node``. None: there is none with ``token``."""
         try:
-            found = json.loads(await self._storage.get(f"{self._nodes}/{node}"))
-            return list(found["keys"]) if token in (None, found["token"]) else None
+            announcement = json.loads(await self._storage.get(f"{self._nodes}/{node}"))
+            return list(announcement["keys"]) if token in (None, announcement["token"]) else None
         except (FileNotFoundError, ValueError, KeyError, TypeError):
             return None
 

@@ -1,4 +1,9 @@
-"""Limits uploads of few bytes, so that their cost does not grow with the number of partitions."""
+"""Limits uploads of few bytes, so that their cost does not grow with the number of partitions.
+
+A store charges for each request. A slow partition with a short local retention would upload a tiny
+object again and again. So the reconciler of uploads lets such a partition upload only in its
+*turn*. A node earns turns at a fixed rate, and can save up to ``BURST`` of them.
+"""
 
 from collections.abc import Sequence
 from typing import Final
@@ -13,7 +18,8 @@ _INTERVALS_PER_TURN: Final = 20
 
 
 class SmallUploads:
-    """Gives turns to the partitions that one node leads, in the order in which they ask."""
+    """The turns of one node, and the queue of the partitions that it leads and that wait
+    for one."""
 
     def __init__(self, retention_interval_s: float, now_s: float) -> None:
         self._turn_s = _INTERVALS_PER_TURN * retention_interval_s

@@ -1,4 +1,9 @@
-"""The bucket of a node: its settings, and the requests to it with their counters."""
+"""The bucket of a node: its settings, and the requests to it with their counters.
+
+Everything in a node that uses object storage goes through :class:`ObjectStorage`. So that is where
+downloads are limited, bytes and failures are counted for the metrics, and changes are refused while
+the bucket may not be the cluster's. A restore uses the class too, without that check.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -28,12 +33,16 @@ _LOG_INTERVAL_S: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class TieringConfig:
-    """
+    """The bucket of a node, with the keys and sizes of its objects.
+
     Attributes:
+        bucket: None: the node has no object storage.
+        keys: objects are encrypted with the active key. None: they are not encrypted.
         cache_bytes: the memory for what was downloaded.
         token: tells what this process has written to the bucket from what earlier ones have.
         object_bytes: an object ends when it has this size. It is built in memory.
-        block_bytes: the least that a read downloads.
+        block_bytes: the size of the parts of an object, and so the least that a read downloads.
+        page_objects: the number of objects in a page of a new catalog.
         location: the URL or the path of the bucket.
     """
 
@@ -48,7 +57,8 @@ class TieringConfig:
 
 
 class ObjectStorage:
-    """Its requests raise as those of a ``Bucket``, and ConfigError if the node has none.
+    """A node's access to its bucket. Its requests raise as those of a ``Bucket``, and ConfigError
+    if the node has none.
 
     Attributes:
         failure: the text of the last failure.
@@ -101,7 +111,8 @@ class ObjectStorage:
         return {each.name: each.size_bytes for each in await self._bucket.list(folder)}
 
     async def delete(self, names: Iterable[str]) -> None:
-        # Also without names: the caller has listed them in this bucket, and would count as done.
+        # Check also if there are no names. The caller has listed them in this bucket, and in a
+        # wrong bucket it would take the empty list for a finished deletion.
         await self.check_may_change()
         await for_each(names, self._bucket.delete, _MAX_DELETIONS)
 

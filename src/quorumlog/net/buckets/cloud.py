@@ -1,5 +1,13 @@
-"""S3, Google Cloud Storage and Azure, through obstore. It reads the endpoint and the credentials
-from the environment, as the tools of each provider do."""
+"""A bucket at S3, Google Cloud Storage or Azure, through the library obstore.
+
+obstore reads the endpoint and the credentials from the environment, as the tools of each provider
+do. Its *store* is a client for one folder of a bucket, with fixed options. This module adds what
+callers rely on:
+
+- A request fails when the provider is silent, and not because a large transfer is slow.
+- FileNotFoundError means that the provider has said that the object does not exist. Every other
+  failure becomes an error of quorumlog with advice (:mod:`.failures`).
+"""
 
 import asyncio
 import os
@@ -21,8 +29,10 @@ from quorumlog.ports import MAX_TRANSFER_S, Bucket, StoredObject, transfer_limit
 SILENCE_S: Final = 60.0
 """A call fails when the store has sent nothing for this time."""
 PROBE_INTERVAL_S: Final = 10.0
+"""During an upload, a small request tests at this interval whether the store still answers."""
 _RETRIES: Final = timedelta(seconds=10)
-"""Callers repeat a call themselves, and report a bucket that stays away."""
+"""How long obstore repeats a request. That is short, because callers repeat a call themselves, and
+have to report a bucket that stays away."""
 _S3_ENDPOINTS: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _ENDPOINTS: Final = (*_S3_ENDPOINTS, "AZURE_STORAGE_ENDPOINT")
 _FIXED_ADDRESS: Final = ("AWS_ENDPOINT_URL_S3", "AWS_VIRTUAL_HOSTED_STYLE_REQUEST")
@@ -31,7 +41,11 @@ endpoint is that of one bucket."""
 
 
 class CloudBucket:
-    """Implements :class:`~quorumlog.ports.Bucket`."""
+    """The :class:`~quorumlog.ports.Bucket` at a URL such as ``s3://BUCKET/FOLDER``.
+
+    It has one store for uploads and one for all other requests, because they need different time
+    limits.
+    """
 
     def __init__(self, url: str) -> None:
         self._url = url
@@ -56,10 +70,12 @@ class CloudBucket:
             except BaseError as error:
                 if not (has_checksum and Failure.of(error).refuses_checksum):
                     raise
-                # Some providers do not know the header.
+                # Some providers do not know the header. If the upload works without it, all further
+                # ones leave it out.
                 plain = _open_store(self._url, uploads=True)
                 await _upload(plain, name, data)
-                self._writer, self._adds_checksum = plain, False
+                self._writer = plain
+                self._adds_checksum = False
 
     async def get(self, name: str, position: int = 0, size_bytes: int | None = None) -> bytes:
         options: Any = {}
@@ -69,12 +85,13 @@ class CloudBucket:
             options["range"] = {"offset": position}
         async with self._call("read", name):
             try:
-                found = await obstore.get_async(self._store, name, options=options)
+                response = await obstore.get_async(self._store, name, options=options)
             except FileNotFoundError as error:
                 if not Failure.of(error).is_missing_object:
                     raise
             else:
-                return (await found.bytes_async()).to_bytes()
+                return (await response.bytes_async()).to_bytes()
+        # This is outside of `_call`, which would turn it into another error.
         raise FileNotFoundError(f"{self._url}/{name}")
 
     async def copy_from(self, source: Bucket, source_name: str, name: str) -> bool:
@@ -95,14 +112,15 @@ class CloudBucket:
         return True
 
     async def list(self, folder: str) -> Sequence[StoredObject]:
-        found: list[StoredObject] = []
+        objects: list[StoredObject] = []
         pages = aiter(obstore.list(self._store, folder or None, chunk_size=1000))
         while True:
+            # Each page has its own time limit, so a listing can be of any length.
             async with self._call("list", folder):
                 page = await anext(pages, None)
             if page is None:
-                return sorted(found)
-            found += (StoredObject(each["path"], each["size"]) for each in page)
+                return sorted(objects)
+            objects += (StoredObject(each["path"], each["size"]) for each in page)
 
     async def delete(self, name: str) -> None:
         async with self._call("delete", name):
@@ -139,6 +157,9 @@ class CloudBucket:
     async def _call(
         self, verb: str, name: str, limit_s: float = MAX_TRANSFER_S
     ) -> AsyncIterator[None]:
+        """Limit the time of a request, and translate its errors. ``verb`` and ``name`` are for
+        their messages.
+        """
         try:
             async with asyncio.timeout(limit_s):
                 yield
@@ -179,6 +200,7 @@ async def _answers(store: Any, name: str) -> bool:
 
 
 def _open_store(url: str, *, uploads: bool = False, **config: Any) -> Any:
+    """Return a store of obstore with the time limits for ``uploads``, or for other requests."""
     options: Any = {
         "timeout": timedelta(seconds=MAX_TRANSFER_S),
         "connect_timeout": timedelta(seconds=5),

@@ -3,6 +3,9 @@
 obstore has the status and the provider's error code only in the text of an exception. Its classes
 differ between calls: a refused list is a ``GenericError``, and a missing bucket is a
 ``FileNotFoundError``.
+
+So :meth:`Failure.of` reads that text, and ``cloud.py`` decides by the result. The constants below
+are the codes of S3, Google and Azure for each kind of failure.
 """
 
 import re
@@ -38,12 +41,12 @@ _NOT_IMPLEMENTED: Final = 501
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """What a call to obstore has raised.
+    """The facts in one exception of obstore.
 
     Attributes:
         status: that of the response, or 0 if there was none.
         code: the provider's name for the error, or empty.
-        cause: for people. It has no signatures.
+        cause: the text for messages, without the queries of URLs, which may have signatures.
         is_panic: obstore could not build the request.
     """
 
@@ -54,7 +57,7 @@ class Failure:
 
     @classmethod
     def of(cls, error: Exception) -> "Failure":
-        # The rest is a dump of the library's values.
+        # What follows "Debug source:" is a dump of the library's values.
         text = " ".join(str(error).partition("Debug source:")[0].split())
         status = int(_found(_STATUS, text) or 0)
         code = _found(_CODE, text)
@@ -63,7 +66,7 @@ class Failure:
             cause = f"{status} {code}: {message}"
         else:
             cause = re.sub(r"\?[^\s)]*=[^\s)]*", "", text) or "it did not answer in time"
-        # The class cannot be imported.
+        # The class of a panic cannot be imported, so its name is compared.
         return cls(status, code, cause[:_MAX_CAUSE], type(error).__name__ == "RustPanic")
 
     @property
@@ -81,6 +84,8 @@ class Failure:
 
     @property
     def refuses_checksum(self) -> bool:
+        """Whether an upload may have failed because the provider does not know its
+        checksum header."""
         names_it = "checksum" in self.cause.lower()
         return self.status == _NOT_IMPLEMENTED or (self.status == 400 and names_it)
 
@@ -111,5 +116,6 @@ class Failure:
 
 
 def _found(pattern: re.Pattern[str], text: str) -> str:
+    """Return the first group of the first match, or an empty text."""
     match = pattern.search(text)
     return match[1] if match else ""

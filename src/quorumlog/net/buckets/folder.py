@@ -1,6 +1,10 @@
-"""A folder as object storage, such as a network mount.
+"""A folder as object storage, such as a network mount. The name of an object is its relative path.
 
-The local store of obstore does not call fsync, and records are deleted on the word of ``put``.
+Nodes delete records from their disks as soon as ``put`` has returned. So an object is written under
+a temporary name, synced, and then renamed: it is durable, and never visible in part. The local
+store of obstore is not used, because it does not call fsync.
+
+A mount can hang. So each operation runs in the executor, and has a time limit.
 """
 
 import asyncio
@@ -17,13 +21,16 @@ from quorumlog.runtime.durable_files import replace_file
 T = TypeVar("T")
 
 _PARTIAL: Final = ".partial"
+"""The suffix of a file that is still being written. Listings leave it out."""
 _CREATE_ATTEMPTS: Final = 3
 _LIST_S: Final = 1800.0
 
 
 class FolderBucket:
-    """Implements :class:`~quorumlog.ports.Bucket`. The folder must exist: a mount that is missing
-    is a failure, and not an empty bucket."""
+    """The :class:`~quorumlog.ports.Bucket` in the folder ``root``.
+
+    The folder must exist: a mount that is missing is a failure, and not an empty bucket.
+    """
 
     def __init__(self, root: str, disk: Disk, executor: Executor) -> None:
         self._root = root
@@ -33,7 +40,7 @@ class FolderBucket:
     async def put(self, name: str, data: bytes) -> None:
         def write() -> None:
             path = self._path(name)
-            # Several machines may write the same object.
+            # Several machines may write the same object, so each needs a name of its own.
             partial = f"{path}.{os.urandom(6).hex()}{_PARTIAL}"
             replace_file(self._disk, path, data, draft=partial, create=self._create)
 
@@ -47,6 +54,8 @@ class FolderBucket:
                 return 0
 
         def read() -> bytes | None:
+            """Return None for a missing file, because `_run` turns each OSError
+            into Unavailable."""
             try:
                 file = self._disk.open_readonly(self._path(name))
             except FileNotFoundError:
@@ -55,6 +64,7 @@ class FolderBucket:
                 rest = max(0, file.size_bytes() - position)
                 return file.read_at(position, rest if size_bytes is None else min(rest, size_bytes))
 
+        # The time limit of the read depends on its size.
         expected_bytes = size_bytes
         if expected_bytes is None:
             expected_bytes = await self._run("read", name, measure, transfer_limit_s(0))
@@ -66,7 +76,7 @@ class FolderBucket:
     async def copy_from(self, source: Bucket, source_name: str, name: str) -> bool:
         if not isinstance(source, FolderBucket):
             return False
-        # Not a link, which damage to the original would reach too.
+        # This makes a real copy. With a hard link, damage to the original would reach it too.
         try:
             data = await source.get(source_name)
         except (FileNotFoundError, Unavailable):
@@ -81,7 +91,8 @@ class FolderBucket:
         def remove() -> None:
             with suppress(FileNotFoundError):
                 self._disk.remove(self._path(name))
-            # Each list would walk the empty folders. The first one with contents ends this.
+            # Remove the folders that have become empty, because each listing would walk them. The
+            # first folder with contents raises OSError, which ends the loop.
             with suppress(OSError):
                 folder = posixpath.dirname(name)
                 while folder:
@@ -103,6 +114,9 @@ class FolderBucket:
         return attempt()
 
     def _walk(self, name: str) -> Iterator[StoredObject]:
+        """Yield the objects in the folder ``name`` and below it, or the object ``name`` itself. One
+        that is deleted meanwhile is left out.
+        """
         path = self._path(name)
         with suppress(FileNotFoundError):
             try:
@@ -118,6 +132,10 @@ class FolderBucket:
         return posixpath.join(self._root, name) if name else self._root
 
     async def _run(self, verb: str, name: str, function: Callable[[], T], limit_s: float) -> T:
+        """Run a blocking ``function`` in the executor. Raises Unavailable if the folder is missing,
+        the disk fails, or ``limit_s`` passes. ``verb`` and ``name`` are for that message.
+        """
+
         def in_folder() -> T:
             if not self._disk.exists(self._root):
                 raise Unavailable(f"the folder {self._root} does not exist: create or mount it")

@@ -1,4 +1,9 @@
-"""Opens the bucket that a URL or a path names."""
+"""Opens the bucket that a URL or a path names.
+
+Such a *location* comes from the setting ``object_storage``, or from a command that takes or
+restores backups. It is ``s3://BUCKET/FOLDER``, the same with ``gs`` or ``az``, a ``file://`` URL,
+or a path. The library for the clouds is optional, so it is imported only when a location needs it.
+"""
 
 from typing import Final
 from urllib.parse import unquote, urlsplit
@@ -12,6 +17,7 @@ _CLOUD_SCHEMES: Final = ("s3", "gs", "az", "abfs", "abfss")
 
 
 def is_cloud(location: str) -> bool:
+    """Whether ``location`` is the URL of a bucket at a provider, and not a folder."""
     return location.partition("://")[0].lower() in _CLOUD_SCHEMES and "://" in location
 
 

@@ -1,4 +1,8 @@
-"""A bucket for a program that must not change it."""
+"""A bucket for a program that must not change it.
+
+A node that opens its directory only for reading gets this instead of its real bucket
+(``node/core.py``). It can then serve old records, and neither upload nor remove objects.
+"""
 
 from collections.abc import Sequence
 from typing import Final
@@ -9,7 +13,8 @@ _REFUSAL: Final = "this process only reads, and does not change object storage"
 
 
 class ReadOnlyBucket:
-    """Implements ``Bucket``. It passes reads on, and raises ``BucketRefused`` for changes."""
+    """A ``Bucket`` that passes reads on to another one, and raises ``BucketRefused``
+    for changes."""
 
     def __init__(self, bucket: Bucket) -> None:
         self._bucket = bucket

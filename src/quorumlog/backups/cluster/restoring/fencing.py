@@ -2,6 +2,10 @@
 
 The tokens of a lock grow only within its cluster. In another cluster, the same lock may give out
 lower tokens than the topic has seen, and the topic would refuse every holder for ever.
+
+So ``topic restore`` passes each batch and the snapshot of the state through :class:`TokenLimit`. A
+*fencing token* is the number that a lock gives to its holder. A partition remembers the highest one
+that it has seen, and refuses writes with a lower one.
 """
 
 from dataclasses import replace
@@ -22,11 +26,13 @@ from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.tables.commands import TOKENS_PER_TABLE
 
 BELOW_ALL_LOCKS: Final = TOKENS_PER_TABLE
-"""No table has group 0, so every lock of a cluster has higher tokens."""
+"""The tokens of a table begin at the number of its Raft group times this. No table has Raft group
+0, so every lock of a cluster has higher tokens."""
 
 
 class TokenLimit:
-    """Lowers the tokens in the logs of a topic, if the cluster's locks might not exceed them.
+    """An upper limit for the tokens in the logs of one restored topic. It has no effect if the
+    target is the backed-up cluster, or was restored from it.
 
     Lowering to a limit keeps the order of the tokens. So a replica that replays its log reaches the
     same token as one that loads the state. Small tokens of another lock service stay as they are.
@@ -51,7 +57,9 @@ class TokenLimit:
         ]
 
     def of_batch(self, batch: Batch) -> Batch:
-        """``batch``, or a copy with a lower token."""
+        """Return ``batch``, or a copy with a lower token. Two kinds of commands have a token: one
+        that raises it, and one that moves the start of the log and repeats the state.
+        """
         header, body = batch.header, batch.body
         if header.kind is not Kind.COMMAND or truncation_of(body):
             return batch
@@ -69,6 +77,7 @@ class TokenLimit:
         return draft.stamp(header.index, header.term, header.base_offset, header.timestamp_ms)
 
     def of_snapshot(self, snapshot: StateSnapshot) -> StateSnapshot:
+        """Return ``snapshot`` with a token within the limit."""
         state = PartitionState.decode(snapshot.state)
         state = replace(state, client_state=self._of_clients(state.client_state))
         return replace(snapshot, state=state.encode())

@@ -2,6 +2,10 @@
 
 Since release 0.4 the manifest says so. A backup of release 0.3 has none of these records, and only
 the states of its partitions show that they existed.
+
+``quorumlog cluster backups`` uses this for the state of each backup. For a backup of release 0.3,
+it reads the *catalog* of each partition from the copied log. The catalog lists the objects, so the
+backup lacks the records from the catalog's start up to the start of that log.
 """
 
 from collections.abc import Sequence
@@ -23,7 +27,8 @@ from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 @dataclass(frozen=True, slots=True)
 class Lacking:
-    """
+    """The result of the search in one backup.
+
     Attributes:
         lines: one for each partition that lacks records.
         unchecked: why it is not known whether the backup lacks any, or empty.
@@ -34,7 +39,10 @@ class Lacking:
 
 
 class LackingSearch:
-    """Call :meth:`of` for the newest backup first, which saves most reads for the earlier ones."""
+    """A search through the backups of one location, which remembers what it has learned.
+
+    Call :meth:`of` for the newest backup first, which saves most reads for the earlier ones.
+    """
 
     def __init__(self, archive: Archive, keys: KeyRing | None) -> None:
         self._archive = archive
@@ -44,8 +52,8 @@ class LackingSearch:
         self._names: dict[RaftGroupId, str] = {}
 
     async def of(self, manifest: Manifest) -> Lacking:
-        """Raises Corrupt, Unavailable."""
-        point = Point(self._archive, self._keys, manifest.point_ms, manifest, ())
+        """Return what this backup lacks. Raises Corrupt, Unavailable."""
+        point = Point(self._archive, self._keys, manifest.point_ms, earlier=manifest, later=())
         is_readable = can_decrypt(manifest.key_check, self._keys)
         holes: dict[RaftGroupId, Sequence[Offsets]] = {
             group: entry.uploaded.lacking

@@ -2,6 +2,10 @@
 
 All nodes of a partition do this by themselves, possibly at the same time. They get the same names
 and the same catalog, because even the encryption depends only on the key and the content.
+
+The *history* is the records that were in object storage. The restore has them as *pieces*: objects
+from the backup or from the old bucket. Each piece becomes one new object, and the new *catalog*
+lists them. A piece is stored as it is, unless it needs another key or reaches into the local log.
 """
 
 import hashlib
@@ -27,7 +31,7 @@ from quorumlog.broker.tiering.registry import Registry
 from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.runtime.tasks import for_each
-from quorumlog.types import Offset, RaftGroupId
+from quorumlog.types import Index, Offset, RaftGroupId
 
 PAGE_OBJECTS: Final = TieringConfig().page_objects
 
@@ -47,20 +51,25 @@ async def write_objects(
 
 
 def fingerprint_of(keys: KeyRing | None) -> bytes:
-    """Differs between keys with which the objects would get different names."""
+    """Return a hash of the active key, which goes into the id of the new cluster. Nodes with
+    different keys would give the objects different names, so they must refuse each other.
+    """
     if keys is None or not keys.active:
         return b""
     return hmac.digest(_active_key(keys), f"quorumlog restore {keys.active}".encode(), "sha256")
 
 
 class _NewObjects:
+    """The writer of the objects and pages of one partition, in its folder of the new bucket."""
+
     def __init__(self, storage: ObjectStorage, folder: str, partition: PartitionAtPoint) -> None:
         self._storage = storage
         self._keys = storage.config.keys
         self._folder = folder
         self._partition = partition
         empty = Catalog.before_first(Offset(partition.first_offset), PAGE_OBJECTS)
-        self._empty = empty._replace(folders=((0, folder),))
+        self._empty = empty.in_folder(folder)
+        """The catalog before the first object. It also gives the names of the objects."""
         self._existing: set[str] = set()
 
     async def write(self) -> Catalog:
@@ -72,20 +81,26 @@ class _NewObjects:
             extents[number] = await self._write_object(number, history[number])
 
         await for_each(range(len(history)), write_one)
+        # The objects were written in any order, but the catalog needs them in theirs.
         catalog = self._empty
         for extent in filter(None, (extents[number] for number in range(len(history)))):
-            before, catalog = catalog, catalog.with_object(self._folder, extent)
+            before = catalog
+            catalog = before.with_object(self._folder, extent)
             if catalog.recent_page > before.recent_page:
                 page = encode_page(before.recent, self._keys)
                 await self._storage.put(catalog.page_name(before.recent_page), page)
         return catalog
 
     async def _write_object(self, number: int, source: Piece | Block) -> Extent | None:
-        """None: it is the last one, and the local log has all its batches."""
+        """Store a piece, or a block with a gap, as the object ``number``, and return its extent.
+
+        Return None if nothing is left of the last piece, because the local log has all its batches.
+        """
         if isinstance(source, Block):
             return await self._write_blocks(number, [source])
         is_whole = source.end.next_offset <= self._partition.log.start.next_offset
         name = self._name_of_copy(number, source)
+        # Another node or attempt has stored this piece unchanged. Its head gives the extent.
         if is_whole and name in self._existing:
             raw = await self._storage.get(name, 0, source.head_bytes)
             head = decode_head(raw, name, self._keys, source.head_crc)
@@ -107,13 +122,16 @@ class _NewObjects:
         return extent
 
     def _name_of_copy(self, number: int, piece: Piece) -> str:
-        """A name has only the offsets and the checksum of an extent."""
-        extent = Extent._make([0] * len(Extent._fields))._replace(
-            base_offset=Offset(piece.base_offset),
-            next_offset=Offset(piece.end.next_offset),
-            crc=piece.head_crc,
+        """Return the name that ``piece`` gets if it is stored unchanged, without reading it. A name
+        depends only on the offsets and on the checksum of the head."""
+        end = piece.end
+        extent = Extent.unstored(
+            Offset(piece.base_offset),
+            Offset(end.next_offset),
+            Index(end.next_index),
+            end.timestamp_ms,
         )
-        return self._empty.object_name(number, extent)
+        return self._empty.object_name(number, extent._replace(crc=piece.head_crc))
 
 
 def _for_content(keys: KeyRing | None, blocks: Sequence[Block]) -> KeyRing | None:
@@ -126,7 +144,8 @@ def _for_content(keys: KeyRing | None, blocks: Sequence[Block]) -> KeyRing | Non
     for block in blocks:
         digest.update(encode_extents([block.extent._replace(size_bytes=len(block.batches))]))
         digest.update(block.batches)
-    seed, numbers = digest.digest(), count()
+    seed = digest.digest()
+    numbers = count()
 
     def derived_bytes(size_bytes: int) -> bytes:
         return hashlib.shake_256(seed + b"%d" % next(numbers)).digest(size_bytes)

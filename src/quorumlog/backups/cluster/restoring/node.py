@@ -1,8 +1,17 @@
-"""Restores one node of a new cluster from the backups in a bucket.
+"""Restores one node of a new cluster from the backups of a cluster (``quorumlog cluster restore``).
 
-Every node downloads all logs, and computes the same cut and the same further batches from them and
-from the plan. So the nodes start with equal replicas, and copy nothing from each other.
-Records that were in object storage go to the bucket of the new cluster, and not to the disks.
+1. It reads the metadata at the chosen time, the *point*, and surveys each partition. Nothing is
+   written yet, so it can refuse here if records are lacking.
+2. It downloads all logs into a temporary folder.
+3. It treats that folder as the backup of one node, and restores it
+   (:mod:`quorumlog.backups.restore`). That makes the logs agree, and gives them the new members.
+4. It writes the records that were in object storage to the bucket of the new cluster, and not to
+   the disk. Each of their logs gets a command that lists the new objects.
+5. The directory gets its name. Until then, no node can start on it.
+
+Every node does all this by itself, and computes the same batches from the backups and the *plan*,
+which the operator passes to each. So the nodes start with equal replicas, and copy nothing from
+each other.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -64,29 +73,22 @@ async def restore_cluster(
         ConfigError: they have records from object storage, and ``point`` has no bucket.
         Corrupt, Unavailable, StorageError, OSError
     """
-    clock, download = _StoppedClock(plan.restore_ms), f"{destination.path}/{_DOWNLOAD}"
+    clock = _StoppedClock(plan.restore_ms)
+    download = f"{destination.path}/{_DOWNLOAD}"
     metadata, metadata_log = await point.metadata()
     kept, notes = _deleted_topics(point, metadata)
-    topics = [*metadata.topics(), *(each.topic for each in kept)]
-    # A partition that is newer than the only backup has no copy, and the restore says so.
-    settings = {
-        each.group: topic.config
-        for topic in topics
-        for each in topic.partitions
-        if point.later or point.has(each.group)
-    }
-    partitions = {it: PartitionAtPoint(point, it, name_of(metadata, it)) for it in sorted(settings)}
-    await for_each(partitions.values(), PartitionAtPoint.survey)
-    check_complete(point, partitions.values())
-    await _check_bucket(point, partitions.values())
+    settings = _settings_of_partitions(point, metadata, kept)
+    partitions = await _survey(point, metadata, sorted(settings))
     if metadata_log.notes:
         notes += [*metadata_log.notes, *await _notes_on_later_topics(point, metadata)]
-    shortfalls = [line for it in partitions.values() for line in (*it.lacking, *it.shortfalls)]
+    shortfalls = [
+        line for each in partitions.values() for line in (*each.lacking, *each.shortfalls)
+    ]
     on_start([*notes, *shortfalls], any(each.pieces for each in partitions.values()))
 
     async def copy(group: RaftGroupId) -> None:
-        directory, config = f"{download}/{GROUPS}/{group}", _log_config(settings[group], keys)
-        await _download(partitions[group], disk, directory, config, clock)
+        config = _log_config(settings[group], keys)
+        await _download(partitions[group], disk, f"{download}/{GROUPS}/{group}", config, clock)
 
     disk.make_directory(f"{download}/{GROUPS}")
     await for_each(partitions, copy)
@@ -94,43 +96,80 @@ async def restore_cluster(
     nodes = [each.node_id for each in plan.of_all_nodes]
     cluster = NewCluster(disk, clock, LogConfig(keys=keys), destination.path, nodes, plan.node_id)
     with_uploads = {group: each for group, each in partitions.items() if each.has_uploads}
+    # Nodes that would write different objects must get different cluster ids.
     for group, partition in with_uploads.items():
         history = group, partition.first_offset, partition.log.start, partition.pieces
         cluster.agree_on(repr(history).encode() + fingerprint_of(keys))
-    logs = {METADATA_GROUP: metadata_log} | {it: each.log for it, each in partitions.items()}
-    backups, end = _Downloaded(disk, download, point, logs), metadata_log.end.origin
-    restored = restore_copies(disk, backups, cluster, clock, keys, (metadata, end), kept)
+    logs = {METADATA_GROUP: metadata_log} | {group: each.log for group, each in partitions.items()}
+    backups = _Downloaded(disk, download, point, logs)
+    metadata_end = metadata_log.end.origin
+    restored = restore_copies(disk, backups, cluster, clock, keys, (metadata, metadata_end), kept)
     disk.remove_directory(download)
 
     # The objects come last, because their folder has the id of the new cluster.
     for group, partition in with_uploads.items():
-        if disk.exists(cluster.path_of(group)):
+        if disk.exists(cluster.path_of(group)):  # this node has a replica of the partition
             catalog = None
             if partition.pieces and point.storage is not None:
                 catalog = await write_objects(point.storage, cluster.cluster_id, group, partition)
             _add_catalog(disk, cluster.path_of(group), settings[group], keys, clock, catalog)
-    notes += [note for each in partitions.values() for note in each.notes]
-    is_whole = not any(each.lacking for each in partitions.values())
-    restored = replace(
-        restored,
-        notes=(*sorted(notes), *restored.notes),
-        is_consistent=restored.is_consistent and is_whole,
-        left_out=tuple(
-            LeftOut(
-                each.name, hole.start, hole.end, "were in object storage, and not in the backup"
-            )
-            for each in partitions.values()
-            for hole in each.holes
-        ),
-    )
+    restored = _with_findings(restored, notes, list(partitions.values()))
     on_end(restored)
     disk.sync_directory(destination.path)
     destination.finish()
     return restored
 
 
+def _settings_of_partitions(
+    point: Point, metadata: MetadataState, kept: Sequence[DeletedTopic]
+) -> dict[RaftGroupId, TopicConfig]:
+    """Return the Raft groups to download, each with the settings of its topic."""
+    topics = [*metadata.topics(), *(deleted.topic for deleted in kept)]
+    # A partition that is newer than the only backup has no copy, and the restore says so.
+    return {
+        partition.group: topic.config
+        for topic in topics
+        for partition in topic.partitions
+        if point.later or point.has(partition.group)
+    }
+
+
+async def _survey(
+    point: Point, metadata: MetadataState, groups: Sequence[RaftGroupId]
+) -> dict[RaftGroupId, PartitionAtPoint]:
+    """Find out what the backups have of each partition, and raise if the restore must refuse."""
+    partitions = {
+        group: PartitionAtPoint(point, group, name_of(metadata, group)) for group in groups
+    }
+    await for_each(partitions.values(), PartitionAtPoint.survey)
+    check_complete(point, partitions.values())
+    await _check_bucket(point, partitions.values())
+    return partitions
+
+
+def _with_findings(
+    restored: RestoredNode, notes: Sequence[str], partitions: Sequence[PartitionAtPoint]
+) -> RestoredNode:
+    """Add ``notes`` to the result, and all that the ``partitions`` lack."""
+    all_notes = [*notes, *(note for partition in partitions for note in partition.notes)]
+    is_whole = not any(partition.lacking for partition in partitions)
+    reason = "were in object storage, and not in the backup"
+    return replace(
+        restored,
+        notes=(*sorted(all_notes), *restored.notes),
+        is_consistent=restored.is_consistent and is_whole,
+        left_out=tuple(
+            LeftOut(partition.name, hole.start, hole.end, reason)
+            for partition in partitions
+            for hole in partition.holes
+        ),
+    )
+
+
 def _deleted_topics(point: Point, metadata: MetadataState) -> tuple[list[DeletedTopic], list[str]]:
-    """Those that can be brought back after the restore, and notes on the others."""
+    """Return the deleted topics that can be brought back after the restore, and notes on what is
+    lacking of them. An unfinished restore of a topic counts as deleted too, and is dropped.
+    """
     kept, notes = [], []
     for deleted in (each for each in metadata.deleted_topics() if not is_staged(each.topic)):
         if all(point.has(each.group) for each in deleted.topic.partitions):
@@ -142,7 +181,9 @@ def _deleted_topics(point: Point, metadata: MetadataState) -> tuple[list[Deleted
 
 
 async def _notes_on_later_topics(point: Point, metadata: MetadataState) -> list[str]:
-    """If ``metadata`` is from before the point: name the topics that may be lacking for that."""
+    """Name the topics that the last backup has and ``metadata`` lacks. If the log of the metadata
+    has fallen short of the point, they may have existed at the point.
+    """
     later, _ = await replace(point, earlier=point.last, later=()).metadata()
     return [
         f"{topic.name}: the result lacks this topic or some of its partitions, which may have "
@@ -153,6 +194,7 @@ async def _notes_on_later_topics(point: Point, metadata: MetadataState) -> list[
 
 
 async def _check_bucket(point: Point, partitions: Iterable[PartitionAtPoint]) -> None:
+    """Raise if there are objects to write, and the new bucket is not named or cannot be listed."""
     names = [each.name for each in partitions if each.pieces]
     if not names:
         return
@@ -175,9 +217,11 @@ def _log_config(settings: TopicConfig, keys: KeyFiles | None) -> LogConfig:
 async def _download(
     partition: PartitionAtPoint, disk: Disk, directory: str, config: LogConfig, clock: Clock
 ) -> None:
+    """Write the log and the snapshot of one partition to ``directory``."""
     origin = partition.log.start.origin
     async for batches in partition.parts():
         extend_log(disk, directory, config, clock, origin, batches)
+    # A log without batches still has to begin at the right offset.
     if not disk.exists(directory):
         extend_log(disk, directory, config, clock, origin, [])
     if (state := await partition.state()) is not None:
@@ -194,6 +238,7 @@ def _add_catalog(
 ) -> None:
     """Append the command that tells what became of the records before the log."""
     config = _log_config(settings, keys)
+    # The command repeats the state of the partition, so the log is replayed for it first.
     max_batches = remembered_batches(settings, config.segment_bytes, is_disk_full=False)
     machine = PartitionMachine(producer_memory=lambda: ProducerMemory(0, max_batches))
     with closing(Log.open(disk, directory, config, clock, is_complete=True)) as log:
@@ -206,7 +251,10 @@ def _add_catalog(
 
 
 class _Downloaded(Backups):
-    """The logs as the backup of one node that has all partitions."""
+    """The downloaded logs, presented as the backup of one node that has all partitions.
+
+    It makes up the manifest that such a backup would have, so the restore of nodes can do the rest.
+    """
 
     def __init__(
         self, disk: Disk, path: str, point: Point, logs: Mapping[RaftGroupId, LogAtPoint]
@@ -238,7 +286,9 @@ class _Downloaded(Backups):
 
 @dataclass(frozen=True, slots=True)
 class _StoppedClock:
-    """The batches that a restore appends must have the same time on all nodes."""
+    """A clock that always shows the time of the plan, because the batches that a restore appends
+    must have the same time on all nodes.
+    """
 
     time_ms: int
 

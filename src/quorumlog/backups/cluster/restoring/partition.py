@@ -1,8 +1,18 @@
 """Decides what a restore makes of one partition: its local log, and the objects before it.
 
-The local log is one that a node has had at the time of the restore's point, so it needs no more
-disk space than the original. For a point between two backups, that log may exist only in objects of
-the later one. Then the restore reads them once to find where the local log began.
+Both the restore of a cluster and that of a topic use this. For a partition without object storage,
+the result is only the log at the restore's time, the *point*. Otherwise it has three ranges::
+
+    offsets   0 ......... first_offset ............ log.start ............ log.end
+              deleted     the history, in pieces    the local log
+                          -> to the new bucket      -> to the disks
+
+A *piece* is one object with old records, from a backup or from the old bucket. A *hole* is a range
+of the history that no piece has. The *catalog* in the log tells which records were in objects.
+
+The local log is one that a node has had at the point, so it needs no more disk space than the
+original. For a point between two backups, that log may exist only in objects of the later one. Then
+the restore reads them once to find where the local log began.
 """
 
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
@@ -34,7 +44,6 @@ from quorumlog.broker.partition.snapshot import PartitionState
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.objects import Block, Extent
 from quorumlog.errors import Corrupt, NotFound
-from quorumlog.log.filtering.matching import NO_TIMES
 from quorumlog.log.format.batch import Batch, gap_batch, iterate_batches, join_batches
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.types import Index, Offset, RaftGroupId, Term
@@ -44,16 +53,22 @@ _MAX_NAMED: Final = 10
 
 
 class PartitionAtPoint:
-    """Call :meth:`survey` first. Then read all :meth:`parts`, and then the :meth:`state`.
+    """One partition as it was at a :class:`Point`: a reader of its log, and the pieces before it.
+
+    Call :meth:`survey` first, which sets the attributes. Then read all :meth:`parts`, and then the
+    :meth:`state`.
 
     Attributes:
         log: the local log.
-        has_uploads: records before ``log`` were in the bucket, so it needs a last command.
+        has_uploads: records before ``log`` were in the bucket. The restore then has to end the log
+            with a command that says where they are now.
         first_offset: the records before it are deleted.
-        pieces: have the records from ``first_offset`` up to ``log``, except for ``lacking``.
-        lacking: names the records that the partition had, and that cannot be restored.
-        shortfalls: names the other ways in which the result may have less than the point.
-        holes: the offsets of those records, as far as they are before ``log``.
+        pieces: have the records from ``first_offset`` up to ``log``, except for the ``holes``.
+        holes: the offsets before ``log`` that the partition had, and that no piece has.
+        lacking: lines that name the records from object storage that cannot be restored. They make
+            the restore refuse, unless the operator allows it.
+        shortfalls: lines that name the other ways in which the result may have less than the point.
+            The restore goes on, and reports them.
         failure: why an original in the bucket could not be used, or empty.
     """
 
@@ -77,24 +92,28 @@ class PartitionAtPoint:
         return [*self._notes, *self.lacking, *self.shortfalls]
 
     async def survey(self) -> None:
-        """Find out what the restore will get. It changes nothing.
+        """Find out what the restore will get, and set the attributes. It writes nothing, so the
+        restore can still refuse afterwards.
 
         Raises:
             NotFound, Corrupt, StorageError, Unavailable
         """
         uploads = {}
         for entry in self.log.entries:
-            if (part := await self._uploaded_part(entry)) is not None:
+            part = await self._uploaded_part(entry)
+            if part is not None:
                 uploads[entry] = part
                 self.failure = self.failure or part.failure
         if not uploads:
             self.shortfalls += await LogAtPoint(self._point, self._group, self.name).foresee()
             return
         self.log = LogAtPoint(self._point, self._group, self.name, uploads)
+        # A reader can be used only once, so the scan gets one of its own.
         scanned = LogAtPoint(self._point, self._group, self.name, uploads)
         starts, origins = await _scan(scanned)
         self.lacking = scanned.lacking
         self.shortfalls += scanned.notes
+        # A later start command would have repeated the checkpoints that lost commands had set.
         if scanned.lost_index > starts.last_index:
             self._notes.append(
                 f"{self.name}: has all records, but its checkpoints may be from an earlier time, "
@@ -102,23 +121,32 @@ class PartitionAtPoint:
             )
         if starts.catalog is not None:
             self.first_offset = starts.catalog.start_offset
-            rewritten = [it for it in uploads if await self._is_rewritten(it, starts.catalog)]
+            rewritten = [
+                entry for entry in uploads if await self._is_rewritten(entry, starts.catalog)
+            ]
             self._choose(uploads, rewritten, origins)
 
     async def parts(self) -> AsyncIterator[list[Batch]]:
+        """Yield the batches of the local log, without any reference to the old
+        cluster's objects."""
         async for batches in self.log.parts():
             yield [batch_without_catalog(each) for each in batches]
 
     async def state(self) -> StateSnapshot | None:
-        """None: the nodes replay the log. A state with a catalog does not fit its new commands."""
+        """Return the snapshot for the local log. None: the nodes replay the log instead. That is so
+        for a snapshot with a catalog, which would name the old cluster's objects.
+        """
         state = await self.log.state()
         if state is None or PartitionState.decode(state.state).catalog is not None:
             return None
         return state
 
     def within_history(self, blocks: Iterable[Block]) -> list[Block]:
-        """The ``blocks`` of the last piece, without the batches that the local log has."""
-        start, kept = self.log.start, []
+        """Return the ``blocks`` of a piece without the batches that the local log has. Only the
+        last piece can have such batches.
+        """
+        start = self.log.start
+        kept = []
         for block in blocks:
             if block.extent.next_index <= start.next_index:
                 kept.append(block)
@@ -137,20 +165,24 @@ class PartitionAtPoint:
     def history(self) -> list[Piece | Block]:
         """The ``pieces``, and after each one that is followed by lacking records, a block with a
         gap. Readers pass it as they pass the records that compaction has removed."""
-        found: list[Piece | Block] = []
+        history: list[Piece | Block] = []
         next_offsets = [*(each.base_offset for each in self.pieces[1:]), self.log.start.next_offset]
         for piece, next_offset in zip(self.pieces, next_offsets, strict=False):
-            found.append(piece)
+            history.append(piece)
             if piece.end.next_offset < next_offset:
-                found.append(_gap_block(piece.end, next_offset))
-        return found
+                history.append(_gap_block(piece.end, next_offset))
+        return history
 
     async def _uploaded_part(self, entry: LogEntry) -> UploadedPart | None:
-        """None: the records before ``entry`` were deleted."""
-        point, end_offset = self._point, entry.start.next_offset
+        """Find the pieces before the copy ``entry``: in its backup, and for the holes in the old
+        bucket. Return None if no records before it were in object storage.
+        """
+        point = self._point
+        end_offset = entry.start.next_offset
         if not end_offset:
             return None
-        catalog, failure = None, ""
+        catalog = None
+        failure = ""
         pieces: list[Piece] = []
         if entry.uploaded is not None:
             start_offset = entry.uploaded.start_offset
@@ -183,8 +215,12 @@ class PartitionAtPoint:
         return await self._usable(pieces)
 
     async def _usable(self, pieces: Sequence[Piece]) -> list[Piece]:
-        """With ``allow_missing``, damage must be known before the restore plans its objects.
-        Otherwise it ends the restore, so reading everything twice would be of no use."""
+        """Return the ``pieces`` that the restore may plan with.
+
+        With ``allow_missing``, this reads them and leaves out the damaged ones, which have to
+        become holes. Without it, damage ends the restore later, so reading everything twice would
+        be of no use.
+        """
         if not self._point.allow_missing:
             return list(pieces)
         unread = [each for each in pieces if each not in self._is_readable]
@@ -207,9 +243,16 @@ class PartitionAtPoint:
         rewritten: Sequence[LogEntry],
         origins: list[Boundary],
     ) -> None:
-        """Choose the start of the local log among ``origins``, and the pieces before it. The
-        pieces of the ``rewritten`` copies may lack records that the partition had at the point."""
-        log, first_offset = self.log, self.first_offset
+        """Set the start of the local log, the pieces before it, and the holes.
+
+        Args:
+            uploads: the pieces before each copy of the log.
+            rewritten: the copies whose pieces an erasure has rewritten after the point. They may
+                lack records that the partition still had then.
+            origins: the places at which the local log could begin instead, in their order.
+        """
+        log = self.log
+        first_offset = self.first_offset
         if log.base is not None and log.base in uploads:
             # Retention may have deleted objects while the backup was running.
             self.first_offset = max(first_offset, uploads[log.base].offsets.start)
@@ -226,7 +269,8 @@ class PartitionAtPoint:
         # Of two pieces with the same offsets, the older one has what was erased after the point.
         offered = _pieces_in(uploads.values())
         self.holes = self._holes_before(log.start, offered)
-        # Records that only the chunks of a backup have must stay in the local log.
+        # The local log should begin as late as it can. But records that only the chunks of a backup
+        # have must stay in it, so the later start must not add a hole.
         exact = _pieces_in(part for entry, part in uploads.items() if entry not in rewritten)
         exact_holes = self._holes_before(log.start, exact)
         if origins and self._holes_before(origins[-1], exact) == exact_holes:
@@ -274,11 +318,16 @@ def check_complete(point: Point, partitions: Iterable[PartitionAtPoint]) -> None
 
 
 async def _scan(log: LogAtPoint) -> tuple[Starts, list[Boundary]]:
-    """Read ``log`` from its state on. Return its starts, and the places at which it could begin."""
+    """Read ``log`` from its snapshot on, to replay the commands that move its start.
+
+    Returns:
+        Their result, and the ends of those downloads whose records had all left the disks at the
+            point. The local log could begin at any of these.
+    """
     state = await log.first_state()
     starts = Starts(state)
     if state is not None and state.index >= log.start.next_index:
-        log.begin_at(Boundary(state.index + 1, state.next_offset, state.term, state.timestamp_ms))
+        log.begin_at(Boundary.after_state(state))
     ends = []
     async for batches in log.parts():
         starts.add(batches)
@@ -297,9 +346,14 @@ def _pieces_in(parts: Iterable[UploadedPart]) -> list[Piece]:
 
 
 def _covering(offered: Sequence[Piece], first_offset: int, origin: Boundary) -> list[Piece]:
-    """Pieces that do not overlap, for the batches from ``first_offset`` up to ``origin``."""
+    """Choose pieces that do not overlap, for the batches from ``first_offset`` up to ``origin``.
+
+    ``offered`` is sorted by the ends of the pieces. Several backups may offer the same offsets.
+    """
     chosen: list[Piece] = []
-    for piece in offered if first_offset < origin.next_offset else ():
+    if first_offset >= origin.next_offset:
+        return chosen
+    for piece in offered:
         if piece.base_offset > origin.next_offset:
             break
         if not chosen:
@@ -307,6 +361,7 @@ def _covering(offered: Sequence[Piece], first_offset: int, origin: Boundary) -> 
             is_needed = is_needed and piece.base_offset < origin.next_offset
         else:
             end = chosen[-1].end
+            # Indexes decide here, because a piece with only commands has no offsets.
             follows = end.next_offset <= piece.base_offset and end < piece.end
             is_needed = follows and end.next_index < origin.next_index
         if is_needed:
@@ -321,13 +376,17 @@ def _before(end: Boundary, batches: Iterable[Batch]) -> Iterator[Batch]:
         if header.next_index <= end.next_index:
             yield batch
         elif header.index < end.next_index:
-            indexes, records = end.next_index - header.index, end.next_offset - header.base_offset
-            place = header.index, indexes, header.base_offset, records
-            yield gap_batch(*place, header.term, end.timestamp_ms)
+            indexes = end.next_index - header.index
+            records = end.next_offset - header.base_offset
+            yield gap_batch(
+                header.index, indexes, header.base_offset, records, header.term, end.timestamp_ms
+            )
 
 
 def _gap_block(start: Boundary, next_offset: int) -> Block:
-    index, offset, time_ms = Index(start.next_index), Offset(start.next_offset), start.timestamp_ms
-    gap = gap_batch(index, 1, offset, next_offset - offset, Term(0), time_ms)
-    place = offset, Offset(next_offset), gap.header.next_index, time_ms
-    return Block(Extent(*place, *NO_TIMES, 0, 0, 0, 0), join_batches([gap]))
+    """Return a block without records that takes the place of a hole."""
+    offset = Offset(start.next_offset)
+    time_ms = start.timestamp_ms
+    gap = gap_batch(Index(start.next_index), 1, offset, next_offset - offset, Term(0), time_ms)
+    extent = Extent.unstored(offset, Offset(next_offset), gap.header.next_index, time_ms)
+    return Block(extent, join_batches([gap]))

@@ -1,6 +1,13 @@
-"""What the nodes of one restore must agree on, as a text that the operator passes to each."""
+"""The *plan* of a restore: what its nodes must agree on, as a text that the operator passes on.
 
-from dataclasses import astuple, replace
+Each node of a new cluster restores by itself, and all must get the same result. So the first one
+chooses everything that depends on a clock or on chance, and prints a plan for each other node. The
+text has the fields of :class:`Plan` and a checksum, with numbers in hexadecimal::
+
+    BACKUP.TIME_MS.RESTORE_MS.NONCE.NODES.NUMBER.CHECKSUM
+"""
+
+from dataclasses import replace
 from hashlib import sha256
 from random import Random
 
@@ -13,7 +20,8 @@ from quorumlog.types import NodeId
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """
+    """The plan for one node. The plans of one restore differ only in ``number``.
+
     Attributes:
         backup: the id of the newest backup to use.
         time_ms: the time to restore. 0: the end of that backup.
@@ -31,23 +39,25 @@ class Plan:
 
     @staticmethod
     def new(backup: str, time_ms: int, restore_ms: int, nodes: int, rng: Random) -> "Plan":
-        """For the first node."""
+        """Return the plan for the first node of a new restore."""
         return Plan(backup, time_ms, restore_ms, rng.getrandbits(64), nodes, 1)
 
     @staticmethod
     def parse(text: str) -> "Plan":
-        """Raises ConfigError."""
+        """The inverse of ``str``. Raises ConfigError."""
         backup, *numbers = text.split(".")
         try:
             plan = Plan(backup, *(int(each, 16) for each in numbers[:-1]))
         except (ValueError, TypeError):
             plan = None
+        # Formatting the plan again also compares the checksum.
         if plan is None or str(plan) != text or not 1 <= plan.number <= plan.nodes:
             raise ConfigError("the plan is not valid: copy it from the output of the first node")
         return plan
 
     def __str__(self) -> str:
-        text = ".".join([self.backup, *(f"{each:x}" for each in astuple(self)[1:])])
+        numbers = (self.time_ms, self.restore_ms, self.nonce, self.nodes, self.number)
+        text = ".".join([self.backup, *(f"{number:x}" for number in numbers)])
         return f"{text}.{crc32c(text.encode(errors='replace')):x}"
 
     @property
@@ -56,4 +66,5 @@ class Plan:
 
     @property
     def node_id(self) -> NodeId:
+        """The id of this plan's node. Each node can compute those of the others."""
         return NodeId(sha256(str(self).encode()).hexdigest()[:32])

@@ -1,8 +1,29 @@
-"""Reads the logs as they were at the end of a backup, or at a time between two backups.
+"""Reads the logs of a cluster as they were at one time, the *point*, from its backups.
 
-For a time, a log is the beginning of its copy in the next backup. If that copy was compacted or
-has lost records since, it is the copy in the backup before, continued as far as the later copy has
-the original batches. Either way it is a log that the partition has had.
+Every restore begins here. :meth:`Point.find` chooses the backups, and a :class:`LogAtPoint` reads
+one log from them. Without a time, the point is the newest backup, and each log is its copy there. A
+time between two backups needs more work::
+
+              backup A               point            backup B
+    time  ---[========]----------------+-------------[========]--->
+              earlier                  |              later
+                                       |
+    batches   1  2  3  4     5     6   |   7     8     9
+    copy in A 1  2  3  4               |
+    copy in B 1  2  3  4     5     6   |   7     8     9
+    result    1  2  3  4     5     6   |
+
+There are three cases for each log:
+
+1. The copy in B is as it was at the point (``LogEntry.exact_ms``). The result is that copy without
+   the batches after the point, as in the drawing.
+2. Compaction or retention may have removed records from the log between the point and B. The result
+   then begins with the copy in A, and only batches 5 and 6 come from B.
+3. As case 2, but B has lost batch 6 too, or has it only in compacted form. The result ends with
+   batch 5. The log *falls short* of the point, and a note tells the operator.
+
+In each case the result is a log that the partition really had at some time. This module does not
+make different logs agree with each other: :mod:`quorumlog.backups.repair` does that afterwards.
 """
 
 from bisect import bisect_right
@@ -36,12 +57,17 @@ from quorumlog.types import METADATA_GROUP, Index, RaftGroupId
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """
+    """The time that a restore goes back to, with the backups that it reads for that time.
+
     Attributes:
-        earlier: the last backup that had ended at ``time_ms``, or None.
-        later: the next ones, until one has everything from before ``time_ms``. Empty: the point is
-            that of ``earlier``.
-        storage: the bucket that the restore is given, with ``keys``.
+        archive: the location of the backups.
+        keys: decrypt the backups, and the objects in ``storage``.
+        time_ms: the time of the result, in milliseconds since 1970 by the cluster's clocks.
+        earlier: the last backup that had ended at ``time_ms``. None: no backup is that old.
+        later: the following backups, up to the first one that has everything from before
+            ``time_ms``. There are several if the time is during a backup. Empty: the result is
+            ``earlier`` as it is.
+        storage: the bucket that the operator has named with ``--object-storage``, or None.
         allow_missing: the operator accepts a result that lacks records from object storage.
     """
 
@@ -63,33 +89,33 @@ class Point:
         bucket: Bucket | None = None,
         allow_missing: bool = False,
     ) -> "Point":
-        """Use no backup after the one with the id ``backup``. Without ``time_ms``, use the last.
+        """Choose the backups for a restore. This reads manifests, and no batches.
+
+        Args:
+            backup: the id of the newest backup that may be used. Empty: all may be used.
+            time_ms: the time to restore. None, or a time after the newest backup: that backup.
 
         Raises:
-            NotFound, KeyMissing, Corrupt, Unavailable
+            NotFound: the location has no such backup.
+            KeyMissing: ``keys`` cannot decrypt one of the chosen backups.
+            Corrupt, Unavailable
         """
         ids = await archive.ids()
         if not ids or (backup and backup not in ids):
             which = f"backup {backup}" if backup else "complete backup of a cluster"
             raise NotFound(f"{archive.location} has no {which}")
-        ids = ids[: ids.index(backup) + 1] if backup else ids
-        # The id has about the start of its backup, so only few manifests are read.
-        at = len(ids) if time_ms is None else bisect_right(ids, time_ms, key=time_of)
-        at = max(at - 1, 0)
-        found = [await archive.load(ids[at])]
-        if time_ms is not None:
-            for each in reversed(ids[:at]):
-                if found[0].created_ms <= time_ms:
-                    break
-                found.insert(0, await archive.load(each))
-            for each in ids[at + 1 :]:
-                if found[-1].point_ms > time_ms:
-                    break
-                found.append(await archive.load(each))
-        ended = list(takewhile(lambda each: time_ms is None or each.created_ms <= time_ms, found))
-        earlier, later = ended[-1] if ended else None, found[len(ended) :]
+        if backup:
+            ids = ids[: ids.index(backup) + 1]
+        if time_ms is None:
+            manifests = ended = [await archive.load(ids[-1])]
+        else:
+            manifests = await _manifests_around(archive, ids, time_ms)
+            ended = list(takewhile(lambda manifest: manifest.created_ms <= time_ms, manifests))
+        earlier = ended[-1] if ended else None
+        later = manifests[len(ended) :]
         if later:
-            later = await _without_damage(archive, later, ids[ids.index(later[-1].id) + 1 :])
+            further_ids = ids[ids.index(later[-1].id) + 1 :]
+            later = await _without_damage(archive, later, further_ids)
         for manifest in (*ended[-1:], *later):
             if not can_decrypt(manifest.key_check, keys):
                 raise KeyMissing(
@@ -97,7 +123,7 @@ class Point:
                     "add the key file that it was written with, as --keys FILE"
                 )
         if time_ms is None or not later:
-            time_ms = found[-1].point_ms
+            time_ms = manifests[-1].point_ms
         storage = None if bucket is None else ObjectStorage(TieringConfig(bucket, keys))
         return Point(archive, keys, time_ms, earlier, later, storage, allow_missing)
 
@@ -107,24 +133,29 @@ class Point:
         return next(each for each in (*reversed(self.later), self.earlier) if each is not None)
 
     def has(self, group: RaftGroupId) -> bool:
+        """Whether one of the backups has a copy of the log of this Raft group."""
         return any(each is not None and group in each.logs for each in (self.earlier, *self.later))
 
     def knows_uploads(self, group: RaftGroupId, entry: LogEntry) -> bool:
-        """Whether the backup that has ``entry`` tells of all records in object storage."""
+        """Whether ``entry.uploaded`` tells of all records that were in object storage. It does not
+        if release 0.3 has written a backup with this ``entry``.
+        """
         used = (each for each in (self.earlier, *self.later) if each is not None)
         return all(each.knows_uploads for each in used if each.logs.get(group) == entry)
 
     async def metadata(self) -> "tuple[MetadataState, LogAtPoint]":
-        """The metadata at this point, and its log, which has been read."""
-        log, metadata = LogAtPoint(self, METADATA_GROUP, "the metadata"), MetadataState()
+        """Replay the log of the metadata up to this point. Return the result, and that log, which
+        has been read to its end. Raises NotFound if the cluster did not exist yet.
+        """
+        log = LogAtPoint(self, METADATA_GROUP, "the metadata")
+        metadata = MetadataState()
         batches = [batch async for part in log.parts() for batch in part]
         state = await log.state()
         if state is not None:
             metadata.restore(state.state)
         for batch in batches:
-            if batch.header.kind is Kind.COMMAND and (
-                not state or batch.header.index > state.index
-            ):
+            is_in_state = state is not None and batch.header.index <= state.index
+            if batch.header.kind is Kind.COMMAND and not is_in_state:
                 metadata.apply(bytes(batch.body), batch.header.index)
         if not metadata.nodes():
             raise NotFound(
@@ -133,26 +164,37 @@ class Point:
         return metadata, log
 
     def notes_on_deleted(self, topic: Topic) -> list[str]:
-        """Say if the backup may lack a part of a topic that was deleted at this point."""
+        """Return a note if the backup may lack a part of ``topic``, which was deleted at this
+        point. Only a complete copy of a deleted partition has ``kept_until_ms``.
+        """
         entries = (self.last.logs.get(each.group) for each in topic.partitions)
         if self.later or all(each is None or each.kept_until_ms for each in entries):
             return []
         return [f"{topic.name}: may lack records, because its nodes did not respond to the backup"]
 
     async def read(self, stored: Stored) -> list[Batch]:
+        """Download one part of a backup, and return its decrypted batches."""
         name = f"{self.archive.location}/{stored.name}"
         return decode_object(await self.archive.get(stored), name, self.keys)
 
 
 class LogAtPoint:
-    """Read all :meth:`parts`, and then the rest.
+    """A reader that puts the log of one Raft group together, as it was at a :class:`Point`.
+
+    It can be read once. Iterate over :meth:`parts` to the end first, because :meth:`state`, ``end``
+    and the four last attributes depend on how far the log has come.
 
     Attributes:
-        reached_ms: the log has everything from before this time.
-        notes: say so if that is before the point, because records were removed.
-        lacking: says so if it is because the backups lack records from object storage.
-        lost_index: that of the last gap in the place of commands that no object has, or 0.
-        base: the copy with which the log begins, and ``is_base_later`` than the point.
+        base: the copy with which the log begins. None: no usable copy has its beginning.
+        is_base_later: ``base`` is from a backup after the point (case 1 of the module).
+        start: where the log begins.
+        end: where the batches that were returned so far end.
+        reached_ms: the log has everything from before this time. It is the time of the point,
+            unless the log falls short.
+        notes: has a line if the log falls short because records were removed from it.
+        lacking: has a line if the log falls short because the next backup lacks records that were
+            in object storage.
+        lost_index: the index of the last gap that replaces lost commands, or 0.
     """
 
     def __init__(
@@ -162,7 +204,11 @@ class LogAtPoint:
         name: str,
         uploads: Mapping[LogEntry, UploadedPart] | None = None,
     ) -> None:
-        """``uploads`` has the batches that moved to object storage between two backups."""
+        """Args:
+        name: what the notes call the log.
+        uploads: for each copy, the objects before it. They have the batches that have moved to
+            object storage between two backups.
+        """
         self._uploads = uploads or {}
         self._point = point
         self._name = name
@@ -170,6 +216,7 @@ class LogAtPoint:
         self._earlier_next_index = self.base.end.next_index if self.base else 0
         self.is_base_later = False
         self._rest: list[LogEntry | None] = []
+        """The copies after ``base``, which can only continue it. None: that backup has none."""
         for entry in (each.logs.get(group) for each in point.later):
             if entry is not None and entry.exact_ms <= point.time_ms:
                 self.base, self.is_base_later, self._rest = entry, True, []
@@ -183,45 +230,56 @@ class LogAtPoint:
 
     @property
     def entries(self) -> list[LogEntry]:
-        """The copies that it uses, the oldest first."""
+        """The copies that this log is made of, the oldest first."""
         return [each for each in (self.base, *self._rest) if each is not None]
 
     def begin_at(self, start: Boundary) -> None:
-        """Leave out the batches before ``start``, which is a place in the log."""
+        """Leave out the batches before ``start``. Call this before :meth:`parts`."""
         self.start = self.end = start
 
     async def parts(self) -> AsyncIterator[list[Batch]]:
-        """Raises NotFound if no backup from before the point could replace what is gone."""
+        """Yield the batches of the log in their order, one download at a time.
+
+        Raises:
+            NotFound: the log falls short, and there is no backup from before the point.
+        """
+        # First the copy with which the log begins.
         for chunk in self.base.chunks if self.base else ():
             if chunk.end.next_index <= self.end.next_index:
                 continue
             batches = list(continuing(self.end, await self._point.read(chunk)))
             taken = list(takewhile(self._is_in_time, batches)) if self.is_base_later else batches
-            yield self._passed(taken)
+            yield self._move_end_past(taken)
             if len(taken) < len(batches):
                 return
-        async for found, has_uploads in self._later_parts():
-            start = self._after_lost_commands(found) if has_uploads else self.end
+        # Then the later copies, for as long as they have the batches as they were written.
+        async for downloaded, has_uploads in self._later_parts():
+            start = self._after_lost_commands(downloaded) if has_uploads else self.end
             try:
-                batches = list(continuing(start, found))
+                batches = list(continuing(start, downloaded))
             except ProtocolError:  # the batches in between were deleted
                 self._fall_short()
                 return
-            taken = list(
-                takewhile(lambda it: self._is_in_time(it) and not is_compacted(it), batches)
-            )
-            yield self._passed(self._with_gap_before(taken))
+            taken = list(takewhile(self._is_original_and_in_time, batches))
+            yield self._move_end_past(self._with_gap_before(taken))
             if len(taken) < len(batches):
-                first = batches[len(taken)]
-                # A gap has the time of the last batch that it replaces.
-                if self._is_in_time(first) or first.header.kind is Kind.GAP:
+                first_left_out = batches[len(taken)]
+                # A gap has the time of the last batch that it replaces. So even a gap after the
+                # point may replace batches from before it.
+                if self._is_in_time(first_left_out) or first_left_out.header.kind is Kind.GAP:
                     self._fall_short()
                 return
-        if self._rest and (self._rest[-1] is None or self._rest[-1].end > self.end):
-            self._fall_short()
+        # No batch after the point was seen. So the log is complete only if it has reached the end
+        # of the last copy.
+        if self._rest:
+            last_copy = self._rest[-1]
+            if last_copy is None or last_copy.end > self.end:
+                self._fall_short()
 
     async def foresee(self) -> list[str]:
-        """Instead of :meth:`parts`: return the ``notes``, and read only what they depend on."""
+        """Return the ``notes`` that :meth:`parts` would leave, with fewer downloads. So a restore
+        can warn before it writes anything. This uses up the reader.
+        """
         if self._rest:
             if self.base is not None and not self.is_base_later:
                 self.begin_at(self.base.end)
@@ -230,7 +288,11 @@ class LogAtPoint:
         return self.notes
 
     async def state(self) -> StateSnapshot | None:
-        """None: the log can only be replayed."""
+        """Return the snapshot of the state machine that fits the batches which were read.
+
+        None: the backup has none, or its snapshot is newer than the end of this log or older than
+        its start. A node then gets the state by replaying the log.
+        """
         stored = self.base.state if self.base else None
         if stored is None or stored.end.next_index > self.end.next_index:
             return None
@@ -239,7 +301,9 @@ class LogAtPoint:
         return state_in(await self._point.read(stored), stored.name)
 
     async def first_state(self) -> StateSnapshot | None:
-        """The state, if it is known to be from before the point while the parts are unread."""
+        """Return the snapshot of ``base`` before :meth:`parts` is read, but only if the snapshot is
+        known to be from before the point.
+        """
         base = self.base
         # Only a copy that has the first batch is used although its state may be after the point.
         if base is None or base.state is None or (self.is_base_later and base.start == Boundary()):
@@ -247,8 +311,9 @@ class LogAtPoint:
         return state_in(await self._point.read(base.state), base.state.name)
 
     async def _later_parts(self) -> AsyncIterator[tuple[list[Batch], bool]]:
-        """The objects and chunks of the later copies that end after the log so far, and for each
-        whether its copy has objects."""
+        """Yield the batches of each object and chunk of the later copies that ends after the log so
+        far. The second value tells whether that copy has objects before its chunks.
+        """
         for entry in filter(None, self._rest):
             uploaded = self._uploads.get(entry)
             pieces = uploaded.pieces if uploaded else ()
@@ -261,21 +326,33 @@ class LogAtPoint:
                     yield await self._point.read(chunk), bool(pieces)
 
     def _after_lost_commands(self, batches: Sequence[Batch]) -> Boundary:
-        """Where ``batches`` continue the log. Objects have all records, but they may lack commands
-        before and between them. The next command that moves the start repeats their effect."""
+        """Return the boundary at which ``batches`` may continue the log.
+
+        That is ``end``, or a later index at the same offset. The objects in a bucket have all
+        records, but they may lack commands before and between them. This does no lasting harm,
+        because the next command that moves the start of the log repeats the state.
+        """
         first = batches[0].header
         if first.base_offset == self.end.next_offset and first.index > self.end.next_index:
             return self.end._replace(next_index=first.index)
         return self.end
 
     def _with_gap_before(self, batches: list[Batch]) -> list[Batch]:
+        """Put a gap in the place of the lost commands, because a log has no holes in
+        its indexes."""
         if not batches or batches[0].header.index == self.end.next_index:
             return batches
-        first, index = batches[0].header, Index(self.end.next_index)
+        first = batches[0].header
+        index = Index(self.end.next_index)
         if first.base_offset:  # before the first record, there is nothing for a command to note
             self.lost_index = index
-        count, time_ms = first.index - index, first.timestamp_ms
-        return [gap_batch(index, count, first.base_offset, 0, first.term, time_ms), *batches]
+        lost_count = first.index - index
+        gap = gap_batch(index, lost_count, first.base_offset, 0, first.term, first.timestamp_ms)
+        return [gap, *batches]
+
+    def _is_original_and_in_time(self, batch: Batch) -> bool:
+        """A compacted batch may lack records that still existed at the point."""
+        return self._is_in_time(batch) and not is_compacted(batch)
 
     def _is_in_time(self, batch: Batch) -> bool:
         # What the earlier backup has is from before the point, whatever its leader's clock said.
@@ -283,32 +360,59 @@ class LogAtPoint:
         was_copied = header.next_index <= self._earlier_next_index
         return was_copied or header.timestamp_ms <= self._point.time_ms
 
-    def _passed(self, batches: list[Batch]) -> list[Batch]:
+    def _move_end_past(self, batches: list[Batch]) -> list[Batch]:
         if batches:
             self.end = Boundary.after(batches[-1].header)
         return batches
 
     def _fall_short(self) -> None:
-        point, cause = self._point, "was compacted, trimmed or deleted before the next backup"
-        notes, offset = self.notes, self.end.next_offset
-        if any(each.lacks(offset) for each in self._uploads.values()):
+        """Note that the log ends before the point, and why."""
+        point = self._point
+        offset = self.end.next_offset
+        if any(uploaded.lacks(offset) for uploaded in self._uploads.values()):
             notes = self.lacking
             cause = f"had offset {offset} in object storage, and the next backup lacks it"
+        else:
+            notes = self.notes
+            cause = "was compacted, trimmed or deleted before the next backup"
         if point.earlier is None:
+            # The message shows whole seconds. Rounded down, the advice would fail again.
+            first_possible_ms = point.later[0].created_ms + 999
             raise NotFound(
                 f"{self._name} {cause}, and {point.archive.location} has none from before "
-                f"{time_text(point.time_ms)}: choose {time_text(point.later[0].created_ms + 999)} "
+                f"{time_text(point.time_ms)}: choose {time_text(first_possible_ms)} "
                 "or later"
             )
         self.reached_ms = min(max(point.earlier.point_ms, self.end.timestamp_ms), point.time_ms)
         notes.append(f"{self._name}: goes back to {time_text(self.reached_ms)}, because it {cause}")
 
 
+async def _manifests_around(archive: Archive, ids: Sequence[str], time_ms: int) -> list[Manifest]:
+    """Load consecutive manifests: from the last backup that had ended at ``time_ms``, to the first
+    one that has everything from before that time, as far as ``ids`` has them."""
+    # An id tells about when its backup has started, so only few manifests have to be read.
+    nearest = max(bisect_right(ids, time_ms, key=time_of) - 1, 0)
+    manifests = [await archive.load(ids[nearest])]
+    for older_id in reversed(ids[:nearest]):
+        if manifests[0].created_ms <= time_ms:
+            break
+        manifests.insert(0, await archive.load(older_id))
+    for newer_id in ids[nearest + 1 :]:
+        if manifests[-1].point_ms > time_ms:
+            break
+        manifests.append(await archive.load(newer_id))
+    return manifests
+
+
 async def _without_damage(
     archive: Archive, later: list[Manifest], further: Sequence[str]
 ) -> list[Manifest]:
-    """Replace the backups after a point that are known to be damaged by the next intact one of
-    ``further``, which has copied the damaged batches again. Without one, they stay."""
+    """Return ``later`` without the backups that are known to be damaged.
+
+    If the last one is damaged, the next intact one of the ids in ``further`` takes its place,
+    because that backup has copied the damaged batches again. If there is none, ``later`` is
+    returned as it is.
+    """
     search = await DamageSearch.begin(archive)
     if not search.has_marks:
         return later
@@ -327,4 +431,5 @@ async def _without_damage(
 
 
 def time_text(time_ms: int) -> str:
+    """Format a time as ``--at`` accepts it: in UTC, rounded down to a second."""
     return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"

@@ -1,7 +1,17 @@
-"""Restores one topic into a running cluster.
+"""Restores one topic from a backup into a running cluster (``quorumlog topic restore``).
 
-A leader would give the batches new times and offsets. So each replica gets the log itself, while
-the topic is staged (:mod:`quorumlog.broker.backups.staging`).
+The records cannot be produced again, because a leader would give them new times and offsets. So
+each replica gets the log itself:
+
+1. The topic is *staged*: the metadata has it as a deleted topic, so no node opens its replicas.
+2. The records that were in object storage go through a node to the cluster's bucket.
+3. Each replica gets the batches, and writes them to its files
+   (:mod:`quorumlog.broker.backups.staging`).
+4. One command activates the topic. This is the commit point. After an error, the staged topic is
+   purged instead.
+
+On the way, the batches lose the ids of their producers, and fencing tokens may be lowered. Both
+belong to the cluster that was backed up.
 """
 
 import asyncio
@@ -41,10 +51,15 @@ OBJECT_BYTES: Final = 8 * 1024 * 1024
 """The same for an object. With its last batch, it has to fit into one request."""
 
 _PURGE_S: Final = 10.0
+"""How long a restore that has failed tries to purge its staged topic."""
 
 
 @dataclass(frozen=True, slots=True)
 class RestoredTopic:
+    """The result of a restore: the end of each partition, and lines for the operator on what was
+    left out or changed.
+    """
+
     end_offsets: Sequence[int]
     notes: Sequence[str]
 
@@ -73,26 +88,16 @@ async def restore_topic(
     metadata, _ = await point.metadata()
     topic = with_target(_find(metadata, name, point), count_machines(metadata.nodes()))
     sources = [
-        PartitionAtPoint(point, it.group, f"{name}/{it.partition}") for it in topic.partitions
+        PartitionAtPoint(point, partition.group, f"{name}/{partition.partition}")
+        for partition in topic.partitions
     ]
     await for_each(sources, PartitionAtPoint.survey)
     check_complete(point, sources)
     on_deleted = [] if metadata.has_topic(name) else point.notes_on_deleted(topic)
-    on_start([line for it in sources for line in (*it.lacking, *it.shortfalls)] + on_deleted)
-    await calls.describe()
-    request = pb.StageTopicRequest(
-        name=new_name,
-        partitions=len(topic.partitions),
-        replicas=replicas or topic.target_replicas,
-        config=asdict(topic.config),
-        owner=topic.owner,
-    )
-    first_group = (await calls.call("StageTopic", request, pb.StagedTopic)).first_group
-    await calls.describe()
-    kept = [each for each in calls.metadata.deleted_topics() if each.first_group == first_group]
-    if not kept:
-        raise NotFound("the unfinished topic was purged at once: check that no disk is full")
-    staged = kept[0].topic
+    shortfalls = [line for source in sources for line in (*source.lacking, *source.shortfalls)]
+    on_start(shortfalls + on_deleted)
+    staged = await _stage(calls, topic, new_name, replicas or topic.target_replicas)
+    first_group = staged.partitions[0].group
     tokens = TokenLimit(point.last.cluster_id, calls.metadata)
     try:
         await for_each(
@@ -102,7 +107,7 @@ async def restore_topic(
         activation = pb.ActivateTopicRequest(name=new_name, first_group=first_group)
         await calls.call("ActivateTopic", activation, pb.Done)
     except (QuorumlogError, asyncio.CancelledError):
-        # It has no effect on a topic that was activated after all.
+        # The purge has no effect on a topic that was activated after all.
         topic_id = text_of(topic_id_of(calls.cluster_id, first_group))
         with suppress(QuorumlogError, TimeoutError):
             async with asyncio.timeout(_PURGE_S):
@@ -110,6 +115,24 @@ async def restore_topic(
         raise
     notes = [note for each in sources for note in each.notes] + tokens.notes + on_deleted
     return RestoredTopic([each.log.end.next_offset for each in sources], notes)
+
+
+async def _stage(calls: ClusterCalls, topic: Topic, new_name: str, replicas: int) -> Topic:
+    """Create a staged topic like ``topic``, and return it with the nodes of its replicas."""
+    await calls.describe()
+    request = pb.StageTopicRequest(
+        name=new_name,
+        partitions=len(topic.partitions),
+        replicas=replicas,
+        config=asdict(topic.config),
+        owner=topic.owner,
+    )
+    first_group = (await calls.call("StageTopic", request, pb.StagedTopic)).first_group
+    await calls.describe()
+    for deleted in calls.metadata.deleted_topics():
+        if deleted.first_group == first_group:
+            return deleted.topic
+    raise NotFound("the unfinished topic was purged at once: check that no disk is full")
 
 
 def _find(metadata: MetadataState, name: str, point: Point) -> Topic:
@@ -135,6 +158,7 @@ def _find(metadata: MetadataState, name: str, point: Point) -> Topic:
 async def _upload(
     calls: ClusterCalls, source: PartitionAtPoint, staged: PartitionInfo, tokens: TokenLimit
 ) -> None:
+    """Send one partition to all replicas of ``staged``: its objects, its log, and its state."""
     log = source.log
 
     async def write(batches: Sequence[Batch], state: bytes = b"", *, is_last: bool = False) -> None:
@@ -152,39 +176,48 @@ async def _upload(
     machine = PartitionMachine()
     async for part in source.parts():
         batches = [tokens.of_batch(_without_producer(batch)) for batch in part]
-        for batch in batches if source.has_uploads else ():
-            machine.apply(batch)
+        if source.has_uploads:  # the last command then has to repeat the state
+            for batch in batches:
+                machine.apply(batch)
         for each in _in_requests(batches, WRITE_BYTES):
             await write(each)
     state = await source.state()
-    index, offset, term, timestamp_ms = log.end
+    # The log ends with the new members, in a new term, and with the catalog of the new objects.
     drafts = [Draft.of(Members(staged.replicas).encode(), kind=Kind.CONFIG)]
     if source.has_uploads:
         drafts.append(last_command(machine, catalog, log.start.origin))
-    await write(
-        [it.stamp(at, term + 1, offset, timestamp_ms) for at, it in enumerate(drafts, index)],
-        encode_snapshot(tokens.of_snapshot(_without_producers(state)), "the state")
-        if state
-        else b"",
-        is_last=True,
-    )
+    end = log.end
+    last_batches = [
+        draft.stamp(index, end.term + 1, end.next_offset, end.timestamp_ms)
+        for index, draft in enumerate(drafts, end.next_index)
+    ]
+    encoded_state = b""
+    if state:
+        encoded_state = encode_snapshot(tokens.of_snapshot(_without_producers(state)), "the state")
+    await write(last_batches, encoded_state, is_last=True)
 
 
 async def _upload_objects(
     calls: ClusterCalls, source: PartitionAtPoint, staged: PartitionInfo
 ) -> Catalog | None:
-    """Through a node, which has the bucket and the keys of the running cluster."""
+    """Store the records that were in object storage, and return their catalog, or None if there are
+    none. They go through a node, which has the bucket and the keys of the running cluster.
+    """
     catalog = None
-    for each in source.history():
-        blocks = [each] if isinstance(each, Block) else await each.blocks()
-        stored = (it.batches for it in source.within_history(blocks))
-        batches = [_without_producer(it) for data in stored for it in iterate_batches(data)]
+    for piece_or_gap in source.history():
+        blocks = [piece_or_gap] if isinstance(piece_or_gap, Block) else await piece_or_gap.blocks()
+        batches = [
+            _without_producer(batch)
+            for block in source.within_history(blocks)
+            for batch in iterate_batches(block.batches)
+        ]
         for part in _in_requests(batches, OBJECT_BYTES):
             catalog = await calls.write_object(staged, catalog, join_batches(part))
     return catalog and catalog.starting_at(source.first_offset)
 
 
 def _in_requests(batches: Sequence[Batch], limit_bytes: int) -> Iterator[Sequence[Batch]]:
+    """Divide ``batches`` into runs, each of which ends with the batch that reaches the limit."""
     first = size_bytes = 0
     for end, batch in enumerate(batches, start=1):
         size_bytes += batch.size_bytes
@@ -194,8 +227,9 @@ def _in_requests(batches: Sequence[Batch], limit_bytes: int) -> Iterator[Sequenc
 
 
 def _without_producer(batch: Batch) -> Batch:
-    """A producer of the running cluster may have the same id. Its first batches for the new topic
-    would count as duplicates."""
+    """Return ``batch`` without ids of producers. A producer of the running cluster may have the
+    same id, and its first batches for the new topic would count as duplicates.
+    """
     header, body = batch.header, batch.body
     if header.producer_id:
         header = replace(header, producer_id=0, producer_epoch=0, sequence=0)

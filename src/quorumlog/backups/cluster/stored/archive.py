@@ -1,4 +1,7 @@
-"""The backups of one cluster in a bucket.
+"""Reads and writes the *location* of a cluster's backups: a folder, or a folder in a bucket.
+
+The commands that take, list and restore backups make all their requests through :class:`Archive`. A
+location has these objects, where GROUP is the number of a Raft group:
 
 =========================  =====================================================================
 ``logs/ID/GROUP-NUMBER``   an object that the backup ID has written. It never changes
@@ -44,7 +47,13 @@ _SUFFIX: Final = ".json.gz"
 
 
 class Archive:
-    """A request that fails is repeated for ``timeout_s``, and then raises Unavailable."""
+    """The backups in one location: their manifests, their parts, and the marks of damage.
+
+    A request that fails is repeated for ``timeout_s``, and then raises Unavailable.
+
+    Attributes:
+        location: the path or URL, for messages.
+    """
 
     def __init__(self, bucket: Bucket, location: str, timeout_s: float) -> None:
         self.location = location
@@ -54,14 +63,16 @@ class Archive:
     # -- manifests -----------------------------------------------------------------------------
 
     async def ids(self, folder: str = COMPLETE) -> list[str]:
-        """The oldest first."""
-        found = await self._retry(partial(self._bucket.list, folder))
-        names = (each.name.removeprefix(f"{folder}/") for each in found)
+        """Return the ids of the complete or the ``UNFINISHED`` backups, the oldest first."""
+        objects = await self._retry(partial(self._bucket.list, folder))
+        names = (each.name.removeprefix(f"{folder}/") for each in objects)
         ids = (name.removesuffix(_SUFFIX) for name in names if name.endswith(_SUFFIX))
         return sorted(filter(is_id, ids))
 
     async def load(self, backup: str, folder: str = COMPLETE) -> Manifest:
-        """Raises NotFound, and as :meth:`Manifest.decode`."""
+        """Read the manifest with the id ``backup``. Raises NotFound, and as
+        :meth:`Manifest.decode`.
+        """
         name = _name_of(folder, backup)
         try:
             data = await self._retry(partial(self._bucket.get, name))
@@ -90,28 +101,37 @@ class Archive:
 
         lists = (each for log in manifest.logs.values() for each in log.lists)
         await for_each([each for each in lists if each.stored not in copies], read)
+
+        def filled(listed: ObjectList) -> ObjectList:
+            return listed._replace(copies=copies.get(listed.stored, ()))
+
         logs = {
-            group: log.with_lists(it._replace(copies=copies.get(it.stored, ())) for it in log.lists)
-            for group, log in manifest.logs.items()
+            group: log.with_lists(map(filled, log.lists)) for group, log in manifest.logs.items()
         }
         return replace(manifest, logs=logs)
 
     async def copies_in(self, listed: ObjectList) -> tuple[ObjectCopy, ...]:
-        """Raises Corrupt."""
+        """Read one list of copies. Raises Corrupt."""
         return decode_list(await self.get(listed.stored), f"{self.location}/{listed.stored.name}")
 
     async def save_progress(self, manifest: Manifest) -> None:
-        """One attempt."""
+        """Store the manifest of an unfinished backup. It makes only one attempt, because a failure
+        costs no more than repeated work.
+        """
         await self._bucket.put(_name_of(UNFINISHED, manifest.id), manifest.encode())
 
     async def publish(self, manifest: Manifest, known: Sequence[str]) -> None:
-        """Make the backup complete.
+        """Make the backup complete by writing its manifest.
+
+        Not every store has locks or conditional writes. So this looks for another new backup before
+        and after the write, and withdraws the manifest if there is one.
 
         Raises:
             Conflict: the complete backups are not only those that were ``known`` at its start. The
                 other backup may delete objects that this one needs.
         """
-        name, expected = _name_of(COMPLETE, manifest.id), {*known, manifest.id}
+        name = _name_of(COMPLETE, manifest.id)
+        expected = {*known, manifest.id}
         if expected.issuperset(await self.ids()):
             await self._retry(partial(self._bucket.put, name, manifest.encode()))
             # Of two backups that end at the same time, at least one sees the other now.
@@ -129,14 +149,15 @@ class Archive:
     # -- objects -------------------------------------------------------------------------------
 
     async def sizes(self) -> dict[str, int]:
-        """Of all objects with batches or states."""
-        found = await self._retry(partial(self._bucket.list, "logs"))
-        return {name: size_bytes for name, size_bytes in found if backup_of(name)}
+        """List the objects of all backups, without the manifests, and return the size of each."""
+        objects = await self._retry(partial(self._bucket.list, "logs"))
+        return {name: size_bytes for name, size_bytes in objects if backup_of(name)}
 
     async def write(self, name: str, data: bytes) -> None:
         await self._retry(partial(self._bucket.put, name, data))
 
     async def put(self, name: str, data: bytes, end: Boundary) -> Stored:
+        """Write a part as an object of its own, and return the reference for the manifest."""
         await self.write(name, data)
         return Stored.of(name, data, end)
 
@@ -145,11 +166,11 @@ class Archive:
         return await self._retry(partial(self._bucket.copy_from, source, source_name, name))
 
     async def get(self, stored: Stored) -> bytes:
-        """Raises Corrupt if the part is missing or has changed."""
-        if stored.position is None:
+        """Read one part. Raises Corrupt if it is missing or has changed."""
+        if stored.byte_position is None:
             data = await self._read(stored.name)
         else:
-            data = await self._read(stored.name, stored.position, stored.size_bytes)
+            data = await self._read(stored.name, stored.byte_position, stored.size_bytes)
         checked = self._checked(stored, data)
         if isinstance(checked, Corrupt):
             raise checked
@@ -161,36 +182,41 @@ class Archive:
         results = {}
         for stored in parts:
             data = whole
-            if whole is not None and stored.position is not None:
-                data = whole[stored.position : stored.position + stored.size_bytes]
+            if whole is not None and stored.byte_position is not None:
+                data = whole[stored.byte_position : stored.byte_position + stored.size_bytes]
             results[stored] = self._checked(stored, data)
         return results
 
     async def _read(
-        self, name: str, position: int = 0, size_bytes: int | None = None
+        self, name: str, byte_position: int = 0, size_bytes: int | None = None
     ) -> bytes | None:
         try:
-            return await self._retry(partial(self._bucket.get, name, position, size_bytes))
+            return await self._retry(partial(self._bucket.get, name, byte_position, size_bytes))
         except FileNotFoundError:
             return None
 
     def _checked(self, stored: Stored, data: bytes | None) -> bytes | Corrupt:
+        """Return ``data`` if it is the part ``stored``, and otherwise the error, without raising
+        it. ``data`` is None if the object is missing.
+        """
         got = "no such object"
         if data is not None:
-            found = Stored.of(stored.name, data, stored.end, stored.position)
-            if found == stored:
+            actual = Stored.of(stored.name, data, stored.end, stored.byte_position)
+            if actual == stored:
                 return data
-            got = f"{found.size_bytes} bytes with checksum {found.crc:#010x}"
+            got = f"{actual.size_bytes} bytes with checksum {actual.crc:#010x}"
         expected = f"{stored.size_bytes} bytes with checksum {stored.crc:#010x}"
         path = f"{self.location}/{stored.name}"
-        return Corrupt(path, stored.position or 0, expected, got, ANOTHER_BACKUP)
+        return Corrupt(path, stored.byte_position or 0, expected, got, ANOTHER_BACKUP)
 
     async def damage_marks(self) -> list[str]:
         """``Stored.mark`` of all parts that were found to be damaged."""
         return [each.name for each in await self._retry(partial(self._bucket.list, DAMAGED))]
 
     async def set_damage_mark(self, stored: Stored, *, is_damaged: bool) -> None:
-        """One attempt, because the caller may be allowed only to read."""
+        """Write or remove the mark of a part. It makes only one attempt, because the caller may be
+        allowed only to read.
+        """
         if is_damaged:
             await self._bucket.put(stored.mark, b"")
         else:
@@ -210,14 +236,16 @@ class Archive:
             Corrupt: the manifest or a list of the oldest backup to keep is damaged. Nothing was
                 deleted.
         """
-        # A restore to a time begins with a backup that had ended by then. An id has its start.
+        # Find the oldest backup to keep. A restore to a time needs a backup that had ended by then.
+        # An id tells only the start, so the candidate may have ended too late.
         old = [each for each in backups[:-1] if time_of(each) <= time_ms] or backups[:1]
         oldest = await self.load(old[-1])
         if oldest.created_ms > time_ms and len(old) > 1:
             oldest = await self.load(old[-2])
         dropped = [each for each in backups if each < oldest.id]
         needed = {each.name for each in (await self.with_copies(oldest)).objects()}
-        # One that has overlapped the oldest does not continue it, and may use other objects.
+        # A backup that ran at the same time as the oldest one does not continue it, and may use
+        # other old objects.
         for later in backups[len(dropped) + 1 :]:
             manifest = await self.load(later)
             if manifest.previous >= oldest.id:
@@ -227,10 +255,11 @@ class Archive:
         await self._delete(_name_of(COMPLETE, each) for each in dropped)
 
         def is_unused(name: str) -> bool:
-            return "" < backup_of(name) < oldest.id and name not in needed
+            writer = backup_of(name)
+            return bool(writer) and writer < oldest.id and name not in needed
 
         await self._delete(filter(is_unused, objects))
-        await self._delete(it for it in await self.damage_marks() if is_unused(marked_by(it)))
+        await self._delete(mark for mark in await self.damage_marks() if is_unused(marked_by(mark)))
         return dropped
 
     async def _delete(self, names: Iterable[str]) -> None:

@@ -2,6 +2,10 @@
 
 New backups use the objects of old ones, possibly for years. So each backup reads a share of them
 again, and ``--verify`` reads all. Both leave a mark in the location for what they find.
+
+A *part* is an object, or a range of an object, that a manifest names. Its *mark* is an empty object
+whose name says that the part is damaged. The next backup copies the batches of a marked part again,
+and a restore to a time prefers backups without one.
 """
 
 import zlib
@@ -23,7 +27,8 @@ MIN_BYTES: Final = 16 * 1024 * 1024
 
 
 class DamageSearch:
-    """What one command knows of the damage in a location.
+    """A search for damaged parts during one command: the marks at its start, and what it has read
+    since.
 
     Attributes:
         unmarked: why a mark could not be written or removed, or empty.
@@ -38,6 +43,7 @@ class DamageSearch:
 
     @staticmethod
     async def begin(archive: Archive) -> "DamageSearch":
+        """Load the marks that earlier commands have left."""
         return DamageSearch(archive, await archive.damage_marks())
 
     @property
@@ -45,15 +51,17 @@ class DamageSearch:
         return bool(self._marks)
 
     def known_damage(self, manifest: Manifest) -> dict[Stored, str]:
-        """What this search or an earlier one has found in a backup. It makes no request."""
-        found = {}
+        """Return the parts of a backup that this search or an earlier one has found damaged, each
+        with a message. It makes no request.
+        """
+        damaged = {}
         for stored in manifest.objects():
             damage = self._results.get(stored)
             if damage is None and stored.mark in self._marks:
                 damage = f"{self._archive.location}/{stored.name} was found to be damaged"
             if damage:
-                found[stored] = damage
-        return found
+                damaged[stored] = damage
+        return damaged
 
     async def verify(self, manifest: Manifest) -> None:
         """Read all objects of a backup. Call this for the backups in their order: an object is
@@ -64,7 +72,10 @@ class DamageSearch:
         await for_each(unread.values(), self._read)
 
     async def check_share(self, base: Manifest, sizes: Mapping[str, int], now_ms: int) -> None:
-        """Look for the objects of ``base`` in ``sizes``, and read those that have become due since.
+        """Do the share of the checks that falls to one backup, which continues ``base``.
+
+        It compares all parts of ``base`` with ``sizes``, the listing of the location, which costs
+        no request. Then it reads the objects whose turn has come since ``base`` was taken.
 
         Raises:
             QuorumlogError: an object cannot be read, which says nothing about its content.
@@ -85,6 +96,9 @@ class DamageSearch:
             await self._record(stored, data.damage if isinstance(data, Corrupt) else "")
 
     async def _record(self, stored: Stored, damage: str) -> None:
+        """Note the result for one part, and write or remove its mark. Empty ``damage``: it is
+        intact.
+        """
         self._results[stored] = damage
         is_marked = stored.mark in self._marks
         if bool(damage) == is_marked or self.unmarked:
@@ -111,6 +125,7 @@ def _due(sizes: Mapping[str, int], since_ms: int, now_ms: int) -> list[str]:
     """
 
     def wait_ms(name: str) -> int:
+        # The checksum of the name, scaled from 32 bits to the length of the cycle.
         turn_ms = zlib.crc32(name.encode()) * CYCLE_MS >> 32
         return (turn_ms - since_ms) % CYCLE_MS
 

@@ -1,6 +1,22 @@
-"""The description of one backup of a cluster: JSON in gzip, whose checksum covers it.
+"""The *manifest*: the description of one backup of a cluster, and the names of its objects.
 
-docs/reference/format.md has the fields.
+A backup writes its manifest last, and a restore or the next backup begins by reading it. It names
+everything that the backup needs, also what earlier backups have written::
+
+    Manifest
+      LogEntry           one for the log of each Raft group
+        chunks           Stored: consecutive batches
+        state            Stored: a snapshot of the state machine
+        Uploaded         the older records, which were in object storage
+          ObjectList     Stored: a list of up to 512 copies
+            ObjectCopy   Stored: the copy of one object
+
+A *part* is what one :class:`Stored` names: a whole object in the backup's location, or a range of a
+*pack*, which joins many small parts.
+
+A manifest is stored as JSON in gzip, whose checksum covers it. The fields of the dataclasses become
+keys, and the named tuples become arrays. So the names of the first and the order of the second are
+a part of the format, which docs/reference/format.md describes.
 """
 
 import gzip
@@ -18,9 +34,10 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.levels import LEVEL_0_4
+from quorumlog.broker.tiering.objects import Extent
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.log.format.batch import BatchHeader
-from quorumlog.log.state_snapshot import LogOrigin
+from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot
 from quorumlog.protocol.releases import release_of
 from quorumlog.types import Index, Offset, RaftGroupId, Term
 
@@ -46,6 +63,7 @@ _MALFORMED: Final = (
 _MAX_NAMED_HOLES: Final = 10
 
 DAMAGED: Final = "damaged"
+"""The folder with the marks of damaged parts."""
 
 ANOTHER_BACKUP: Final = (
     "Use another backup: `quorumlog cluster backups LOCATION --verify` shows which are intact"
@@ -53,7 +71,14 @@ ANOTHER_BACKUP: Final = (
 
 
 class Boundary(NamedTuple):
-    """The place between two batches: the next index and offset, and the term and time before."""
+    """The place between two batches of a log. The default is the beginning of an empty log.
+
+    Boundaries of one log compare by their order in it, because the index is the first field.
+
+    Attributes:
+        next_index, next_offset: those of the batch after the boundary.
+        term, timestamp_ms: those of the batch before it.
+    """
 
     next_index: int = 1
     next_offset: int = 0
@@ -64,42 +89,54 @@ class Boundary(NamedTuple):
     def after(header: BatchHeader) -> "Boundary":
         return Boundary(header.next_index, header.next_offset, header.term, header.timestamp_ms)
 
+    @staticmethod
+    def after_state(state: StateSnapshot) -> "Boundary":
+        """Return the boundary after the last batch that a snapshot includes."""
+        return Boundary(state.index + 1, state.next_offset, state.term, state.timestamp_ms)
+
+    @staticmethod
+    def after_object(extent: Extent) -> "Boundary":
+        """Return the boundary after an object of a bucket. Its extent has no term, so that is 0."""
+        return Boundary(extent.next_index, extent.next_offset, 0, extent.last_timestamp_ms)
+
     @property
     def origin(self) -> LogOrigin:
-        """Of a log that begins here."""
+        """The origin of a log that begins here."""
         index, offset = Index(self.next_index), Offset(self.next_offset)
         return LogOrigin(index, offset, Term(self.term), self.timestamp_ms, offset)
 
 
 class Stored(NamedTuple):
-    """A part of a backup, with batches or a state: a whole object, or a range of a pack.
+    """The reference to one part of a backup: where its bytes are, and how to check them.
 
     Attributes:
-        end: the place in the log at which it ends.
-        position: where it begins in the pack ``name``. None: it is the whole object.
+        name: the name of the object in the backup's location.
+        size_bytes, crc: the size and the CRC-32C of the part.
+        end: the place in the log at which the part ends.
+        byte_position: where the part begins in the pack ``name``. None: it is the whole object.
     """
 
     name: str
     size_bytes: int
     crc: int
     end: Boundary
-    position: int | None = None
+    byte_position: int | None = None
 
     @staticmethod
-    def of(name: str, data: bytes, end: Boundary, position: int | None = None) -> "Stored":
-        return Stored(name, len(data), crc32c(data), end, position)
+    def of(name: str, data: bytes, end: Boundary, byte_position: int | None = None) -> "Stored":
+        return Stored(name, len(data), crc32c(data), end, byte_position)
 
     @property
     def mark(self) -> str:
         """The name of the empty object which says that this part is damaged."""
         name = f"{DAMAGED}/{self.name.removeprefix('logs/')}"
-        return name if self.position is None else f"{name}.{self.position}"
+        return name if self.byte_position is None else f"{name}.{self.byte_position}"
 
     def fits_into(self, object_bytes: int | None) -> bool:
-        """Whether an object of this size can have it. None: there is no object."""
-        if object_bytes is None or self.position is None:
+        """Whether an object of this size can contain the part. None: the object is missing."""
+        if object_bytes is None or self.byte_position is None:
             return object_bytes == self.size_bytes
-        return self.position + self.size_bytes <= object_bytes
+        return self.byte_position + self.size_bytes <= object_bytes
 
 
 class Offsets(NamedTuple):
@@ -121,7 +158,9 @@ class Offsets(NamedTuple):
 
 def holes_in(wanted: Offsets, present: Iterable[Offsets]) -> list[Offsets]:
     """The parts of ``wanted`` that are in none of ``present``, which are sorted."""
-    holes, offset = [], wanted.start
+    holes = []
+    offset = wanted.start
+    # The empty range at the end makes the loop find a hole after the last present range.
     for each in (*present, Offsets(wanted.end, wanted.end)):
         if offset < min(each.start, wanted.end):
             holes.append(Offsets(offset, min(each.start, wanted.end)))
@@ -130,7 +169,7 @@ def holes_in(wanted: Offsets, present: Iterable[Offsets]) -> list[Offsets]:
 
 
 def lacking_text(partition: str, holes: Sequence[Offsets]) -> str:
-    """What all commands say of records that a backup lacks."""
+    """Return the line with which all commands name the records that a backup lacks."""
     named = ", ".join(
         f"{each} (commands, such as truncations of streams)" if each.is_empty else str(each)
         for each in holes[:_MAX_NAMED_HOLES]
@@ -141,11 +180,14 @@ def lacking_text(partition: str, holes: Sequence[Offsets]) -> str:
 
 
 class ObjectCopy(NamedTuple):
-    """The copy of an object from object storage (:mod:`quorumlog.broker.tiering.objects`).
+    """The reference to a backup's copy of one object from the nodes' object storage.
 
     Attributes:
-        head_bytes, head_crc: as in the extent of the copy.
-        original_number, original_crc: as in the catalog of the partition.
+        base_offset: the first offset in it. ``stored.end`` has its end.
+        head_bytes, head_crc: the size and the checksum of the copy's head, which a reader needs
+            (:mod:`quorumlog.broker.tiering.objects`).
+        original_number, original_crc: identify the original in the catalog of the partition. The
+            next backup uses this copy again if they are still the same.
     """
 
     stored: Stored
@@ -161,10 +203,12 @@ class ObjectCopy(NamedTuple):
 
 
 class ObjectList(NamedTuple):
-    """A part that names some copies. So a manifest stays small, however long the history is.
+    """A part of a backup that lists copies of objects. The manifest names only such lists, so it
+    stays small however long the history of a partition is.
 
     Attributes:
-        size_bytes: of the copies.
+        stored: the list itself.
+        size_bytes: the size of all copies in it.
         copies: empty until :meth:`Archive.with_copies` has read them.
     """
 
@@ -175,11 +219,13 @@ class ObjectList(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Uploaded:
-    """The records before the copy of a log, which the partition had in object storage.
+    """The part of a backup with the records that one partition had in object storage. They come
+    before the copy of its log.
 
     Attributes:
         start_offset: the records before it were deleted.
         generation: the copies have the objects of this generation of the catalog, or later ones.
+            A new generation begins when an erasure rewrites objects.
         lacking: the records that could not be copied.
     """
 
@@ -195,15 +241,19 @@ class Uploaded:
 
 @dataclass(frozen=True, slots=True)
 class LogEntry:
-    """The copy of one log.
+    """The description of the copy of one log in a backup.
 
     Attributes:
+        start: where the copy begins.
         chunks: consecutive batches. The first one may begin before ``start``.
-        horizon_offset: the copy has no older records for the tombstones before this offset.
-        exact_ms: a restore to an earlier time cannot use the copy, which is too compacted for it,
-            or begins too late.
-        point_index: the last batch before the last pass of the backup.
-        kept_until_ms: that of the deleted topic, if the copy has all of it. Otherwise 0.
+        state: a snapshot of the state machine, or None.
+        horizon_offset: the copy has no older records for the tombstones before this offset. So it
+            does no harm if compaction removes those tombstones from the original.
+        exact_ms: a restore to an earlier time cannot begin with the copy, which is too compacted
+            for that time, or begins too late.
+        point_index: the last batch that was copied before the last pass of the backup.
+        kept_until_ms: for a deleted topic that was copied completely, the time until which the
+            cluster keeps it. Otherwise 0.
         uploaded: None: no records before ``start`` were in object storage, or release 0.3 has
             written the backup.
     """
@@ -227,7 +277,7 @@ class LogEntry:
 
     @property
     def parts(self) -> tuple[Stored, ...]:
-        """Those that the manifest names."""
+        """The parts that the manifest itself names: chunks, state and lists."""
         states = () if self.state is None else (self.state,)
         return (*self.chunks, *states, *(each.stored for each in self.lists))
 
@@ -247,7 +297,9 @@ class LogEntry:
         return replace(self, uploaded=replace(self.uploaded, lists=tuple(lists)))
 
     def without(self, is_damaged: Callable[[Stored], bool]) -> "LogEntry":
-        """What a new backup can continue from: the batches before the first damaged part."""
+        """Return what a new backup can continue from. A log has no holes, so the chunks after the
+        first damaged one are left out too.
+        """
         if not any(map(is_damaged, self.objects)):
             return self
         chunks = tuple(takewhile(lambda each: not is_damaged(each), self.chunks))
@@ -256,7 +308,9 @@ class LogEntry:
         return replace(intact, chunks=chunks, state=state, kept_until_ms=0)
 
     def moved(self, places: Mapping[Stored, Stored]) -> "LogEntry":
-        """With the new ``places`` of some parts."""
+        """Return the entry after some parts have moved to other packs. ``places`` maps the old
+        reference of each to the new one.
+        """
         chunks = tuple(places.get(each, each) for each in self.chunks)
         state = self.state and places.get(self.state, self.state)
         lists = (each._replace(stored=places.get(each.stored, each.stored)) for each in self.lists)
@@ -265,12 +319,18 @@ class LogEntry:
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """Times are those of the cluster.
+    """The description of one backup. Its times are by the clocks of the cluster.
 
     Attributes:
         previous: the id of the newest complete backup at the start, or empty.
-        point_ms: the backup has everything that was committed before this time.
-        key_check: the hexadecimal header of an object, which shows the key of all objects.
+        release: the release of the command that has taken the backup.
+        started_ms, created_ms: the start and the end of the backup.
+        point_ms: the backup has everything that was committed before this time, at which its last
+            pass over the logs began.
+        key_check: an object without batches, in hexadecimal. It names the key of all objects, and
+            lets a command test a key file without a download.
+        topics: the number of topics.
+        copied_bytes: what this backup has written. The rest is shared with earlier ones.
     """
 
     id: str
@@ -291,7 +351,9 @@ class Manifest:
         return release_of(self.release) >= LEVEL_0_4
 
     def objects(self) -> Iterator[Stored]:
-        """With the copies from object storage only after :meth:`Archive.with_copies`."""
+        """Yield all parts. The copies from object storage are among them only after
+        :meth:`Archive.with_copies`.
+        """
         return (each for log in self.logs.values() for each in log.objects)
 
     @property
@@ -299,7 +361,7 @@ class Manifest:
         return sum(each.size_bytes for each in self.logs.values())
 
     def encode(self) -> bytes:
-        has_packs = any(each.position is not None for each in self.objects())
+        has_packs = any(each.byte_position is not None for each in self.objects())
         has_uploads = any(each.uploaded is not None for each in self.logs.values())
         tree: dict[str, Any] = {"format": FORMAT if has_packs or has_uploads else _FORMAT_OF_0_3}
         tree |= _fields_of(self)
@@ -320,11 +382,23 @@ class Manifest:
 
 
 def encode_list(copies: Sequence[ObjectCopy]) -> bytes:
-    return _compressed([[_stored_tree(each.stored), *each[1:]] for each in copies])
+    """Return the stored form of an :class:`ObjectList`."""
+    rows = [
+        [
+            _stored_tree(copy.stored),
+            copy.base_offset,
+            copy.head_bytes,
+            copy.head_crc,
+            copy.original_number,
+            copy.original_crc,
+        ]
+        for copy in copies
+    ]
+    return _compressed(rows)
 
 
 def decode_list(encoded: bytes, name: str) -> tuple[ObjectCopy, ...]:
-    """Raises Corrupt."""
+    """The inverse of :func:`encode_list`. Raises Corrupt."""
     try:
         rows = json.loads(gzip.decompress(encoded))
         return tuple(ObjectCopy(_stored(stored), *_numbers(rest)) for stored, *rest in rows)
@@ -342,6 +416,9 @@ def _fields_of(value: Manifest | LogEntry | Uploaded) -> dict[str, Any]:
 
 
 def _entry_tree(entry: LogEntry) -> dict[str, Any]:
+    """Return the JSON of an entry. Release 0.3 refuses unknown keys, so an unused ``uploaded`` is
+    left out.
+    """
     chunks = [_stored_tree(each) for each in entry.chunks]
     tree = _fields_of(entry) | {
         "chunks": chunks,
@@ -357,7 +434,7 @@ def _entry_tree(entry: LogEntry) -> dict[str, Any]:
 
 def _stored_tree(stored: Stored) -> list[Any]:
     fields = [stored.name, stored.size_bytes, stored.crc, stored.end]
-    return fields if stored.position is None else [*fields, stored.position]
+    return fields if stored.byte_position is None else [*fields, stored.byte_position]
 
 
 def _entry(tree: dict[str, Any]) -> LogEntry:
@@ -374,11 +451,12 @@ def _uploaded(tree: dict[str, Any]) -> Uploaded:
 
 
 def _stored(fields: list[Any]) -> Stored:
-    name, size_bytes, crc, end, *position = fields
+    # Only a part of a pack has the fifth element.
+    name, size_bytes, crc, end, *byte_position = fields
     if not backup_of(name):
         raise ValueError(f"{name!r} is not the name of an object")
-    _numbers([size_bytes, crc, *end, *position])
-    return Stored(name, size_bytes, crc, Boundary(*end), *position)
+    _numbers([size_bytes, crc, *end, *byte_position])
+    return Stored(name, size_bytes, crc, Boundary(*end), *byte_position)
 
 
 def _numbers(values: list[Any]) -> list[int]:
@@ -389,7 +467,9 @@ def _numbers(values: list[Any]) -> list[int]:
 
 
 def new_id(now_ms: int, previous: str, rng: Random) -> str:
-    """An id that sorts after ``previous``, whatever the clock says."""
+    """Return an id such as ``20260131T120000Z-77cefc``. It sorts after ``previous`` whatever the
+    clock says, because the order of the ids is taken for the order of the backups.
+    """
     time_ms = max(now_ms, time_of(previous) + 1000) if previous else now_ms
     return f"{datetime.fromtimestamp(time_ms // 1000, UTC):{_ID_TIME}}-{rng.getrandbits(24):06x}"
 
@@ -402,7 +482,7 @@ def is_id(text: str) -> bool:
 
 
 def time_of(backup: str) -> int:
-    """About when the backup with this id has started."""
+    """Return about when the backup with this id has started, in milliseconds since 1970."""
     time = datetime.strptime(backup.partition("-")[0], _ID_TIME).replace(tzinfo=UTC)
     return int(time.timestamp()) * 1000
 
@@ -422,5 +502,5 @@ def marked_by(mark: str) -> str:
 
 def backup_of(name: str) -> str:
     """The id of the backup that has written an object. Empty: none has."""
-    found = _OBJECT.fullmatch(name)
-    return found[1] if found else ""
+    match = _OBJECT.fullmatch(name)
+    return match[1] if match else ""

@@ -1,6 +1,10 @@
-"""The bytes of an object: the header of a segment, and batches as that segment would store them.
+"""Encodes and decodes the parts of a backup that have batches or a state. It makes no request.
 
-So an object is encrypted as a segment is. A state is stored as the bodies of COMMAND batches.
+A part is the header of a segment, followed by batches as that segment would store them. So the code
+that encrypts segments also encrypts backups. A snapshot of a state machine is cut into the bodies
+of COMMAND batches, and so is encrypted in the same way.
+
+The copies from object storage have another format (:mod:`quorumlog.broker.tiering.objects`).
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -26,21 +30,30 @@ from quorumlog.types import Index, Offset, Term
 
 
 def encode_object(start: Boundary, batches: Sequence[Batch], keys: KeyRing | None) -> bytes:
-    index, offset, term, timestamp_ms = start
-    plain = SegmentHeader(Index(index), Offset(offset), Term(term), timestamp_ms, 0)
+    """Return a part with ``batches``, which begin at ``start``, encrypted with the active key."""
+    plain = SegmentHeader(
+        Index(start.next_index), Offset(start.next_offset), Term(start.term), start.timestamp_ms, 0
+    )
     cipher, header = SegmentCipher.create(keys, plain)
     stored = batches if cipher is None else [cipher.encrypt(batch) for batch in batches]
     return header.encode() + join_batches(stored)
 
 
 def decode_object(data: bytes, name: str, keys: KeyRing | None) -> list[Batch]:
-    """Raises KeyMissing, WrongKey, Corrupt, ProtocolError."""
+    """Return the decrypted batches of a part. ``name`` is for errors.
+
+    Raises:
+        KeyMissing, WrongKey, Corrupt, ProtocolError
+    """
     cipher = SegmentCipher.open(keys, decode_segment_header(data, name), name)
     batches = iterate_batches(memoryview(data)[HEADER_BYTES:])
-    return list(batches) if cipher is None else [cipher.decrypt(it, name, 0) for it in batches]
+    if cipher is None:
+        return list(batches)
+    return [cipher.decrypt(batch, name, 0) for batch in batches]
 
 
 def batches_of_state(state: bytes) -> list[Batch]:
+    """Cut an encoded snapshot into batches. The index of each is its byte position in ``state``."""
     return [
         Draft.of(state[at : at + MAX_BODY_BYTES], kind=Kind.COMMAND).stamp(at, 0, 0, 0)
         for at in range(0, len(state), MAX_BODY_BYTES)
@@ -56,14 +69,18 @@ def has_active_key(head: bytes, keys: KeyRing | None) -> bool:
     """Whether an object of the bucket with this ``head`` is encrypted as ``keys`` would do it."""
     name = "" if keys is None else keys.active
     key = keys.key(name) if keys is not None and name else None
+    only_active = None if key is None else KeyRing(name, {name: key})
     try:
-        cipher = decode_head(head, "", None if key is None else KeyRing(name, {name: key})).cipher
+        cipher = decode_head(head, "", only_active).cipher
     except (KeyMissing, WrongKey):
         return False
+    # A head without encryption is decoded with any key, but it matches only if there is none.
     return (cipher is None) == (key is None)
 
 
 def new_key_check(keys: KeyRing | None) -> str:
+    """Return ``Manifest.key_check``: a part without batches, whose header names and tests
+    the key."""
     return encode_object(Boundary(), [], keys).hex()
 
 
@@ -82,18 +99,22 @@ def can_decrypt(key_check: str, keys: KeyRing | None) -> bool:
 
 
 def is_compacted(batch: Batch) -> bool:
+    """Whether compaction has removed all records (a gap) or some records from this batch."""
     return batch.header.kind is Kind.GAP or bool(batch.header.flags & SPARSE)
 
 
 def continuing(start: Boundary, batches: Iterable[Batch]) -> Iterator[Batch]:
-    """The ``batches`` from ``start`` on. Replicas have different gaps, so one may be shortened.
+    """Yield those of ``batches`` that follow ``start``, and check that they leave no hole.
+
+    Each replica compacts by itself, and joins removed batches into other gaps. So a gap may begin
+    before ``start``, and is then shortened.
 
     Raises:
         ProtocolError: at the first batch that does not continue the log.
     """
     index, offset = Index(start.next_index), Offset(start.next_offset)
-    for found in batches:
-        batch, header = found, found.header
+    for original in batches:
+        batch, header = original, original.header
         if header.next_index <= start.next_index:
             continue
         if header.index < index and header.kind is Kind.GAP and header.next_offset >= offset:

@@ -1,7 +1,9 @@
-"""The objects from which a restore can take the records that were in object storage.
+"""Reads the *pieces* from which a restore takes the records that were in object storage.
 
-They are the copies in the backup. Where it has none, as in a backup of release 0.3, the originals
-may still be in the bucket that the restore is given.
+A piece is one object in the format of a bucket (:mod:`quorumlog.broker.tiering.objects`). Usually
+it is the backup's copy of the object. Where the backup has no copy, as in a backup of release 0.3,
+the original may still be in the bucket that the operator names. :class:`Piece` lets the restore
+treat both alike.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -27,7 +29,15 @@ WITHOUT_THEM: Final = "To restore without them, add --allow-missing"
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """An object in the format of the bucket. ``get`` returns its bytes, and ``keys`` decrypt it."""
+    """One object with old records of a partition, which is downloaded when it is read.
+
+    Attributes:
+        base_offset, end: where its batches begin and end.
+        head_bytes, head_crc: the size and the checksum of its head.
+        name: for errors.
+        get: downloads the whole object.
+        keys: decrypt it.
+    """
 
     base_offset: int
     end: Boundary
@@ -63,7 +73,8 @@ class Piece:
 
 @dataclass(frozen=True, slots=True)
 class UploadedPart:
-    """What precedes one copy of a log.
+    """The records that were in object storage before one copy of a log, and the pieces that the
+    restore has for them.
 
     Attributes:
         offsets: those that were in the bucket. The earlier ones were deleted.
@@ -76,21 +87,34 @@ class UploadedPart:
     failure: str = ""
 
     def lacks(self, offset: int) -> bool:
+        """Whether ``offset`` was in the bucket, and is in no piece."""
         holes = holes_in(self.offsets, (each.offsets for each in self.pieces))
         return any(each.start <= offset < each.end for each in holes)
 
 
 def piece_of(copy: ObjectCopy, archive: Archive, keys: KeyRing | None) -> Piece:
-    stored = copy.stored
-    name, get = f"{archive.location}/{stored.name}", partial(archive.get, stored)
-    return Piece(copy.base_offset, stored.end, copy.head_bytes, copy.head_crc, name, get, keys)
+    """Return the piece for a copy in a backup."""
+    return Piece(
+        base_offset=copy.base_offset,
+        end=copy.stored.end,
+        head_bytes=copy.head_bytes,
+        head_crc=copy.head_crc,
+        name=f"{archive.location}/{copy.stored.name}",
+        get=partial(archive.get, copy.stored),
+        keys=keys,
+    )
 
 
 async def find_originals(
     storage: ObjectStorage, catalog: Catalog, wanted: Sequence[Offsets]
 ) -> tuple[list[Piece], str]:
-    """The objects with ``wanted`` records whose heads can be read, and the error of another one."""
-    found: list[Piece] = []
+    """Look in the old cluster's bucket for the objects of ``catalog`` with ``wanted`` offsets.
+
+    Returns:
+        A piece for each of them whose head can be read, and the error of one that cannot, or an
+            empty text.
+    """
+    pieces: list[Piece] = []
     failures: list[str] = []
     keys = storage.config.keys
     # All folders are those of another cluster, which may have rewritten objects since the backup.
@@ -106,9 +130,11 @@ async def find_originals(
             failures.append(str(error))
             return
         name, extent = located.name, located.extent
-        end = Boundary(extent.next_index, extent.next_offset, 0, extent.last_timestamp_ms)
+        end = Boundary.after_object(extent)
         get = partial(storage.get, name)
-        found.append(Piece(extent.base_offset, end, extent.head_bytes, extent.crc, name, get, keys))
+        pieces.append(
+            Piece(extent.base_offset, end, extent.head_bytes, extent.crc, name, get, keys)
+        )
 
     try:
         for page in catalog.pages:
@@ -118,7 +144,7 @@ async def find_originals(
                 failures.append(str(error))
     finally:
         await reader.close()
-    return found, min(failures, default="")
+    return pieces, min(failures, default="")
 
 
 async def unreadable(pieces: Sequence[Piece]) -> set[Piece]:

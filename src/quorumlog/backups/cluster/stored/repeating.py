@@ -1,10 +1,14 @@
-"""Repeats the requests to a bucket that fails for a while."""
+"""Repeats the requests to a bucket that fails for a while.
+
+A backup or a restore can take hours, and a short outage of the store should not end it. The
+commands use this module. Nodes do not, because their reconcilers try again by themselves.
+"""
 
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from quorumlog.client.routing.retry import gave_up
 from quorumlog.errors import Unavailable
@@ -12,6 +16,9 @@ from quorumlog.ports import Bucket, BucketRefused, StoredObject
 from quorumlog.runtime.backoff import Backoff
 
 T = TypeVar("T")
+
+_FIRST_PAUSE_S: Final = 0.1
+_LONGEST_PAUSE_S: Final = 5.0
 
 
 async def repeated(
@@ -23,7 +30,8 @@ async def repeated(
         timeout_s: counts from the first failure, because one attempt on a slow link takes longer.
         repeats_refusal: BucketRefused is repeated too. New credentials take a moment to be valid.
     """
-    loop, backoff = asyncio.get_running_loop(), Backoff(0.1, 5.0)
+    loop = asyncio.get_running_loop()
+    backoff = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S)
     deadline_s = math.inf
     while True:
         try:
@@ -38,7 +46,9 @@ async def repeated(
 
 
 class RepeatingBucket:
-    """Implements :class:`~quorumlog.ports.Bucket`. It repeats each request for ``timeout_s``."""
+    """A :class:`~quorumlog.ports.Bucket` that passes each request to another one, and repeats it
+    for ``timeout_s`` while it fails.
+    """
 
     def __init__(self, bucket: Bucket, timeout_s: float) -> None:
         self._bucket = bucket

@@ -1,7 +1,17 @@
-"""Takes one backup of a cluster.
+"""Takes one backup of a running cluster, for ``quorumlog cluster backup`` and ``client.backup``.
 
-As the backup of a node does, it makes passes over all logs until one is short, and copies the
-metadata last. So a restore can use the same cut (:mod:`quorumlog.backups.cut`).
+1. It finds its *base*: the previous backup, or an unfinished one that continues that. The intact
+   parts of the base are used again.
+2. It makes *passes* over all Raft groups. A pass copies the batches and objects that the backup
+   lacks so far, and the metadata last. The first pass can take hours. Further ones follow until one
+   is short, so that all copies end at nearly the same time. A restore can then make them agree and
+   lose little (:mod:`quorumlog.backups.cut`).
+3. It writes the manifest. This is the commit point: from now on the backup is listed.
+4. It tells the cluster the time of the backup, and drops old backups. A failure here is only a
+   note.
+
+During step 2 it saves its progress regularly, so that the next backup can continue if this one
+fails.
 """
 
 import asyncio
@@ -59,13 +69,16 @@ PROGRESS_S: Final = 30.0
 """A backup that is killed loses the work of about this time."""
 
 _LAST_PROGRESS_S: Final = 5.0
+"""How long a backup that fails or is cancelled tries to save its progress."""
 _DELETED_ATTEMPTS: Final = 4
 _DELETED_PAUSE_S: Final = 0.25
+"""How often, and at which interval, a pass asks the nodes of a deleted topic."""
 
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """
+    """The choices of the operator for one backup.
+
     Attributes:
         keys: encrypts with its active key.
         is_full: use nothing of earlier backups.
@@ -85,8 +98,10 @@ class Options:
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """
+    """The result of a backup that is complete.
+
     Attributes:
+        dropped: the ids of the old backups that were deleted.
         notes: what the backup may lack, and what has failed after it was complete.
         lacking: the records in object storage that it could not copy, and why.
     """
@@ -100,7 +115,7 @@ class Taken:
 async def back_up_cluster(
     calls: ClusterCalls, archive: Archive, options: Options, rng: Random
 ) -> Taken:
-    """The backup has everything that was committed before the call.
+    """Take a backup into ``archive``. It has everything that was committed before the call.
 
     Raises:
         WrongCluster: ``archive`` has backups of another cluster.
@@ -109,7 +124,8 @@ async def back_up_cluster(
         Conflict: another backup has ended meanwhile.
     """
     await calls.describe()
-    known, unfinished = await archive.ids(), await archive.ids(UNFINISHED)
+    known = await archive.ids()
+    unfinished = await archive.ids(UNFINISHED)
     sizes = await archive.sizes()
     previous = known[-1] if known else ""
     complete = await _newest(archive, calls.cluster_id, known, COMPLETE)
@@ -121,7 +137,9 @@ async def back_up_cluster(
     manifest = await backup.copy()
     await archive.publish(manifest, known)
 
-    notes, dropped = [*backup.notes.values(), *backup.findings], []
+    # The backup is complete. Each further step may fail without ending the others.
+    notes = [*backup.notes.values(), *backup.findings]
+    dropped: list[str] = []
     lacking = backup.lacking(manifest)
     is_accepted = not lacking or options.allow_missing
     try:
@@ -156,7 +174,8 @@ async def copy_cluster(
 ) -> None:
     """Take a backup into an empty ``archive`` that is not kept. So the cluster does not count it
     for the age of its backups. Call ``calls.describe`` first. Raises as :func:`back_up_cluster`."""
-    await archive.publish(await _Backup(calls, archive, options, "", None, rng).copy(), [])
+    backup = _Backup(calls, archive, options, previous="", last=None, rng=rng)
+    await archive.publish(await backup.copy(), known=[])
 
 
 async def _newest(
@@ -184,7 +203,8 @@ def _base_of(previous: str, complete: Manifest | None, begun: Manifest | None) -
 
 
 class _Backup:
-    """
+    """One backup while it is taken: the copies of all logs and objects so far.
+
     Attributes:
         notes: what the copies of deleted topics may lack.
         findings: the results of the search for damage in earlier backups.
@@ -200,7 +220,11 @@ class _Backup:
         last: Manifest | None,
         rng: Random,
     ) -> None:
-        """``last`` is the newest complete backup whose manifest is intact."""
+        """Args:
+        previous: the id of the newest complete backup, or empty.
+        last: the newest complete backup whose manifest is intact. Even a full backup takes
+            objects from it whose originals are lost.
+        """
         self.notes: dict[RaftGroupId, str] = {}
         self.findings: list[str] = []
         self.saved: set[str] = set()
@@ -265,11 +289,15 @@ class _Backup:
             moved = entry.moved(places)
             if moved.uploaded is not None:
                 self._objects_of(group).continue_from(moved.uploaded, damage.__contains__)
+            # Release 0.3 did not copy objects, so its copy of a deleted topic may not be complete.
             if moved.start.next_offset and not base.knows_uploads:
                 moved = replace(moved, kept_until_ms=0)
             self._copies[group] = LogCopy(moved, partial(self._store, group))
 
     async def copy(self) -> Manifest:
+        """Copy everything, and return the manifest without publishing it. If that fails, save the
+        progress.
+        """
         saving = asyncio.create_task(self._keep_saving())
         try:
             try:
@@ -284,20 +312,22 @@ class _Backup:
             raise
 
     async def _copy_in_passes(self) -> Manifest:
+        """Make at least two passes. The point of the backup is the start of the last one."""
         loop = asyncio.get_running_loop()
         await self._make_pass()
         for _ in range(MAX_PASSES - 1):
-            begin_s, earlier = loop.time(), self._manifest().logs
+            begin_s = loop.time()
+            before_pass = self._manifest().logs
             await self._calls.describe()
             self._point_ms = self._calls.time_ms
             await self._make_pass()
             if loop.time() - begin_s < SHORT_PASS_S:
                 break
-        await self._calls.describe()
+        await self._calls.describe()  # for the time of the end
         await self._save_lists()
         await self._packer.flush()
         manifest = self._manifest()
-        reached = {group: entry.end.next_index - 1 for group, entry in earlier.items()}
+        reached = {group: entry.end.next_index - 1 for group, entry in before_pass.items()}
         logs = {
             group: replace(entry, point_index=reached.get(group, 0))
             for group, entry in manifest.logs.items()
@@ -308,6 +338,7 @@ class _Backup:
         metadata = self._calls.metadata
         kept = [each.topic for each in metadata.deleted_topics() if not is_staged(each.topic)]
         groups = [each.group for topic in (*kept, *metadata.topics()) for each in topic.partitions]
+        # These topics were purged since the last pass, or since the base.
         for group in self._copies.keys() - {METADATA_GROUP, *groups}:
             del self._copies[group]
             self._objects.pop(group, None)
@@ -316,32 +347,42 @@ class _Backup:
         await self._update(METADATA_GROUP)
 
     async def _update(self, group: RaftGroupId) -> None:
-        """The topic may be deleted, brought back or purged at any time."""
-        calls, failures = self._calls, 0
+        """Bring the copy of one Raft group up to date.
+
+        Its topic may be deleted, brought back or purged at any time. So each attempt looks at the
+        metadata again.
+        """
+        calls = self._calls
+        failures = 0
         copy = self._copies.setdefault(group, LogCopy(None, partial(self._store, group)))
         while True:
             self.notes.pop(group, None)
             name = name_of(calls.metadata, group)
             if group == METADATA_GROUP or calls.metadata.group(group) is not None:
-                with suppress(NotFound):
-                    return await self._update_with(partial(calls.read, group), group, name)
-            elif not calls.metadata.is_kept(group):
-                del self._copies[group]
-                return None
-            elif await self._update_deleted(group, copy, name):
-                return None
-            elif (failures := failures + 1) == _DELETED_ATTEMPTS:
+                try:
+                    await self._update_with(partial(calls.read, group), group, name)
+                except NotFound:
+                    continue  # the topic has just been deleted
+                return
+            if not calls.metadata.is_kept(group):
+                del self._copies[group]  # the topic was purged
+                return
+            if await self._update_deleted(group, copy, name):
+                return
+            failures += 1
+            if failures == _DELETED_ATTEMPTS:
                 # It must not prevent the backups of all other topics, possibly for a year.
                 self.notes[group] = f"{name} may lack records: no majority of its nodes responds"
-                return None
-            else:
-                await asyncio.sleep(_DELETED_PAUSE_S)
-                await calls.describe()
+                return
+            await asyncio.sleep(_DELETED_PAUSE_S)
+            await calls.describe()
 
     async def _update_with(
         self, read: Read, group: RaftGroupId, name: str, *, is_deleted: bool = False
     ) -> None:
-        """The log first: what leaves it later stays in the bucket until it is deleted."""
+        """Copy the log, and then the objects before it. In the other order, records could move from
+        the log to the bucket in between, and be in neither copy.
+        """
         copy = self._copies[group]
         await copy.update(read, name, is_deleted=is_deleted)
         if group != METADATA_GROUP and copy.entry is not None:
@@ -355,7 +396,12 @@ class _Backup:
         return self._objects[group]
 
     async def _update_deleted(self, group: RaftGroupId, copy: LogCopy, name: str) -> bool:
-        """Copy the newest replica that responds. Return whether it has all committed batches."""
+        """Copy a partition of a deleted topic, and return whether the copy has all committed
+        batches.
+
+        Its replicas are closed, so there is no leader. But as in an election, the newest replica of
+        a majority has all committed batches.
+        """
         until_ms, partition = next(
             (deleted.kept_until_ms, each)
             for deleted in self._calls.metadata.deleted_topics()
@@ -363,6 +409,8 @@ class _Backup:
             if each.group == group
         )
         before = copy.entry
+        # A deleted topic does not change. The time differs if it was brought back and deleted
+        # again.
         was_copied = before is not None and before.kept_until_ms == until_ms
         if before and was_copied and not self._objects_of(group).lacking(before.start.next_offset):
             return True
@@ -372,8 +420,10 @@ class _Backup:
             for voters in (partition.replicas, partition.target)
         )
         node = max(ends, key=ends.__getitem__, default=None)
-        if node is None or (before and ends[node] < (before.end.term, before.end.next_index - 1)):
+        if node is None:
             return False
+        if before and ends[node] < (before.end.term, before.end.next_index - 1):
+            return False  # the existing copy is newer than all replicas that respond
         try:
             read = partial(self._calls.read_deleted, node, group)
             await self._update_with(read, group, name, is_deleted=True)
@@ -391,12 +441,12 @@ class _Backup:
         ends: dict[NodeId, tuple[int, int]] = {}
         for node in partition.holders:
             try:
-                found = await self._calls.read_deleted(node, partition.group, 0, True)
+                response = await self._calls.read_deleted(node, partition.group, 0, True)
             except QuorumlogError as error:
                 if not is_transient(error):
                     raise
             else:
-                ends[node] = found.last_term, found.last_index
+                ends[node] = response.last_term, response.last_index
         return ends
 
     async def _store(
@@ -406,6 +456,7 @@ class _Backup:
         return await self._store_part(group, encode_object(start, batches, self._keys), end)
 
     async def _store_part(self, group: RaftGroupId, data: bytes, end: Boundary) -> Stored:
+        """Write a small part into a pack, and any other part as an object of its own."""
         # A cluster that can still go back to release 0.3 gets backups which that release reads.
         if len(data) < SMALL_BYTES and self._calls.metadata.has_level(LEVEL_0_4):
             stored = await self._packer.add(data, end)
@@ -419,12 +470,16 @@ class _Backup:
         return object_name(self._id, group, next(self._numbers))
 
     async def _save_lists(self) -> None:
+        """Write the lists of the copied objects, which the manifest has to name."""
         for group, objects in list(self._objects.items()):
             copy = self._copies.get(group)
             if copy is not None and copy.entry is not None:
                 await objects.save(copy.entry.start.next_offset)
 
     def _check_encryption(self) -> None:
+        """Refuse to store encrypted data in clear text. This is checked before each write, because
+        any response may be the first one from a node that encrypts.
+        """
         if self._calls.is_encrypted and not self._key_name:
             raise ConfigError(
                 "the nodes encrypt their data, so the backup must be encrypted too: add --keys "
@@ -443,9 +498,11 @@ class _Backup:
                 await self._save_lists()
                 manifest = self._manifest()
                 await self._packer.flush()
+                # Only after the flush: a manifest must not name a part that is not stored.
                 await self._archive.save_progress(manifest)
 
     def _manifest(self) -> Manifest:
+        """Describe what has been copied so far."""
         logs: dict[RaftGroupId, LogEntry] = {
             group: replace(copy.entry, uploaded=self._objects_of(group).saved)
             for group, copy in sorted(self._copies.items())

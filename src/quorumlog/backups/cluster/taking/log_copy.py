@@ -3,6 +3,10 @@
 All replicas have the same committed batches, so a copy continues at any leader. Compaction does no
 harm either: the copy is then like a follower that has not compacted its beginning yet. But it must
 begin again if it may have missed a tombstone, because it would keep the older record of that key.
+
+A copy consists of *chunks*, which are stored runs of batches, and a snapshot of the state. Each
+pass of a backup calls :meth:`LogCopy.update`, which appends chunks. A *tombstone* is a record that
+deletes its key, and which compaction removes after a while.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -26,13 +30,15 @@ MAX_SMALL_CHUNKS: Final = 16
 """With this many small chunks at its end, a copy joins some, so that manifests stay small."""
 
 _MAX_ATTEMPTS: Final = 20
+"""How often a copy begins again, because the log no longer continues it."""
 
 Store = Callable[[Boundary, Sequence[Batch], Boundary], Awaitable[Stored]]
-"""Writes an object with the batches between two positions."""
+"""Stores batches as one part of the backup. It takes their start, the batches and their end."""
 
 
 class LogCopy:
-    """
+    """The copy of one log during one backup. It begins as the entry of the previous backup.
+
     Attributes:
         entry: what is stored so far, or None. It is complete after :meth:`update`.
     """
@@ -45,7 +51,11 @@ class LogCopy:
     async def update(self, read: Read, name: str, *, is_deleted: bool = False) -> None:
         """Copy at least the batches that were committed before the call.
 
-        The state is that of the first call, so that the cut of a restore does not pass it.
+        ``name`` is for errors. With ``is_deleted``, ``read`` reads a closed replica of a deleted
+        topic.
+
+        Later calls keep the state of the first one. A restore may shorten the log to the start of
+        the last pass, and could not use a state that is newer than that.
         """
         for _ in range(_MAX_ATTEMPTS):
             last_index = None
@@ -61,27 +71,36 @@ class LogCopy:
         )
 
     async def _begin(self, read: Read) -> tuple[LogEntry, int]:
-        """Return what can stay of the entry, with a new state, and the index to reach."""
+        """Read the state, and decide whether the existing chunks can stay.
+
+        Returns:
+            The entry to append to, with the new state, and the last committed index of the log.
+        """
         old = self.entry and _without_small_chunks(self.entry)
-        found = await read(old.end.next_index if old else 0, True)
-        origin = found.origin
+        response = await read(old.end.next_index if old else 0, True)
+        origin = response.origin
         start = Boundary(
             origin.start_index, origin.base_offset, origin.prev_term, origin.prev_timestamp_ms
         )
-        if old is None or not _continues(old, old.end, found) or _is_bloated(old, found):
-            entry = LogEntry(start, horizon_offset=found.horizon_offset)
+        if old is None or not _continues(old, old.end, response) or _is_bloated(old, response):
+            entry = LogEntry(start, horizon_offset=response.horizon_offset)
         else:
+            # Chunks that retention has removed from the log leave the copy too.
             chunks = tuple(each for each in old.chunks if each.end.next_index > start.next_index)
             entry = replace(old, start=max(old.start, start), chunks=chunks, kept_until_ms=0)
+        # The beginning of the log is gone, and it is not known since when.
         if entry.start.next_index > 1:
-            entry = replace(entry, exact_ms=found.last_timestamp_ms)
-        return replace(entry, state=await self._state(found.state, entry.state)), found.last_index
+            entry = replace(entry, exact_ms=response.last_timestamp_ms)
+        return replace(
+            entry, state=await self._state(response.state, entry.state)
+        ), response.last_index
 
     async def _state(self, encoded: bytes, previous: Stored | None) -> Stored | None:
+        """Store the ``encoded`` snapshot, unless the ``previous`` one is of the same batch."""
         if not encoded:
             return None
         state = decode_snapshot(encoded, "the state from the node")
-        end = Boundary(state.index + 1, state.next_offset, state.term, state.timestamp_ms)
+        end = Boundary.after_state(state)
         if previous is not None and previous.end == end:
             return previous
         return await self._store(end, batches_of_state(encoded), end)
@@ -89,24 +108,29 @@ class LogCopy:
     async def _append(
         self, entry: LogEntry, read: Read, last_index: int | None, is_deleted: bool
     ) -> bool:
-        """Copy the batches after ``entry``. False: the log does not continue it."""
-        end, is_continued = entry.end, bool(entry.chunks)
+        """Copy the batches after ``entry``, through ``last_index``. If that is None, the first
+        response gives it. Return False if the log does not continue the entry.
+        """
+        end = entry.end
+        is_continued = bool(entry.chunks)
         batches: list[Batch] = []
         size_bytes = 0
         while last_index is None or end.next_index <= last_index:
-            found = await read(end.next_index, False)
-            last_index = found.last_index if last_index is None else last_index
-            new = list(continuing(end, iterate_batches(found.batches)))
-            if not _continues(entry, end, found) or (not new and end.next_index <= last_index):
+            response = await read(end.next_index, False)
+            if last_index is None:
+                last_index = response.last_index
+            new = list(continuing(end, iterate_batches(response.batches)))
+            if not _continues(entry, end, response) or (not new and end.next_index <= last_index):
                 return False
             if any(map(is_compacted, new)):
                 if is_deleted and is_continued:
                     return False  # a closed replica does not tell which tombstones are gone
-                # The copy needs the records that have replaced others, and the command for it.
-                last_index = found.last_index
-                entry = replace(entry, exact_ms=found.last_timestamp_ms)
+                # Compaction has removed records because newer ones replace them. So the copy must
+                # go on to the present end, which has those, and the command of that compaction.
+                last_index = response.last_index
+                entry = replace(entry, exact_ms=response.last_timestamp_ms)
             batches += new
-            size_bytes += len(found.batches)
+            size_bytes += len(response.batches)
             end = Boundary.after(new[-1].header) if new else end
             if batches and (size_bytes >= CHUNK_BYTES or end.next_index > last_index):
                 chunk = await self._store(entry.end, batches, end)
@@ -115,16 +139,16 @@ class LogCopy:
         return True
 
 
-def _continues(entry: LogEntry, end: Boundary, found: ReadLogResponse) -> bool:
+def _continues(entry: LogEntry, end: Boundary, response: ReadLogResponse) -> bool:
     """Whether the log has the same batch before ``end``, and all tombstones that the copy needs."""
-    is_same = found.HasField("prev_term") and found.prev_term == end.term
-    return is_same and found.tombstones_before <= max(end.next_offset, entry.horizon_offset)
+    is_same = response.HasField("prev_term") and response.prev_term == end.term
+    return is_same and response.tombstones_before <= max(end.next_offset, entry.horizon_offset)
 
 
-def _is_bloated(entry: LogEntry, found: ReadLogResponse) -> bool:
+def _is_bloated(entry: LogEntry, response: ReadLogResponse) -> bool:
     """Whether the copy mostly has records that compaction has removed from the log."""
     size_bytes = sum(each.size_bytes for each in entry.chunks)
-    return bool(found.size_bytes) and size_bytes > 2 * found.size_bytes + SMALL_BYTES
+    return bool(response.size_bytes) and size_bytes > 2 * response.size_bytes + SMALL_BYTES
 
 
 def _without_small_chunks(entry: LogEntry) -> LogEntry:
@@ -134,7 +158,8 @@ def _without_small_chunks(entry: LogEntry) -> LogEntry:
         return entry
     # A chunk joins the later ones only if it is not much larger than they are together. So a batch
     # is copied a few times, and not with every join until its chunk has become large.
-    count, joined_bytes = 2, small[0].size_bytes + small[1].size_bytes
+    count = 2
+    joined_bytes = small[0].size_bytes + small[1].size_bytes
     while count < len(small) and small[count].size_bytes <= 2 * joined_bytes:
         joined_bytes += small[count].size_bytes
         count += 1

@@ -1,4 +1,8 @@
-"""Brings the copies of the objects that one partition has in object storage up to date.
+"""Copies the objects that one partition has in object storage into a backup.
+
+Each pass of a backup calls :meth:`ObjectCopies.update` after it has copied the partition's log. The
+partition's *catalog* lists the *originals*, in pages. An *erasure* rewrites originals without their
+deleted records, and gives the catalog a new *generation*.
 
 A copy has the format of the bucket, and the key of the backup. If the original has that key too, a
 node checks it, and the store copies it. Otherwise a node decrypts it, and this process encrypts it.
@@ -56,13 +60,14 @@ OpenBucket = Callable[[str], Bucket]
 
 @dataclass(slots=True)
 class Copying:
-    """What the partitions of one backup share.
+    """The connections, keys and limits that all partitions of one backup share.
 
     Attributes:
-        new_name: returns an unused name for an object of a group.
-        store: writes a list.
-        open_bucket: None: objects are not copied inside the store.
+        new_name: returns an unused name for an object of a Raft group.
+        store: writes a list of copies as a part of the backup.
+        open_bucket: opens the nodes' bucket. None: objects are not copied inside the store.
         copied_bytes: the size of the objects that this backup has copied.
+        slots: limits the objects that are copied at a time, because each may be in memory.
     """
 
     calls: ClusterCalls
@@ -76,13 +81,16 @@ class Copying:
 
 
 class _Original(NamedTuple):
+    """An object in the nodes' bucket: the catalog that lists it, and its number and
+    extent there."""
+
     catalog: Catalog
     number: int
     extent: Extent
 
 
 class ObjectCopies:
-    """The copies of one partition.
+    """The copies of the objects of one partition, during one backup.
 
     Attributes:
         saved: the result of the last :meth:`save`. None: the bucket has no records.
@@ -97,6 +105,7 @@ class ObjectCopies:
         self._group = group
         self._last = last
         self._start_offset: int | None = None
+        """The records before it are deleted. None: the partition has no catalog."""
         self._generation = 0
         self._copies: dict[int, ObjectCopy] = {}
         """By the index at which they end. An object may have only commands, and so no offset."""
@@ -105,7 +114,9 @@ class ObjectCopies:
         self._lost_commands: list[Offsets] = []
         """The places of the objects with only commands that have no copy."""
         self._updated_for: int | None = None
+        """The ``end_offset`` of the last update. A pass with the same one has nothing to copy."""
         self._has_other_key = False
+        """An original has another key than the backup, so the store cannot copy it."""
         self._saving = asyncio.Lock()
 
     def continue_from(self, previous: Uploaded, is_damaged: Callable[[Stored], bool]) -> None:
@@ -121,7 +132,9 @@ class ObjectCopies:
         if self._start_offset is None:
             return []
         copied = sorted(each.offsets for each in self._copies.values())
-        commands = (it for it in self._lost_commands if self._start_offset < it.end <= end_offset)
+        commands = (
+            place for place in self._lost_commands if self._start_offset < place.end <= end_offset
+        )
         return sorted([*holes_in(Offsets(self._start_offset, end_offset), copied), *commands])
 
     async def update(self, read: Read, end_offset: int) -> None:
@@ -132,11 +145,13 @@ class ObjectCopies:
             Unavailable: the nodes or a bucket were away for too long.
             NotFound: the topic was deleted or purged.
         """
+        # A log that begins at offset 0 has no objects before it.
         if end_offset in (0, self._updated_for):
             return
         catalog = await catalog_at_node(read)
         while catalog is not None:
-            self.failure, self._lost_commands = "", []
+            self.failure = ""
+            self._lost_commands = []
             self._forget_before(catalog.start_offset)
             if not self._copies:
                 self._generation = catalog.generation.number
@@ -148,6 +163,7 @@ class ObjectCopies:
             newer = await catalog_at_node(read) or catalog
             self._forget_before(newer.start_offset)
             if newer.generation == catalog.generation:
+                # Nothing was rewritten, so what is still missing is really lost.
                 await self._copy_from_last_backup(catalog, end_offset)
                 break
             catalog = newer
@@ -159,8 +175,11 @@ class ObjectCopies:
             if self._start_offset is None or self._start_offset >= end_offset:
                 self.saved = None
                 return
-            start_offset, generation = self._start_offset, self._generation
-            lacking, lists = tuple(self.lacking(end_offset)), []
+            # These are read before the first write, because an update may run meanwhile.
+            start_offset = self._start_offset
+            generation = self._generation
+            lacking = tuple(self.lacking(end_offset))
+            lists = []
             written = {each.copies: each for each in self.saved.lists} if self.saved else {}
             for copies in _in_lists(self._copies[end] for end in sorted(self._copies)):
                 lists.append(written.get(copies) or await self._write_list(copies))
@@ -171,13 +190,18 @@ class ObjectCopies:
         return ObjectList(stored, sum(each.stored.size_bytes for each in copies), copies)
 
     def _forget_before(self, offset: int) -> None:
+        """Drop the copies whose records are all deleted."""
         self._start_offset = offset
-        self._copies = {end: it for end, it in self._copies.items() if it.offsets.end > offset}
+        self._copies = {
+            end: copy for end, copy in self._copies.items() if copy.offsets.end > offset
+        }
 
     # -- which objects -------------------------------------------------------------------------
 
     async def _copy_pages(self, catalog: Catalog, end_offset: int) -> None:
-        """The newest page first. So a backup usually needs only the one that is in the state."""
+        """Copy the wanted objects, page by page from the newest. It stops when all earlier objects
+        have a current copy. So a backup usually needs only the page that is in the catalog itself.
+        """
         is_rewritten = catalog.generation.number != self._generation
         copied_numbers = {each.original_number for each in self._copies.values()}
         for page in reversed(catalog.pages):
@@ -193,6 +217,7 @@ class ObjectCopies:
                 return
 
     def _is_wanted(self, original: _Original, end_offset: int) -> bool:
+        """Whether the object has batches that are neither deleted nor in the copy of the log."""
         extent = original.extent
         if extent.next_offset <= original.catalog.start_offset:
             return False
@@ -201,15 +226,20 @@ class ObjectCopies:
         return extent.base_offset <= end_offset or extent.next_index in self._copies
 
     async def _list(self, catalog: Catalog, page: int) -> list[_Original]:
+        """Return the objects of one page. A node reads the page if it is in the bucket."""
         first_number = max(page * catalog.page_objects, catalog.first_number)
         if page == catalog.recent_page:
             extents = catalog.recent[first_number - page * catalog.page_objects :]
         else:
             request = pb.ListObjectsRequest(group=self._group, catalog=catalog.encode(), page=page)
             extents = decode_extents((await self._copying.calls.list_objects(request)).extents)
-        return [_Original(catalog, *each) for each in enumerate(extents, first_number)]
+        return [
+            _Original(catalog, number, extent)
+            for number, extent in enumerate(extents, first_number)
+        ]
 
     async def _update_object(self, original: _Original) -> None:
+        """Copy one object unless its copy is current, or note that it cannot be read."""
         end = original.extent.next_index
         known = self._copies.get(end)
         if known is not None and known.original_crc == original.extent.crc:
@@ -262,9 +292,12 @@ class ObjectCopies:
     # -- one object ----------------------------------------------------------------------------
 
     async def _copy(self, original: _Original) -> ObjectCopy | None:
-        """None: no node can read it."""
+        """Copy one object: inside the store if possible, and otherwise through this process. Return
+        None if no node can read it.
+        """
         number, crc = original.number, original.extent.crc
         if self._copying.open_bucket is not None and not self._has_other_key:
+            # A copy inside the store checks nothing, so a node reads the object first.
             checked = await self._read(original, check=True)
             if checked is None:
                 return None
@@ -285,7 +318,9 @@ class ObjectCopies:
     async def _copy_in_store(
         self, original: _Original, checked: pb.ReadObjectResponse, name: str
     ) -> bool:
-        """After one refusal it is not tried again, because each check costs the node a download."""
+        """Let the store copy an object to ``name``, and return whether it did. After one refusal
+        this is not tried again, because the check before each attempt costs the node a download.
+        """
         copying = self._copying
         if not has_active_key(checked.head, copying.keys):
             self._has_other_key = True
@@ -306,16 +341,19 @@ class ObjectCopies:
     async def _read_blocks(self, original: _Original) -> list[Block] | None:
         blocks: list[Block] = []
         while True:
-            found = await self._read(original, block=len(blocks))
-            if found is None:
+            response = await self._read(original, block=len(blocks))
+            if response is None:
                 return None
-            blocks += map(Block, decode_extents(found.extents), found.blocks)
-            if found.is_last:
+            blocks += map(Block, decode_extents(response.extents), response.blocks)
+            if response.is_last:
                 return blocks
 
     async def _read(
         self, original: _Original, *, block: int = 0, check: bool = False
     ) -> pb.ReadObjectResponse | None:
+        """Let a node return the decrypted blocks from number ``block`` on, or with ``check`` only
+        verify the object. Return None, and set ``failure``, if no node can.
+        """
         request = pb.ReadObjectRequest(
             group=self._group,
             catalog=original.catalog.encode(),
@@ -335,7 +373,7 @@ def _copy_of(
     name: str, crc: int, extent: Extent, original_number: int, original_crc: int
 ) -> ObjectCopy:
     """``name``, ``crc`` and ``extent`` are those of the copy."""
-    end = Boundary(extent.next_index, extent.next_offset, 0, extent.last_timestamp_ms)
+    end = Boundary.after_object(extent)
     return ObjectCopy(
         Stored(name, extent.size_bytes, crc, end),
         base_offset=extent.base_offset,
@@ -347,6 +385,8 @@ def _copy_of(
 
 
 def _in_lists(copies: Iterable[ObjectCopy]) -> Sequence[tuple[ObjectCopy, ...]]:
-    """By the numbers of the originals, so that a change at one end leaves the other lists alone."""
+    """Divide ``copies`` into lists by the numbers of their originals. So a deletion at the start,
+    or an upload at the end, does not change the other lists.
+    """
     runs = groupby(copies, lambda each: each.original_number // LIST_OBJECTS)
     return [tuple(run) for _, run in runs]

@@ -22,7 +22,11 @@ use sooner, because the small parts of a partition that keeps changing are copie
 
 
 class Packer:
-    """Writes the packs of one backup. A part is in the bucket only after :meth:`flush`."""
+    """A buffer that collects the small parts of one backup, and writes them as packs.
+
+    :meth:`add` returns the reference to a part at once, but the part is certain to be in the bucket
+    only after :meth:`flush`. So flush before writing a manifest.
+    """
 
     def __init__(self, archive: Archive, new_name: Callable[[], str]) -> None:
         self._archive = archive
@@ -35,9 +39,10 @@ class Packer:
         self._writing = asyncio.Lock()
 
     async def add(self, data: bytes, end: Boundary) -> Stored:
+        """Add a part that ends at ``end`` in its log, and return its place in the pack."""
         if not self._pack:
             self._name = self._new_name()
-        stored = Stored.of(self._name, data, end, position=len(self._pack))
+        stored = Stored.of(self._name, data, end, byte_position=len(self._pack))
         self._pack += data
         if len(self._pack) >= PACK_BYTES:
             await self.flush()
@@ -65,17 +70,21 @@ async def repack(
     """
     packs = defaultdict[str, list[Stored]](list)
     for stored in used:
-        if stored.position is not None and now_ms - time_of(backup_of(stored.name)) >= REPACK_MS:
+        if (
+            stored.byte_position is not None
+            and now_ms - time_of(backup_of(stored.name)) >= REPACK_MS
+        ):
             packs[stored.name].append(stored)
     moved: dict[Stored, Stored] = {}
     for name, parts in packs.items():
+        # All of this pack is still in use.
         if sum(each.size_bytes for each in parts) == sizes[name]:
             continue
         try:
-            found = await archive.get_parts(parts)
+            contents = await archive.get_parts(parts)
         except QuorumlogError:
             break  # new records matter more, and the next backup tries again
-        for stored, data in found.items():
+        for stored, data in contents.items():
             if not isinstance(data, Corrupt):
                 moved[stored] = await packer.add(data, stored.end)
     # These parts rarely change. In a pack with new ones, they would have to move again soon.

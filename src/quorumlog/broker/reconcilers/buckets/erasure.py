@@ -1,5 +1,10 @@
 """Carries out cleanup ``scavenge`` in the objects of a partition (decision 0073).
 
+That cleanup erases the events of deleted and truncated streams. Compaction does so on the disks,
+for the deletions before the offset ``scavenged_to``. This module does the same for the records that
+are in the bucket. Objects never change, so it writes new ones, and replaces the *catalog*, which
+lists them, by one of the next *generation*.
+
 The leader follows ``scavenged_to`` in *rounds*:
 
 1. It reads the part of the log that the last round has not, for tombstones and truncations.
@@ -73,9 +78,11 @@ class Obstacle(Enum):
 
 
 class ErasureStatus(NamedTuple):
-    """
+    """How far the erasure of a partition has come, for the status and the metrics.
+
     Attributes:
         complete_to: what was deleted before this offset is in no object.
+        obstacle: why it does not go on. None: nothing holds it up.
         folders: with ``Obstacle.FOLDER``, those that the operator has to remove.
     """
 
@@ -89,7 +96,7 @@ class ErasureContext:
     """What the erasure of all partitions of a node has in common.
 
     Attributes:
-        slot: is held while an object is in memory.
+        slot: is held while an object is in memory, so that a node erases in one at a time.
     """
 
     host: GroupHost
@@ -119,14 +126,20 @@ class _Round:
 
 
 class _Settling(NamedTuple):
-    """The erasure before ``offset`` is complete after one more removal, from ``due_s`` on."""
+    """The wait of step 5 for late uploads. From ``due_s`` on, one more removal completes the
+    erasure before ``offset``.
+    """
 
     offset: Offset
     due_s: float
 
 
 class PartitionErasure:
-    """Belongs to one replica. Call :meth:`visit` regularly."""
+    """The erasure at one replica. The reconciler of uploads calls :meth:`visit` regularly.
+
+    Every replica lets its key index forget the deletions that are carried out. Only the leader
+    makes rounds.
+    """
 
     def __init__(
         self,
@@ -151,7 +164,8 @@ class PartitionErasure:
 
     def visit(self, partition: OpenPartition) -> None:
         """Start the work that is due, in a task."""
-        context, replica = self._context, partition.replica
+        context = self._context
+        replica = partition.replica
         if partition.config.cleanup != SCAVENGE or partition.machine.catalog is None:
             return
         if not context.metadata.has_level(LEVEL_0_4):
@@ -188,7 +202,7 @@ class PartitionErasure:
                 except (NotLeader, OutcomeUnknown, IndexOutOfRange):
                     pass  # the leader has changed, or records have left the disk
                 except (Closed, Corrupt, LogFenced):
-                    raise
+                    raise  # these concern the replica, and must not count as failures of the bucket
                 except (Unavailable, StorageError, ConfigError, FileNotFoundError) as error:
                     context.reader.storage.failed(error)
         finally:
@@ -201,7 +215,8 @@ class PartitionErasure:
         That waits until the rounds have caught up. Until then, compaction may have removed a
         tombstone before a round saw it, and a later tombstone replaces it. Only the leader
         knows that no later compaction has made the holes in its log."""
-        _, _, replica, machine = partition
+        replica = partition.replica
+        machine = partition.machine
         index = self._context.indexes.get(replica.group)
         if index is None or machine.catalog is None:
             return
@@ -240,11 +255,13 @@ class _Leader:
         self._round: _Round | None = None
         erasure = self._catalog.erasure
         self._has_unlisted = erasure.complete_to < erasure.next_offset
+        """Whether the folder may have objects that a round has replaced."""
         self._settling: _Settling | None = None
         self._progress_s = self._folder_check_s = self._now_s()
 
     @property
     def obstacle(self) -> Obstacle | None:
+        """What holds the erasure up, if it has made no progress for a long time."""
         if self._now_s() - self._progress_s < _STUCK_INTERVALS * self._context.config.interval_s:
             return None
         present = self._round
@@ -276,6 +293,7 @@ class _Leader:
         return self._partition.machine.compaction.scavenged_to
 
     async def _load_unscavenged(self) -> None:
+        """Update ``unscavenged_objects``. Compaction needs their times to tell when it is due."""
         catalog = self._catalog
         offset = max(self._scavenged_to, catalog.start_offset)
         extents: Sequence[Extent] = ()
@@ -286,10 +304,13 @@ class _Leader:
     # -- rounds --------------------------------------------------------------------------------
 
     def _next_round(self) -> _Round | None:
-        catalog, log = self._catalog, self._replica.log
+        """Begin a round where the last one has ended, or return None if there is nothing to do."""
+        catalog = self._catalog
+        log = self._replica.log
         erasure = catalog.erasure
         if erasure.next_offset >= self._scavenged_to and not self._lists_other_folders(catalog):
             return None
+        # Each record and each command can delete at most one key.
         most_keys = log.end_offset - erasure.next_offset + log.next_index - erasure.next_index
         return _Round(Deletions(erasure.next_offset, erasure.next_index, most_keys))
 
@@ -298,7 +319,8 @@ class _Leader:
         return has_objects and catalog.folder_of(catalog.first_number) != self._folder
 
     async def _continue(self, present: _Round) -> bool:
-        """Return whether the round is committed."""
+        """Take steps 1 to 4 of a round, from where it has stopped. Return whether it
+        is committed."""
         if present.scavenged_to is None:
             await self._read_deletions(present.deletions)
             present.scavenged_to = self._scavenged_to
@@ -316,8 +338,11 @@ class _Leader:
         return True
 
     async def _read_deletions(self, deletions: Deletions) -> None:
-        """The goal moves with ``scavenged_to``, because compaction up to there may remove a
-        tombstone of this round in favor of a later one."""
+        """Step 1: collect the deletions up to ``scavenged_to``.
+
+        That goal may move meanwhile, and this follows it, because compaction up to there may remove
+        a tombstone of this round in favor of a later one.
+        """
         while deletions.next_offset < self._scavenged_to and not deletions.is_full:
             async with self._context.slot:
                 batches = await self._batches_from(deletions.next_index)
@@ -327,7 +352,8 @@ class _Leader:
 
     async def _batches_from(self, index: Index) -> Iterable[Batch]:
         """Some batches from ``index`` on, or from the first one that is not deleted."""
-        catalog, log = self._catalog, self._replica.log
+        catalog = self._catalog
+        log = self._replica.log
         if catalog.has_records and index < catalog.recent[-1].next_index:
             return await self._reader.batches_from(catalog, index)
         read = partial(log.slice, max(index, log.start_index), _READ_BYTES)
@@ -359,6 +385,9 @@ class _Leader:
     async def _may_have_deleted(
         self, objects: Sequence[ListedObject], deletions: Deletions
     ) -> Sequence[bool]:
+        """Ask the key index, for each object, whether it may have a deleted record. The other
+        objects need not be downloaded.
+        """
         index = self._context.indexes.get(self._replica.group)
         if index is None or index.replica is not self._replica:
             raise NotLeader("the key index of this partition is being opened")
@@ -366,14 +395,18 @@ class _Leader:
         return await index.may_have_deleted(ranges, deletions.next_index + 1)
 
     async def _rewrite(self, present: _Round, listed: ListedObject, is_elsewhere: bool) -> None:
-        config, executor = self._storage.config, self._context.host.executor
+        """Step 3: write one object again without its deleted records, unless it has none. One that
+        ``is_elsewhere``, in the folder of an earlier cluster, is written in any case.
+        """
+        config = self._storage.config
+        executor = self._context.host.executor
         async with self._context.slot:
             batches = await self._reader.batches_of(listed)
             remaining = await executor.run(partial(present.deletions.removed_from, batches))
             if remaining is None and not is_elsewhere:
                 return
             await self._prepare_writes()
-            own = self._catalog._replace(folders=((0, self._folder),))
+            own = self._catalog.in_folder(self._folder)
             attempt = self._writer.attempt
             data, extent = await executor.run(
                 partial(
@@ -384,11 +417,13 @@ class _Leader:
         present.rewritten[listed.number] = extent
 
     async def _commit_round(self, present: _Round) -> None:
+        """Step 4: commit the progress, with a new generation if objects were rewritten."""
         deletions = present.deletions
         async with self._writer.lock:
             catalog = self._catalog
             before = catalog.erasure
-            others = {name for _, name in catalog.folders} - {self._folder}
+            others = {folder.name for folder in catalog.folders} - {self._folder}
+            # A round without deletions has nothing that a late upload could bring back.
             is_complete = not deletions and before.complete_to == before.next_offset
             after = Erasure(
                 step=before.step + 1,
@@ -434,7 +469,7 @@ class _Leader:
     # -- what the catalog no longer lists ------------------------------------------------------
 
     async def _finish_earlier_rounds(self) -> None:
-        """Not during a round, whose new objects are not listed yet."""
+        """Step 5. It must not run during a round, whose new objects are not listed yet."""
         if self._has_unlisted:
             await self._remove_unlisted()
             self._has_unlisted = False
@@ -470,6 +505,7 @@ class _Leader:
         )
 
     async def _forget_removed_folders(self) -> None:
+        """Take the folders of earlier clusters that the operator has removed out of the catalog."""
         erasure = self._catalog.erasure
         if not erasure.former_folders or self._now_s() < self._folder_check_s:
             return

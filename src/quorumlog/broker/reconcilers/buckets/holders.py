@@ -1,5 +1,12 @@
-"""The nodes with a replica of a partition that needs the bucket: whether all of them could read an
-upload, and which of them should lead."""
+"""Looks after the *holders* of a partition that needs the bucket: the nodes with its replicas.
+
+An upload removes the records from the disks of all holders. So before it, the leader checks that
+each of them can read the bucket and has the key (:meth:`Holders.check`).
+
+A node is *unfit* if it has no bucket, another one than the cluster, or lacks a key of the objects.
+As a leader it could not serve old records, so it hands the leadership to a fit holder
+(:meth:`Holders.hand_over`). The reconciler of uploads calls both.
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -23,6 +30,10 @@ _HAND_OVER_S: Final = 15.0
 
 @dataclass(frozen=True, slots=True)
 class _Checked:
+    """A check that another node has passed. It counts until ``until_s``, and only for the process
+    with this token, because a restart may change the settings. None: the node was not running.
+    """
+
     token: str | None
     until_s: float
 
@@ -38,7 +49,7 @@ class _HandOver:
 
 
 class Holders:
-    """One for each node."""
+    """What one node knows about the holders of its partitions, by their Raft groups."""
 
     def __init__(
         self,
@@ -66,7 +77,8 @@ class Holders:
         await self._storage.check_may_change()
         registry = Registry(self._storage, self._metadata.cluster_id)
         partition = self._metadata.group(group)
-        claims, now_s = self._gossip.claims(), self._host.clock.monotonic_s()
+        claims = self._gossip.claims()
+        now_s = self._host.clock.monotonic_s()
         for node in partition.target if partition else ():
             running = [each for each in claims.get(node, ()) if each.state in RUNNING]
             token = running[0].tags.get(TOKEN_TAG, "") if running else None
@@ -95,10 +107,12 @@ class Holders:
         if not able:
             self._hand_overs.pop(replica.group, None)
             return
-        term, now_s = replica.core.term, self._host.clock.monotonic_s()
-        last, attempts = self._hand_overs.get(replica.group), 0
+        term = replica.core.term
+        now_s = self._host.clock.monotonic_s()
+        last = self._hand_overs.get(replica.group)
+        attempts = 0
         if last is not None and last.term == term:
-            # Its target may have turned out to be unfit too.
+            # Give the last attempt its time, unless its target has turned out to be unfit too.
             if last.target in able and now_s < last.at_s + _HAND_OVER_S:
                 return
             attempts = last.attempts

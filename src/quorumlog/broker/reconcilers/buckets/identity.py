@@ -1,8 +1,22 @@
 """Keeps track of which nodes can read the cluster's objects (decision 0072).
 
-Each node judges itself (:mod:`quorumlog.broker.reconcilers.buckets.recognition`), and asks the
-others for their verdicts. It changes nothing in a bucket before it knows that it is the cluster's.
-The nodes of a cluster without object storage ask nothing.
+A node that was started with a wrong bucket would upload records where no other node finds them. So
+a node changes nothing in a bucket before it knows that it is the cluster's, and the cluster gives
+no replicas with objects to a node that could not read them.
+
+:meth:`BucketIdentity.reconcile` repeats these steps, quickly after a change and then ever more
+slowly:
+
+1. It makes a *survey*: it asks the other running nodes for their reports.
+2. It judges its own bucket by these reports
+   (:mod:`quorumlog.broker.reconcilers.buckets.recognition`). The *verdict* is right, wrong, or not
+   known yet.
+3. It sorts all nodes into those that are *confirmed*, *unconfirmed*, or *unfit* because of a
+   *fault*: no bucket, another bucket, or a missing key.
+
+The evidence is a node's *announcement*, a small object with the *token* of its process. Gossip has
+that token too, and it changes with each start. The nodes of a cluster without object storage ask
+nothing.
 """
 
 import asyncio
@@ -43,8 +57,11 @@ _SETTLED_S: Final = 30.0
 _UNSETTLED_S: Final = 5.0
 """The longest time between two surveys: while all running nodes have the bucket, and otherwise."""
 _FIRST_RETRY_S: Final = 0.05
+"""The time between the first two surveys after a change."""
 _TICK_S: Final = 1.0
+"""How often the reconciler looks for nodes that have started or stopped."""
 _JUDGE_S: Final = 20.0
+"""The time limit for the requests to the bucket that one verdict needs."""
 _PATIENCE_S: Final = 10.0
 """For this time, a node without a verdict waits for other nodes and for the leaders of all
 partitions. An upload or a deletion waits as long for the verdict."""
@@ -57,7 +74,8 @@ time. Records would otherwise go into the empty folder under a mount that has di
 
 
 class BucketIdentity:
-    """
+    """The reconciler with one node's knowledge of which nodes have the cluster's bucket.
+
     Attributes:
         kept: the catalogs of the deleted topics on this node.
         keys_in_use: returns what ``BucketReport.keys`` has for this node.
@@ -96,8 +114,11 @@ class BucketIdentity:
         self._older: set[NodeId] = set()
         """Those of them that run release 0.3."""
         self._found_processes: dict[str, bool] = {}
+        """For each other process that has announced itself: whether this node has found that in its
+        own bucket. The others need this for their verdicts."""
         self._surveys = 0
         self._verified_s = 0.0
+        """When this node has last found its own announcement, by the monotonic clock."""
         self._access = BucketAccess()
         self._tokens: dict[NodeId, str | None] = {}
         """The running nodes at the last survey, with their tags."""
@@ -124,6 +145,7 @@ class BucketIdentity:
 
     @property
     def is_usable(self) -> bool:
+        """Whether this node has the cluster's bucket, and all keys of the objects."""
         return self.is_confirmed and self._own.fault is None
 
     @property
@@ -175,6 +197,9 @@ class BucketIdentity:
         return all(rival < (kept.version, self._node_id) for rival in rivals)
 
     def report(self) -> BucketReport:
+        """Return what this node answers to a survey. Until it is confirmed, the report also names
+        the newest objects that it knows of, by which the right bucket can be recognised.
+        """
         report = replace(
             self._own,
             token=self._storage.config.token,
@@ -194,7 +219,9 @@ class BucketIdentity:
         return replace(report, known_groups=catalogs.keys(), newest_objects=newest)
 
     def _certain_catalogs(self) -> Iterator[tuple[RaftGroupId, Catalog | None]]:
-        """That of a follower may list objects that have been removed since."""
+        """Yield the catalogs of the partitions that this node leads, and of deleted ones. That of a
+        follower may list objects that have been removed since.
+        """
         for group, replica in self._host.replicas.items():
             if group != METADATA_GROUP and replica.serving:
                 yield group, catalog_of(replica)
@@ -230,11 +257,16 @@ class BucketIdentity:
         self._requeue()
 
     async def reconcile(self) -> float | None:
+        """Take the steps of the module if they are due. Return the seconds until the next call, or
+        None if there is no hurry.
+        """
         if not self._is_caught_up():
             return _POLL_S if self._storage.config.bucket is not None else None
         tokens = self._running_tokens()
         if tokens != self._tokens:
-            self._tokens, self._due_s = tokens, 0.0
+            # A node has started or stopped, so a survey is due at once.
+            self._tokens = tokens
+            self._due_s = 0.0
             self._backoff.reset()
             self._drop_outdated_reports()
             self.update()
@@ -262,6 +294,7 @@ class BucketIdentity:
         return min(pause_s, _TICK_S)
 
     def _running_tokens(self) -> dict[NodeId, str | None]:
+        """Return the other running nodes, each with its token, or None if it has no bucket."""
         claims = self._gossip.claims()
         return {
             node.id: claims[node.id][0].tags.get(TOKEN_TAG)
@@ -271,7 +304,9 @@ class BucketIdentity:
         }
 
     def _drop_outdated_reports(self) -> None:
-        """A node that has restarted may have other settings."""
+        """Forget the reports of processes that have ended. After a restart, a node may have other
+        settings.
+        """
         self._others = {
             node: report
             for node, report in self._others.items()
@@ -299,6 +334,7 @@ class BucketIdentity:
         return self._access.unconfirmed.keys().isdisjoint((self._node_id, *self._tokens))
 
     async def _survey(self) -> None:
+        """Collect the reports of the other running nodes, and which partitions have objects."""
         with_objects = self._groups_with_objects_here()
         answers = await self._usage.of(list(self._tokens))
         for node, usage in answers.items():
@@ -317,7 +353,7 @@ class BucketIdentity:
         self._access = replace(self._access, groups_with_objects=with_objects)
 
     async def _judge_in_time(self) -> None:
-        """A bucket that fails or hangs leaves a verdict as it is."""
+        """Judge with a time limit. A bucket that fails or hangs leaves a verdict as it is."""
         try:
             async with asyncio.timeout(_JUDGE_S):
                 await self._judge()
@@ -331,6 +367,7 @@ class BucketIdentity:
         await self._verify(max_age_s=_SETTLED_S)
         if self.is_confirmed:
             await self._look_for_others()
+        # Not `else`: that search may have withdrawn the confirmation.
         if not self.is_confirmed:
             self._found_processes = {}
             own = self.report()
@@ -357,16 +394,17 @@ class BucketIdentity:
             self.hurry()
 
     async def _look_for_others(self) -> None:
-        found: dict[str, bool] = {}
+        """At a confirmed node: look for the announcements of the other nodes in its bucket."""
+        is_found_by_process: dict[str, bool] = {}
         for node, report in list(self._others.items()):
             if not report.is_announced:
                 continue
             is_found = await self._recognition.has_announcement_of(node, report.token)
-            found[process_of(node, report.token)] = is_found
+            is_found_by_process[process_of(node, report.token)] = is_found
             if report.is_confirmed and not is_found:
                 # Two nodes that could not reach each other have confirmed different buckets.
                 self._verdict = Verdict(reason="another node has confirmed another bucket")
-        self._found_processes = found
+        self._found_processes = is_found_by_process
 
     def _awaited(self, own: BucketReport) -> set[NodeId]:
         """The nodes from which evidence may come in a moment."""
@@ -403,7 +441,8 @@ class BucketIdentity:
         unconfirmed: dict[NodeId, str] = {}
         reports = self._others | {self._node_id: replace(self._own, is_confirmed=self.is_confirmed)}
         for node in self._metadata.nodes():
-            report, name = reports.get(node.id), names_of(self._metadata, [node.id])
+            report = reports.get(node.id)
+            name = names_of(self._metadata, [node.id])
             if report is not None and report.fault is not None:
                 unfit[node.id] = f"{name} {report.reason}"
             elif report is None or not self._has_bucket(node.id, report):
@@ -417,11 +456,15 @@ class BucketIdentity:
             self._on_change()
 
     def _has_bucket(self, node: NodeId, report: BucketReport) -> bool:
+        """A node of release 0.3 does not judge itself, so this node's search for its announcement
+        decides.
+        """
         if node in self._older:
             return self._found_processes.get(process_of(node, report.token), False)
         return report.is_confirmed
 
     def _own_fault(self) -> BucketReport:
+        """Return a report with only the fault of this node and its reason, or an empty one."""
         if self._storage.config.bucket is None:
             return BucketReport(fault=BucketFault.NO_BUCKET, reason=NO_BUCKET)
         if self._verdict.is_wrong:
@@ -436,6 +479,9 @@ class BucketIdentity:
         )
 
     def _missing_keys(self) -> list[str]:
+        """Return the keys that objects use, and that this node lacks or has with other bytes. An
+        empty fingerprint in a report means that the reporting node lacks the key itself.
+        """
         ring = self._storage.config.keys
         missing = {name for name, fingerprint in self.keys_in_use().items() if not fingerprint}
         for report in self._others.values():
@@ -447,6 +493,7 @@ class BucketIdentity:
 
 
 def _has_tried(report: BucketReport | None) -> bool:
+    """Whether a node has announced itself or found a fault, so that waiting for it is of no use."""
     return report is not None and (report.is_announced or report.fault is not None)
 
 

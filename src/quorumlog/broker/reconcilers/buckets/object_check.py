@@ -3,6 +3,15 @@
 A node checks the partitions that it leads, and those of deleted topics of which it has the newest
 files. It checks a partition quickly when it begins to lead it, which includes every start with
 another bucket. After that, the stored bytes set the pace.
+
+The unit of a check is a *page* of the partition's catalog, which lists 64 objects by default. Each
+turn of :meth:`ObjectCheck.reconcile` does the first of these that applies:
+
+1. The next page of a *quick* check: after an election, or after a reader has missed an object.
+2. A page with lost objects again, so that the problem ends soon after they are back, and the next
+   page of the *slow* check, which goes round all partitions for ever. Each has its own pace.
+
+``quorumlog cluster check-objects`` calls :meth:`ObjectCheck.check` for all pages.
 """
 
 from collections.abc import Iterator
@@ -34,13 +43,14 @@ _FASTEST_S: Final = 0.01
 """The time for each request of a quick check."""
 _LOST_AGAIN_S: Final = 5.0
 _LOST_REQUEST_S: Final = 1.0
-"""One page with lost objects is checked again after the first time, and the second one for each
-request of the check before."""
+"""The pause between two checks of pages with lost objects is ``_LOST_AGAIN_S``, plus this time for
+each request that the last one has made."""
 _REMEMBERED_S: Final = 120.0
 """A former leader still reports the keys for this time. Otherwise two nodes that lack a key would
 pass the leadership back and forth."""
 _TICK_S: Final = 1.0
 _ATTEMPTS: Final = 3
+"""How often a page is checked if its catalog changes during each check."""
 
 
 @dataclass(slots=True)
@@ -75,7 +85,7 @@ class _Checked:
 
 
 class ObjectCheck:
-    """One for each node that has a bucket. It makes one check at a time."""
+    """The reconciler that checks objects, one page at a time. Each node with a bucket has one."""
 
     def __init__(
         self,
@@ -94,8 +104,13 @@ class ObjectCheck:
         """The partitions for which this node was responsible until recently."""
         self._missing_keys: set[str] = set()
         self._keys: dict[str, str] = {}
+        """The keys that objects use, each with this node's fingerprint of it, or empty if it lacks
+        the key."""
+        # By the monotonic clock: when the partitions were last listed, when the slow check and the
+        # check of lost objects are due, and when the pause after a failure ends.
         self._listed_s = self._slow_s = self._lost_s = self._retry_s = 0.0
         self._slow_group = RaftGroupId(0)
+        """The slow check continues with this Raft group, or the next higher one."""
         self._lost_turn = 0
         self._backoff = Backoff(_TICK_S, _SLOWEST_S)
         identity.keys_in_use = lambda: self._keys
@@ -120,17 +135,20 @@ class ObjectCheck:
             if not self._identity.is_confirmed:
                 raise Unavailable(f"this node {self._identity.reason}")
             page = max(page, catalog.pages.start)
-            found = await check_page(self._reader, catalog, page)
+            findings = await check_page(self._reader, catalog, page)
             checked = catalog
-            if found.lost:
+            if findings.lost:
+                # Objects also seem lost if a mount has disappeared, or if retention or an erasure
+                # has removed them during the check.
                 await self._identity.check_is_unchanged()
                 catalog = await self._newest_catalog(group)
-            if not found.lost or _lists_the_same(catalog, checked):
-                self._record(group, page, found)
-                return found, page + 1 if page < checked.recent_page else None
+            if not findings.lost or _lists_the_same(catalog, checked):
+                self._record(group, page, findings)
+                return findings, page + 1 if page < checked.recent_page else None
         raise Unavailable("objects are being removed or replaced: try again")
 
     async def _newest_catalog(self, group: RaftGroupId) -> Catalog | None:
+        """Return the catalog with all committed changes. Raises NotLeader."""
         kept = self._identity.kept.get(group)
         if kept is not None and self._identity.has_newest_files(group):
             return kept.catalog
@@ -143,26 +161,28 @@ class ObjectCheck:
             raise NotLeader("this node does not lead the partition") from error
         return catalog_of(replica)
 
-    def _record(self, group: RaftGroupId, page: int, found: PageFindings) -> None:
+    def _record(self, group: RaftGroupId, page: int, findings: PageFindings) -> None:
+        """Remember the result for a page, and log what has changed since its last check."""
         checked = self._checked.get(group)
         if checked is None:
             return  # the next turn finds the partition, and checks all of it
         known = {each.name for each in checked.lost.pop(page, ())}
-        if found.lost:
-            checked.lost[page] = found.lost
-        if new := [each for each in found.lost if each.name not in known]:
+        if findings.lost:
+            checked.lost[page] = findings.lost
+        new = [lost for lost in findings.lost if lost.name not in known]
+        if new:
             _log.error("objects_lost", count=len(new), first=new[0].name, cause=new[0].cause)
-        elif known and not found.lost:
+        elif known and not findings.lost:
             _log.info("objects_found_again", group=group, page=page)
         # A key is known to be unused only if all objects could be read.
-        before = checked.keys.get(page, {}) if found.lost else {}
-        checked.keys[page] = before | found.key_ends
-        self._missing_keys |= found.missing_keys
-        if found.missing_keys or not found.key_ends.keys() <= {"", *self._keys}:
+        before = checked.keys.get(page, {}) if findings.lost else {}
+        checked.keys[page] = before | findings.key_ends
+        self._missing_keys |= findings.missing_keys
+        if findings.missing_keys or not findings.key_ends.keys() <= {"", *self._keys}:
             self._update_keys()
 
     def _suspect(self, group: RaftGroupId) -> None:
-        """A reader could not read an object."""
+        """Begin a quick check, because a reader could not read an object of this partition."""
         checked = self._checked.get(group)
         if checked is not None and checked.quick_from is None and not checked.lost:
             checked.quick_from = 0
@@ -189,16 +209,20 @@ class ObjectCheck:
         return pause_s
 
     def _follow_partitions(self, now_s: float) -> None:
-        before, self._checked = self._checked, {}
+        """Update the set of partitions that this node checks. A new term begins a quick check."""
+        before = self._checked
+        self._checked = {}
         for group, term, catalog in self._own_catalogs():
             checked = before.pop(group, None) or self._former.pop(group, None)
             if checked is None:
                 checked = _Checked(term, catalog, now_s)
             elif checked.term != term:
-                checked.term, checked.quick_from = term, 0
+                checked.term = term
+                checked.quick_from = 0
             elif catalog.next_number > checked.catalog.next_number:
                 self._note_own_upload(checked, catalog)
-            checked.catalog, checked.seen_s = catalog, now_s
+            checked.catalog = catalog
+            checked.seen_s = now_s
             self._checked[group] = checked
         self._former = {
             group: checked
@@ -219,17 +243,21 @@ class ObjectCheck:
 
     def _may_have_objects(self, group: RaftGroupId) -> bool:
         replica = self._host.replicas.get(group)
-        if replica is not None and (catalog := catalog_of(replica)) is not None:
+        catalog = None if replica is None else catalog_of(replica)
+        if catalog is not None:
             return catalog.has_records
         return self._metadata.group(group) is not None or self._metadata.is_kept(group)
 
     def _note_own_upload(self, checked: _Checked, catalog: Catalog) -> None:
+        """This node has uploaded objects, so its active key is in use, which needs no check."""
         ring = self._storage.config.keys
         if ring is not None and ring.active:
             ends = checked.keys.setdefault(catalog.recent_page, {})
             ends[ring.active] = catalog.recent[-1].next_offset
 
     def _update_keys(self) -> None:
+        """Work out which keys are still needed for records that are not deleted, and
+        report them."""
         ring = self._storage.config.keys
         names = {
             name
@@ -249,17 +277,17 @@ class ObjectCheck:
             self._identity.update()
 
     async def _take_turn(self, now_s: float) -> float | None:
-        """Check at most one page. Returns the time until the next turn, if that is soon."""
+        """Make the checks that are due. Return the time until the next turn, if that is soon."""
         for group, checked in self._checked.items():
             if checked.quick_from is not None and now_s >= checked.quick_after_s:
                 try:
-                    found, checked.quick_from = await self.check(group, checked.quick_from)
+                    findings, checked.quick_from = await self.check(group, checked.quick_from)
                 except Unavailable:
                     # The store may refuse only this partition's objects, and for a long time.
                     checked.quick_after_s = now_s + _SLOWEST_S
                     raise
                 self._slow_s = max(self._slow_s, now_s + self._request_interval_s())
-                return max(found.requests, 1) * _FASTEST_S
+                return max(findings.requests, 1) * _FASTEST_S
         if now_s >= self._lost_s:
             self._lost_s = now_s + _LOST_AGAIN_S
             await self._look_for_lost()
@@ -277,15 +305,16 @@ class ObjectCheck:
 
     async def _continue_slowly(self) -> int:
         """Check the next page, and return the number of requests."""
+        # The first Raft group from `_slow_group` on, or else the lowest one.
         group = min(self._checked, key=lambda each: (each < self._slow_group, each))
         checked = self._checked[group]
         # First, so that a partition whose check fails does not stop that of the others.
         self._slow_group = RaftGroupId(group + 1)
-        found, next_page = await self.check(group, checked.slow_from)
+        findings, next_page = await self.check(group, checked.slow_from)
         checked.slow_from = next_page or 0
         if next_page is not None:
             self._slow_group = group
-        return found.requests
+        return findings.requests
 
     async def _look_for_lost(self) -> None:
         """Check one page with lost objects, each time another one."""
@@ -298,9 +327,9 @@ class ObjectCheck:
         if page not in checked.catalog.pages:
             del checked.lost[page]
             return
-        found, _ = await self.check(group, page)
-        self._lost_s += found.requests * _LOST_REQUEST_S
-        if not found.lost:
+        findings, _ = await self.check(group, page)
+        self._lost_s += findings.requests * _LOST_REQUEST_S
+        if not findings.lost:
             # An operator has probably brought back the others too.
             for each in self._checked.values():
                 if each.lost and each.quick_from is None:

@@ -9,6 +9,10 @@ evidence do, in this order:
    lacks them.
 3. The nodes that pass this test may still differ, for example before the first upload. Then the
    bucket is right if most of them have announced themselves in it.
+
+An *announcement* is a small object that a node writes to its bucket, with a token that is new for
+each start. The *catalog* of a partition lists its objects. ``identity.py`` collects the reports of
+the other nodes, and calls :meth:`Recognition.judge` until the verdict is that the bucket is right.
 """
 
 from collections.abc import Collection, Mapping
@@ -33,7 +37,10 @@ NO_BUCKET: Final = f"has no bucket: {_START_ALL}"
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """If it is neither right nor wrong, ``reason`` tells what the node waits for."""
+    """The judgement of a node about its own bucket: right, wrong, or neither yet.
+
+    ``reason`` tells why it is wrong, or what the node waits for.
+    """
 
     is_right: bool = False
     is_wrong: bool = False
@@ -44,7 +51,7 @@ _RIGHT: Final = Verdict(is_right=True)
 
 
 class Recognition:
-    """Its methods raise Unavailable if the bucket fails.
+    """The judge of one node's bucket. Its methods raise Unavailable if the bucket fails.
 
     Attributes:
         is_announced: this process has written its token to the bucket.
@@ -80,8 +87,10 @@ class Recognition:
     async def judge(
         self, own: BucketReport, others: Mapping[NodeId, BucketReport], awaited: Collection[NodeId]
     ) -> Verdict:
-        """
+        """Weigh the evidence in the order of the module. It may write this node's announcement.
+
         Args:
+            own: the report of this node.
             others: the reports of the other running nodes.
             awaited: running nodes that may yet announce themselves.
         """
@@ -90,8 +99,10 @@ class Recognition:
             return await self._by_confirmed(confirmed)
         reports = [own, *others.values()]
         newest = _newest_of(reports)
-        if newest and (objection := await self._by_objects(newest)) is not None:
-            return objection
+        if newest:
+            objection = await self._by_objects(newest)
+            if objection is not None:
+                return objection
         if not self.is_announced:
             # Of two nodes that do this at once, at least one sees the other in its next survey.
             await self._announce()
@@ -108,6 +119,7 @@ class Recognition:
         self.is_announced = True
 
     async def _by_confirmed(self, confirmed: Mapping[NodeId, BucketReport]) -> Verdict:
+        """Evidence 1: compare with the nodes that are sure of their bucket."""
         process = process_of(self._node_id, self._storage.config.token)
         visible = [
             report
@@ -116,6 +128,7 @@ class Recognition:
         ]
         if visible and not self.is_announced:
             await self._announce()
+        # Each answer is True, False, or None if that node has not looked for this process yet.
         answers = {report.found_processes.get(process) for report in visible}
         if True in answers:
             return _RIGHT
@@ -128,7 +141,9 @@ class Recognition:
         return Verdict(is_wrong=True, reason=f"has another bucket than {names}: {_START_ALL}")
 
     async def _by_objects(self, newest: list[str]) -> Verdict | None:
-        """None: the objects do not speak against the bucket."""
+        """Evidence 2: look for the ``newest`` objects. Return None if they do not speak against the
+        bucket. The bucket counts as wrong only when the same objects are missing twice.
+        """
         for name in newest:
             cluster = cluster_of(name)
             if name in await self._storage.names_in(name.rpartition("/")[0]):
@@ -138,7 +153,8 @@ class Recognition:
             if is_inherited and await Registry(self._storage, cluster).partitions():
                 return None
         self.is_announced = False
-        missed_before, self._missed = self._missed, newest
+        missed_before = self._missed
+        self._missed = newest
         if missed_before != newest:
             return Verdict(reason="retention may have just removed the objects that it looks for")
         return Verdict(
@@ -160,6 +176,7 @@ class Recognition:
         return ""
 
     async def _by_majority(self, others: Mapping[NodeId, BucketReport]) -> Verdict:
+        """Evidence 3: count the announcements that are in this bucket, and those that are not."""
         announced = {node: report for node, report in others.items() if report.is_announced}
         elsewhere = [
             node

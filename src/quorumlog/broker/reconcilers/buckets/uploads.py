@@ -1,9 +1,16 @@
 """Moves the old records of the partitions that this node leads to the bucket (decision 0057).
 
-The leader uploads committed batches. Then one command adds the objects to the catalog and moves the
-start of the local logs. Deletion takes the reverse order: a command, then the objects.
+The *local retention* of a topic says which records need not stay on the disks. For these:
 
-Age alone seals and uploads fewer than ``min_upload_bytes`` only in the partition's turn
+1. The replica seals the active segment, because only sealed segments can leave a disk.
+2. The leader uploads committed batches as objects.
+3. One command adds the objects to the *catalog*, the replicated list of the partition's objects,
+   and moves the start of the local logs. Only then do the replicas remove their segments.
+
+Deletion takes the reverse order: first a command, then the objects. So a crash or a new leader can
+leave objects that no catalog lists, but never a catalog whose objects are missing.
+
+Age alone seals and uploads fewer than ``min_upload_bytes`` only in the partition's *turn*
 (:mod:`quorumlog.broker.tiering.small_uploads`), or if the disk is short of space.
 """
 
@@ -67,16 +74,36 @@ if TYPE_CHECKING:
 _log = get_logger(__name__)
 
 _LOCAL: Final = "local retention"
+"""The name under which the ages of records are followed for local retention."""
 _INTERVAL_S: Final = 1.0
 _GIVE_UP_S: Final = 30.0
-"""Between the attempts of an unfit leader, each of which may delay producers."""
+"""The time between two attempts of a leader to step down because its key index lacks the uploaded
+records. Each attempt may delay producers."""
 _MAX_UPLOADS: Final = 4
 """The objects that a node has in memory at a time."""
 
 
 @dataclass(slots=True)
 class _Progress:
-    """What this node knows of the work on one replica."""
+    """What this node knows of the work on one replica. Times are by the monotonic clock.
+
+    Attributes:
+        backoff: the pauses after failures of the bucket.
+        log_start: the start of the local log at the last visit.
+        writer: commits catalogs, for uploads, deletions and erasure in turn.
+        is_working: a task is uploading or removing objects.
+        is_registered: the bucket's list of partitions is known to have this one.
+        seen: what the last task has decided by. Without a change, only ages can make work due.
+        due_s: when the next task starts even without a change.
+        retry_s: no task starts before this time, because the last one has failed.
+        give_up_s: the replica does not try to step down again before this time.
+        wants_turn: the partition waits for a turn to make a small upload.
+        is_held_back: sealed records are due, but they are too few for an upload.
+        granted_offset: the records before it have had their turn.
+        removed_number: this node has removed the objects before it. The catalog may not know yet.
+        oldest: the first objects of the partition, whose times and sizes retention needs.
+        oldest_generation: ``oldest`` is valid only for catalogs of this generation.
+    """
 
     replica: Replica
     backoff: Backoff
@@ -86,23 +113,23 @@ class _Progress:
     is_working: bool = False
     is_registered: bool = False
     seen: tuple[object, ...] = ()
-    """What the last turn has decided by. Without a change, only ages can make work due."""
     due_s: float = 0.0
     retry_s: float = 0.0
     give_up_s: float = 0.0
     wants_turn: bool = False
     is_held_back: bool = False
-    """Sealed records are due, but they are too few."""
     granted_offset: int = 0
-    """The records before it have had their turn."""
     removed_number: int = 0
     oldest: Sequence[Extent] = ()
     oldest_generation: Generation | None = None
-    """The positions in ``oldest`` are valid only for catalogs of this generation."""
 
 
 class UploadReconciler:
-    """Each partition has a task of its own, so nothing here waits for the bucket."""
+    """The reconciler of one node that uploads, removes and erases objects.
+
+    :meth:`reconcile` only visits the partitions. Each one with work gets a task of its own, so the
+    reconciler never waits for the bucket.
+    """
 
     def __init__(
         self,
@@ -180,8 +207,10 @@ class UploadReconciler:
         return progress.erasure.status(catalog, self._metadata.topic_of(group).config.cleanup)
 
     async def reconcile(self) -> float | None:
+        """Visit each partition that has local retention or objects, and start the work that
+        is due."""
         self._ages.update()
-        # A task stays the only one of its group until it ends. And an open replica keeps its
+        # A task stays the only one of its Raft group until it ends. And an open replica keeps its
         # writer, also while its topic is deleted: a second lock would not hold an erasure back.
         before = self._progress
         self._progress = {
@@ -190,8 +219,9 @@ class UploadReconciler:
             if each.is_working or self._host.replicas.get(group) is each.replica
         }
         for partition in self._partitions:
-            _, config, replica, machine = partition
-            if not config._is_tiered and machine.catalog is None:
+            replica = partition.replica
+            machine = partition.machine
+            if not partition.config._is_tiered and machine.catalog is None:
                 continue
             progress = before.get(replica.group)
             if progress is None or (progress.replica is not replica and not progress.is_working):
@@ -213,36 +243,43 @@ class UploadReconciler:
         return min(self._interval_s, _INTERVAL_S) if self._progress else None
 
     def _give_turns(self) -> None:
+        """Let the partitions whose turn has come seal and upload all that they have now."""
         wanting = [group for group, each in self._progress.items() if each.wants_turn]
         for group in self._small_uploads.take_turns(wanting, self._host.clock.monotonic_s()):
             progress = self._progress[group]
             replica = progress.replica
             progress.wants_turn = progress.is_held_back = False
-            progress.granted_offset, progress.due_s = replica.log.end_offset, 0.0
+            progress.granted_offset = replica.log.end_offset
+            progress.due_s = 0.0
             with self._partitions.isolated(replica, "upload_failed"):
                 if replica.log.active_base_offset < replica.log.end_offset:
                     replica.trimmer.roll()
 
     def _roll_if_due(self, partition: OpenPartition, progress: _Progress) -> None:
         """Seal the active segment, or ask for a turn to do so."""
-        _, config, replica, machine = partition
-        limits, active = config._local_retention, replica.log.maintenance.active()
+        replica = partition.replica
+        limits = partition.config._local_retention
+        active = replica.log.maintenance.active()
         ages = self._ages.of(replica, _LOCAL)
         is_due = active.next_offset > active.base_offset and ages.should_roll(active, limits)
         if is_due and (
             active.size_bytes >= self._min_upload_bytes
+            # It is due by its size, and not only by its age.
             or ages.should_roll(active, replace(limits, age_s=None))
             or replica.is_low_on_space
-            # The leader has had its turn. Only sealed segments can be removed.
-            or active.base_offset < machine.log_start.offset
+            # The leader has uploaded a part of it. Only sealed segments can be removed.
+            or active.base_offset < partition.machine.log_start.offset
         ):
             replica.trimmer.roll()
             is_due = False
         progress.wants_turn = replica.serving and (is_due or progress.is_held_back)
 
     def _visit(self, partition: OpenPartition, progress: _Progress) -> None:
-        _, config, replica, machine = partition
-        limits, active = config._local_retention, replica.log.maintenance.active()
+        """Do what every replica does, and at the leader start a task if there may be work."""
+        replica = partition.replica
+        machine = partition.machine
+        limits = partition.config._local_retention
+        active = replica.log.maintenance.active()
         self._ages.is_older(replica, _LOCAL, limits.age_s)
         self._roll_if_due(partition, progress)
         if progress.log_start != machine.log_start:
@@ -259,23 +296,30 @@ class UploadReconciler:
         # A segment becomes due as the active one grows.
         seen = limits, machine.catalog, replica.high_watermark.value, active.first_index
         if seen != progress.seen or now_s >= progress.due_s:
-            progress.seen, progress.due_s = seen, now_s + self._interval_s
+            progress.seen = seen
+            progress.due_s = now_s + self._interval_s
             progress.is_working = True
             self._tasks.start(self._work(partition, progress), "uploads")
 
     def _declines_leadership(self, replica: Replica) -> bool:
+        """Whether the replica refuses a transfer of the leadership, because it could not serve the
+        uploaded records.
+        """
         return self._lacks_keys(replica) or bool(self._holders.better_leaders(replica))
 
     def _lacks_keys(self, replica: Replica) -> bool:
-        """Whether the replica could not serve the keys of the uploaded records."""
+        """Whether the replica's key index lacks the uploaded records, so that it could not answer
+        reads and conditions by key. This is not about encryption.
+        """
         catalog, group = catalog_of(replica), replica.group
         if catalog is None or not catalog.has_records or self._metadata.group(group) is None:
             return False
         index = self._indexes.get(group)
-        has_keys = self._metadata.topic_of(group).config.key_index
-        return has_keys and (index is None or index.lacks_uploaded)
+        has_key_index = self._metadata.topic_of(group).config.key_index
+        return has_key_index and (index is None or index.lacks_uploaded)
 
     async def _work(self, partition: OpenPartition, progress: _Progress) -> None:
+        """The task of one partition: upload what is due, and remove what is deleted."""
         has_failed = False
         try:
             # A bucket that is full, or that refuses deletions, must not stop the other step.
@@ -286,7 +330,7 @@ class UploadReconciler:
                     except (NotLeader, OutcomeUnknown, IndexOutOfRange, OffsetOutOfRange):
                         progress.due_s = 0.0  # the leader has changed, or records were deleted
                     except (Closed, Corrupt, LogFenced):
-                        raise
+                        raise  # these concern the replica, and are no failures of the bucket
                     except (Unavailable, StorageError, ConfigError, FileNotFoundError) as error:
                         has_failed = True
                         self._storage.failed(error)
@@ -301,7 +345,7 @@ class UploadReconciler:
     # -- uploads -------------------------------------------------------------------------------
 
     async def _upload_due(self, partition: OpenPartition, progress: _Progress) -> None:
-        """Upload what is due now. The next turn finds what has become due meanwhile."""
+        """Upload what is due now. The next task finds what has become due meanwhile."""
         replica = partition.replica
         end = await self._due_offset(partition, progress)
         while replica.log.start_offset < end and self._is_unchanged(partition):
@@ -312,22 +356,24 @@ class UploadReconciler:
 
     async def _prepare_writes(self, progress: _Progress, partition: OpenPartition) -> None:
         """Raise unless this node may write objects of the partition."""
-        name, _, replica, _ = partition
+        replica = partition.replica
         registry = Registry(self._storage, self._metadata.cluster_id)
         await self._holders.check(replica.group)
         if not progress.is_registered:
-            await registry.add_partition(replica.group, name)
+            await registry.add_partition(replica.group, partition.name)
             progress.is_registered = True
 
     def _is_unchanged(self, partition: OpenPartition) -> bool:
-        group, metadata = partition.replica.group, self._metadata
+        """Whether this node still leads the partition, and its topic has the same settings."""
+        group = partition.replica.group
+        metadata = self._metadata
         is_led = partition.replica.serving and metadata.group(group) is not None
         return is_led and metadata.topic_of(group).config == partition.config
 
     async def _due_offset(self, partition: OpenPartition, progress: _Progress) -> int:
-        """The records before this offset need not stay on the local disks."""
-        _, config, replica, _ = partition
-        limits = config._local_retention
+        """Return the offset before which the records are to be uploaded now, or 0."""
+        replica = partition.replica
+        limits = partition.config._local_retention
         if not limits.is_limited:
             progress.is_held_back = False
             return 0
@@ -336,7 +382,8 @@ class UploadReconciler:
             self._partitions.report_damage(replica, damage)
         is_older = self._ages.is_older(replica, _LOCAL, limits.age_s)
         due = find_deletable(segments, limits, is_older, replica.high_watermark.value)
-        start, end = replica.log.start_offset, due.offset
+        start = replica.log.start_offset
+        end = due.offset
         progress.is_held_back = (
             progress.granted_offset <= start < end
             and Reason.BYTES not in due.reasons
@@ -347,17 +394,24 @@ class UploadReconciler:
             return 0
         index = self._indexes.get(replica.group)
         if index is not None and not replica.is_low_on_space:
-            # Otherwise conditional appends would wait for the bucket.
+            # Records stay until the key index has them. Otherwise the index would have to read them
+            # from the bucket, and conditional appends would wait for that.
             unindexed = (each for each in segments if each.next_index - 1 > index.covered_index)
             end = min(end, next((each.base_offset for each in unindexed), end))
         return end
 
     async def _upload(self, partition: OpenPartition, end: int, writer: CatalogWriter) -> None:
         """Upload some objects with the records before ``end``, and commit them."""
-        name, _, replica, machine = partition
-        config, log = self._storage.config, replica.log
-        before, start, compaction = machine.catalog, log.start_offset, machine.compaction
-        index, offset, term = log.index_of_offset(start), start, replica.core.term
+        replica = partition.replica
+        machine = partition.machine
+        config = self._storage.config
+        log = replica.log
+        # The upload is committed only if the term and the compaction are still these afterwards.
+        term = replica.core.term
+        compaction = machine.compaction
+        before = machine.catalog
+        start = log.start_offset
+        index, offset = log.index_of_offset(start), start  # where the next object begins
         if before is not None and before.recent[-1].next_offset == start:
             # The commands between two objects belong to the history too.
             index = max(before.recent[-1].next_index, log.start_index)
@@ -365,7 +419,7 @@ class UploadReconciler:
         # Erasure removes what was not committed, so such a name must not come again.
         attempt = 0 if catalog.erasure == NOT_ERASED else writer.attempt
         folder = partition_folder(self._metadata.cluster_id, replica.group)
-        # A page may list only committed objects.
+        # A page may list only committed objects. So one command adds no more than fill a page.
         room = catalog.page_objects - len(catalog.recent) % catalog.page_objects
         async with together() as uploads:
             for _ in range(min(room, _MAX_UPLOADS)):
@@ -387,7 +441,9 @@ class UploadReconciler:
             return
         await writer.commit(catalog)
         last = catalog.recent[-1].next_offset
-        _log.info("records_uploaded", partition=name, first_offset=start, next_offset=last)
+        _log.info(
+            "records_uploaded", partition=partition.name, first_offset=start, next_offset=last
+        )
 
     async def _start_upload(
         self,
@@ -396,6 +452,9 @@ class UploadReconciler:
         folder: str,
         encode: Callable[[], tuple[bytes, Extent]],
     ) -> Catalog:
+        """Build one object, start its upload in ``uploads``, and return ``catalog`` with it. The
+        object takes one of the node's slots for as long as it is in memory.
+        """
         await self._slots.acquire()
         try:
             data, extent = await self._host.executor.run(encode)
@@ -415,8 +474,10 @@ class UploadReconciler:
             await self._remove_deleted(partition, progress)
 
     async def _remove_deleted(self, partition: OpenPartition, progress: _Progress) -> None:
-        name, config, replica, machine = partition
-        catalog = machine.catalog
+        """Commit which objects have only deleted records, and then remove them from the bucket."""
+        config = partition.config
+        replica = partition.replica
+        catalog = partition.machine.catalog
         if catalog is None or not replica.serving:
             return
         if catalog.start_offset == 0 and not config.retention.is_limited:
@@ -424,12 +485,15 @@ class UploadReconciler:
         number, oldest = await self._reader.page_with(catalog, BY_OFFSET, catalog.start_offset)
         if config.retention.is_limited and oldest[:1] != progress.oldest[:1]:
             self._on_moved()
-        progress.oldest, progress.oldest_generation = oldest, catalog.generation
+        progress.oldest = oldest
+        progress.oldest_generation = catalog.generation
         removed = progress.removed_number = max(progress.removed_number, catalog.removed_number)
         if number > catalog.first_number:
-            position = oldest[0].position if oldest else catalog.recent[-1].next_position
+            byte_position = (
+                oldest[0].byte_position if oldest else catalog.recent[-1].next_byte_position
+            )
             catalog = catalog._replace(
-                first_number=number, first_position=position, removed_number=removed
+                first_number=number, first_byte_position=byte_position, removed_number=removed
             )
             await progress.writer.commit(catalog)
         if removed == catalog.first_number:
@@ -442,7 +506,9 @@ class UploadReconciler:
             names = await self._storage.names_in(page_folder(folder, page))
             await self._storage.delete(each for each in names if catalog.is_removable(each, page))
             progress.removed_number = max(removed, min((page + 1) * size, catalog.first_number))
-        _log.info("objects_removed", partition=name, objects=catalog.first_number - removed)
+        _log.info(
+            "objects_removed", partition=partition.name, objects=catalog.first_number - removed
+        )
 
 
 def _bytes_between(start: int, end: int, segments: Sequence[SegmentInfo]) -> int:
@@ -457,12 +523,17 @@ def _beginning_at(index: Index, offset: Offset, batches: Iterator[Batch]) -> Ite
         if header.index >= index:
             yield batch
             continue
-        indexes, records = header.next_index - index, header.next_offset - offset
+        indexes = header.next_index - index
+        records = header.next_offset - offset
         yield gap_batch(index, indexes, offset, records, header.term, header.timestamp_ms)
 
 
 def _batches(log: Log, first: Index, end: int, applied: Index, max_bytes: int) -> Iterator[Batch]:
-    """The batches of an object. It ends before the records from ``end`` on. Blocks."""
+    """Yield the batches of one object, from the index ``first`` on, and at least one. Blocks.
+
+    The object ends before the records from the offset ``end`` on, with the last ``applied`` batch,
+    or when it has ``max_bytes``.
+    """
     size_bytes = 0
     for batch in log.batches(first):
         header = batch.header
