@@ -8,8 +8,9 @@ says at which index and offset the log begins.
 from collections.abc import Sequence
 from contextlib import closing
 
+from quorumlog.errors import InvalidArgument
 from quorumlog.log.config import LogConfig
-from quorumlog.log.format.batch import Batch
+from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.log import Log
 from quorumlog.log.opening.install import create_first_segment
 from quorumlog.log.segments.paths import parent_of
@@ -30,7 +31,7 @@ def extend_log(
     begins at ``origin``. Blocks, is durable on return, and can be repeated after a crash.
 
     Raises:
-        InvariantViolation: they do not continue the log.
+        InvalidArgument: they do not continue the log. None of them was appended.
         StorageError, OSError
     """
     if not disk.exists(directory):
@@ -45,6 +46,29 @@ def extend_log(
     # Also if the directory exists, because an earlier call may have ended before this sync.
     disk.sync_directory(parent_of(directory))
     with closing(Log.open(disk, directory, config, clock, is_complete=True)) as log:
-        log.append([batch for batch in batches if batch.header.next_index > log.next_index])
+        new_batches = [batch for batch in batches if batch.header.next_index > log.next_index]
+        _check_continues(log, new_batches)
+        log.append(new_batches)
         log.advance_commit_floor(log.last_index)
         return log.last_term, log.last_index
+
+
+def _check_continues(log: Log, batches: Sequence[Batch]) -> None:
+    """The batches come from another process, so a wrong order is bad input. ``Log.append`` would
+    take it for a bug of this process."""
+    index, offset = log.next_index, log.end_offset
+    term, timestamp_ms = log.last_term, log.last_timestamp_ms
+    for batch in batches:
+        header = batch.header
+        is_next = header.index == index and header.base_offset == offset
+        goes_back = header.term < term or header.timestamp_ms < timestamp_ms
+        has_valid_length = header.index_count == 1 or header.kind is Kind.GAP
+        if not is_next or goes_back or not has_valid_length:
+            raise InvalidArgument(
+                f"the batches do not continue the log: expected index {index} at offset {offset}, "
+                f"with at least term {term} and time {timestamp_ms}, but got the indexes "
+                f"[{header.index}, {header.next_index}) at offset {header.base_offset}, with term "
+                f"{header.term} and time {header.timestamp_ms}"
+            )
+        index, offset = header.next_index, header.next_offset
+        term, timestamp_ms = header.term, header.timestamp_ms

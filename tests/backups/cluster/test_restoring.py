@@ -3,11 +3,13 @@
 import asyncio
 import random
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
 from quorumlog.backups.cluster.restoring.fencing import TokenLimit
 from quorumlog.backups.cluster.restoring.plan import Plan
+from quorumlog.broker.backups import staging
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state_commands import RaiseFence, client_state_draft
@@ -15,7 +17,9 @@ from quorumlog.errors import (
     ConfigError,
     Corrupt,
     InvalidArgument,
+    InvariantViolation,
     NotFound,
+    QuorumlogError,
     StaleFencingToken,
     TopicExists,
 )
@@ -358,8 +362,19 @@ async def test_only_a_staged_topic_can_be_written_and_only_its_restore_activates
             await write(group, b"")
     with pytest.raises(InvalidArgument, match="damaged"):
         await write(3, b"no batch")
-    with pytest.raises(InvalidArgument, match="do not continue"):
-        await write(3, join_batches([Draft.of(b"", 1).stamp(2, 1, 0, 0)]))
+    # The second batch has a wrong index, a wrong offset, an earlier term, or an earlier time.
+    first = Draft.of(b"", 1).stamp(1, 2, 0, 5)
+    for index, term, offset, time_ms in ((3, 2, 1, 5), (2, 2, 2, 5), (2, 1, 1, 5), (2, 2, 1, 4)):
+        second = Draft.of(b"", 1).stamp(index, term, offset, time_ms)
+        with pytest.raises(InvalidArgument, match="do not continue"):
+            await write(3, join_batches([first, second]))
+    bug = InvariantViolation("a bug of the node")
+    with (
+        patch.object(staging, "extend_log", side_effect=bug),
+        pytest.raises(QuorumlogError, match="a bug of the node") as raised,
+    ):
+        await write(3, join_batches([first]))
+    assert not isinstance(raised.value, InvalidArgument)
     with pytest.raises(InvalidArgument, match="unfinished restore"):
         await site.client.undelete_topic("quorumlog-restoring.new", new_name="new")
     with pytest.raises(NotFound):

@@ -25,7 +25,6 @@ from quorumlog.errors import (
     ConfigError,
     DiskFull,
     InvalidArgument,
-    InvariantViolation,
     NotFound,
     Unavailable,
 )
@@ -143,8 +142,6 @@ class Staging:
                 raise DiskFull("the disk of this node is nearly full: free space, then try again")
             try:
                 await self._host.executor.run(partial(write, config))
-            except InvariantViolation as error:
-                raise InvalidArgument(f"the batches do not continue the log: {error}") from error
             except OSError as error:
                 kind = DiskFull if is_full(error) else Unavailable
                 raise kind(f"this node cannot write Raft group {group}: {error}") from error
