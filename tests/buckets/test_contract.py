@@ -7,6 +7,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from quorumlog.backups.cluster.stored.archive import Archive
+from quorumlog.backups.cluster.stored.manifest import Manifest, time_of
+from quorumlog.broker.tiering.catalog import is_of_a_catalog
+from quorumlog.broker.tiering.registry import Registry
+from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig
 from quorumlog.errors import ConfigError, Unavailable
 from quorumlog.net.buckets.locations import open_bucket, resolved_location
 from quorumlog.runtime.system import SystemDisk
@@ -116,6 +121,38 @@ async def test_a_write_succeeds_although_a_deletion_removes_its_folder(
     bucket = opened(tmp_path)
     await bucket.put("a/1", b"1")
     assert await bucket.get("a/1") == b"1"
+
+
+async def leave_a_draft(bucket, name, monkeypatch):
+    """Write an object as a process does that is killed just before the rename."""
+    with monkeypatch.context() as killed:
+        killed.setattr(SystemDisk, "rename", lambda *_: None)
+        await bucket.put(name, b"records")
+
+
+async def test_a_purge_and_an_erasure_find_what_a_killed_upload_has_left(
+    opened, tmp_path, monkeypatch
+):
+    bucket = opened(tmp_path)
+    await leave_a_draft(bucket, "cluster/1/00000000/0000000000-0-10-0badcafe", monkeypatch)
+    storage = ObjectStorage(TieringConfig(bucket))
+    assert [is_of_a_catalog(name) for name in await storage.names_in("cluster/1")] == [True]
+    await Registry(storage, "cluster").empty_partition(1)
+    assert list(tmp_path.iterdir()) == []
+
+
+async def test_dropping_old_backups_removes_what_a_killed_one_has_left(
+    opened, tmp_path, monkeypatch
+):
+    bucket = opened(tmp_path)
+    archive = Archive(bucket, str(tmp_path), timeout_s=0)
+    killed, kept = "20260101T000000Z-000000", "20260102T000000Z-000000"
+    await leave_a_draft(bucket, f"logs/{killed}/1-0", monkeypatch)
+    await leave_a_draft(bucket, f"backups/{killed}.json.gz", monkeypatch)
+    await archive.publish(Manifest(kept, "", "cluster", "0.4", 0, 0, 0, "", 0, 0, {}), known=[])
+    assert await archive.ids() == [kept]
+    await archive.drop_before(time_of(kept), [kept], await archive.sizes())
+    assert not (tmp_path / "logs").exists()
 
 
 async def test_a_missing_folder_is_a_failure_and_not_an_empty_bucket(opened, tmp_path):

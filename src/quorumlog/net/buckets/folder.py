@@ -5,6 +5,10 @@ a temporary name, synced, and then renamed: it is durable, and never visible in 
 store of obstore is not used, because it does not call fsync.
 
 A mount can hang. So each operation runs in the executor, and has a time limit.
+
+A process that is killed leaves its draft, which may have records. So ``list`` returns drafts too,
+as ``NAME.RANDOM.partial``. Retention, purges, erasure and ``--keep`` then remove them as they
+remove other objects that were never committed.
 """
 
 import asyncio
@@ -21,7 +25,7 @@ from quorumlog.runtime.durable_files import replace_file
 T = TypeVar("T")
 
 _PARTIAL: Final = ".partial"
-"""The suffix of a file that is still being written. Listings leave it out."""
+"""The suffix of a *draft*, the file of an object that is still being written."""
 _CREATE_ATTEMPTS: Final = 3
 _LIST_S: Final = 1800.0
 
@@ -122,8 +126,7 @@ class FolderBucket:
             try:
                 children = self._disk.list_directory(path)
             except NotADirectoryError:
-                if not name.endswith(_PARTIAL):
-                    yield StoredObject(name, self._disk.file_stamps([path])[0])
+                yield StoredObject(name, self._disk.file_stamps([path])[0])
                 return
             for child in children:
                 yield from self._walk(posixpath.join(name, child))

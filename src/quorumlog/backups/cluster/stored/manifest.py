@@ -47,7 +47,9 @@ _FORMAT_OF_0_3: Final = 1
 
 _ID: Final = re.compile(r"\d{8}T\d{6}Z-[0-9a-f]{6}", re.ASCII)
 _ID_TIME: Final = "%Y%m%dT%H%M%SZ"
-_OBJECT: Final = re.compile(rf"logs/({_ID.pattern})/(\d+|pack)-\d+", re.ASCII)
+_OBJECT: Final = re.compile(rf"logs/({_ID.pattern})/(\d+|pack)-\d+(\.\w+\.partial)?", re.ASCII)
+"""The suffix is that of the draft which a killed backup leaves in a folder. It is dropped with the
+other objects of that backup."""
 
 _MALFORMED: Final = (
     OSError,
