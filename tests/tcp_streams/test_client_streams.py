@@ -176,7 +176,8 @@ async def test_ending_a_stream_ends_its_pending_receive_and_its_handler(
 async def test_a_connection_that_ends_before_the_switch_is_opened_again(
     echo: Echo, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(switching, "_PAUSES_S", (0.01, 0.01))
+    monkeypatch.setattr(switching, "_FIRST_PAUSE_S", 0.01)
+    monkeypatch.setattr(switching, "_LONGEST_PAUSE_S", 0.01)
     stream = await echo.stream()
     await until(lambda: stream.messages._connection)
     first = stream.messages._connection

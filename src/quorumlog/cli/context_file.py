@@ -119,7 +119,7 @@ def _lock(path: Path) -> SystemLock:
 
 
 def _save(path: Path, contexts: Contexts) -> None:
-    named = {name: asdict(each) for name, each in sorted(contexts.by_name.items())}
+    named = {name: asdict(access) for name, access in sorted(contexts.by_name.items())}
     document = {"version": _VERSION, "current": contexts.current, "contexts": named}
     replace_private_file(path, f"{json.dumps(document, indent=2)}\n".encode())
 
@@ -131,7 +131,7 @@ def _decoded(document: Any) -> Contexts:
     version = document.get("version")
     if version != _VERSION:
         raise ValueError(f"its version is {version!r}, and this release reads version {_VERSION}")
-    by_name = {name: _access(name, each) for name, each in document["contexts"].items()}
+    by_name = {name: _access(name, members) for name, members in document["contexts"].items()}
     current = document.get("current")
     if current not in (None, *by_name):
         raise ValueError(f"the current context {current!r} does not exist")
@@ -145,7 +145,7 @@ def _access(name: str, members: Any) -> Access:
         raise ValueError(f'context {name} must have "servers", a list of addresses')
     for member, value in members.items():
         # A mistyped "tls_ca" must not lead to a token in clear text.
-        if member not in (each.name for each in fields(Access)):
+        if member not in (field.name for field in fields(Access)):
             raise ValueError(f"context {name} has the unknown member {member!r}")
         if member != "servers" and not (value is None or (value and isinstance(value, str))):
             raise ValueError(f"{member} of context {name} must be a path or null")

@@ -100,9 +100,9 @@ def _print_group(context: CliContext, info: "GroupInfo") -> None:
         print_table(
             [member.upper(), "CLIENT", "TOPICS", *([] if is_queue else ["INSTANCE"])],
             [
-                [each.id, each.client, ",".join(each.topics)]
-                + ([] if is_queue else [each.instance])
-                for each in info.members
+                [joined.id, joined.client, ",".join(joined.topics)]
+                + ([] if is_queue else [joined.instance])
+                for joined in info.members
             ],
         )
 

@@ -80,7 +80,7 @@ def escaped(data: str | bytes, keep: str = "") -> str:
     text = data if isinstance(data, str) else data.decode(errors="backslashreplace")
     if text.isprintable():
         return text
-    return "".join(each if each in keep else _printable(each) for each in text)
+    return "".join(character if character in keep else _printable(character) for character in text)
 
 
 def local_time(time_ms: int) -> str:

@@ -236,7 +236,8 @@ def list_topics(context: CliContext, everything: bool, deleted: bool) -> None:
         return
     if deleted:
         rows = [
-            [it.name, len(it.partitions), local_time(it.kept_until_ms or 0), it.id] for it in topics
+            [item.name, len(item.partitions), local_time(item.kept_until_ms or 0), item.id]
+            for item in topics
         ]
         print_table(["TOPIC", "PARTITIONS", "KEPT UNTIL", "ID"], rows)
         return
@@ -513,9 +514,9 @@ def _headline(item: "TopicInfo") -> str:
     partitions = plural(len(item.partitions), "partition")
     replicas = plural(item.replicas, "replica")
     settings = [
-        f"{each.name} {_shown(value)}"
-        for each in dataclasses.fields(item.config)
-        if (value := getattr(item.config, each.name)) != each.default or each.name == "fsync"
+        f"{field.name} {_shown(value)}"
+        for field in dataclasses.fields(item.config)
+        if (value := getattr(item.config, field.name)) != field.default or field.name == "fsync"
     ]
     return f"topic {item.name}: {', '.join([partitions, replicas, *settings])}"
 

@@ -191,7 +191,7 @@ def work(
     else:
         options["codec"] = JSON if json_values else None
     names = "concurrency", "retry_delay_s", "max_retry_delay_s", "timeout_s", "grace_s"
-    of_work = {each: options.pop(each) for each in (*names, "log_messages")}
+    of_work = {option: options.pop(option) for option in (*names, "log_messages")}
     of_store = None
     if events is not None:
         of_store = {"types": handlers.import_event_types(events), "subject_keys": subject_keys}

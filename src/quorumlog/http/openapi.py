@@ -142,10 +142,10 @@ def _with_references(value: Any, components: dict[str, Schema]) -> Any:
     """Return ``value`` with a reference in place of each schema that has a title, and add those
     schemas to ``components``. Generators of clients then make one named type of each."""
     if isinstance(value, list):
-        return [_with_references(each, components) for each in value]
+        return [_with_references(item, components) for item in value]
     if not isinstance(value, dict):
         return value
-    converted = {name: _with_references(each, components) for name, each in value.items()}
+    converted = {name: _with_references(member, components) for name, member in value.items()}
     title = value.get("title")
     if not isinstance(title, str):
         return converted

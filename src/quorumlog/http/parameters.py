@@ -157,14 +157,14 @@ def parse_object(
             raise InvalidArgument(f"{name:.80} must not be an empty list: leave it out")
         if value is not None:
             values = value if isinstance(value, list) else [value]
-            given.setdefault(name, []).extend(_as_in_query(name, each) for each in values)
+            given.setdefault(name, []).extend(_as_in_query(name, item) for item in values)
     return parse_all(parameters, given)
 
 
 def _members(document: Mapping[str, object], objects: Set[str]) -> Iterator[tuple[str, object]]:
     for name, value in document.items():
         if name in objects and isinstance(value, dict):
-            yield from ((f"{name}.{inner}", each) for inner, each in value.items())
+            yield from ((f"{name}.{inner}", inner_value) for inner, inner_value in value.items())
         else:
             yield name, value
 

@@ -108,7 +108,7 @@ class Reading:
         items = list(places.items())
         found = list[Found]()
         for first in range(0, len(items), _PARALLEL):
-            some = (self._find(*each) for each in items[first : first + _PARALLEL])
+            some = (self._find(*item) for item in items[first : first + _PARALLEL])
             found += await asyncio.gather(*some)
         return dict(zip(places, found, strict=True))
 

@@ -29,7 +29,7 @@ def _plain(value: Any) -> object:
     if isinstance(value, int):
         return value if abs(value) <= MAX_EXACT else str(value)
     if isinstance(value, dict):
-        return {name: _plain(each) for name, each in value.items()}
+        return {name: _plain(member) for name, member in value.items()}
     if is_dataclass(value):
         return {field.name: _plain(getattr(value, field.name)) for field in fields(value)}
     return [*map(_plain, value)]

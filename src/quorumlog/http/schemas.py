@@ -40,9 +40,10 @@ def object_of(title: str = "", /, **members: Schema | Optional) -> Schema:
 def extended(base: Schema, title: str, /, **members: Schema | Optional) -> Schema:
     """Return the schema of an object with the members of ``base``, and further ones."""
     schemas = {
-        name: each.schema if isinstance(each, Optional) else each for name, each in members.items()
+        name: member.schema if isinstance(member, Optional) else member
+        for name, member in members.items()
     }
-    always = [name for name, each in members.items() if not isinstance(each, Optional)]
+    always = [name for name, member in members.items() if not isinstance(member, Optional)]
     return ({"title": title} if title else {}) | {
         "type": "object",
         "properties": base["properties"] | schemas,
@@ -88,9 +89,9 @@ def schema_of(kind: Any, outer: Any = None) -> Schema:
     # The limits of a topic can be as large as users like.
     members = {
         name: WIDE_INTEGER
-        if each is int and name in TopicConfig.__dataclass_fields__
-        else schema_of(each, kind)
-        for name, each in get_type_hints(kind).items()
+        if hint is int and name in TopicConfig.__dataclass_fields__
+        else schema_of(hint, kind)
+        for name, hint in get_type_hints(kind).items()
     }
     return object_of(kind.__name__, **members)
 

@@ -44,7 +44,7 @@ class Pool(Generic[K, T]):
             if not self._users[key]:
                 del self._users[key]
             if len(self.items) - len(self._users) > self._max_idle:
-                oldest = next(each for each in self.items if each not in self._users)
+                oldest = next(candidate for candidate in self.items if candidate not in self._users)
                 self._close(self.items.pop(oldest))
 
 

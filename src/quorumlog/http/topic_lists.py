@@ -10,4 +10,4 @@ async def all_topics(call: Call, *, usage: bool = False, deleted: bool = False) 
 
 
 async def table_names(call: Call) -> list[str]:
-    return [each.name for each in await all_topics(call) if each.config.table]
+    return [topic.name for topic in await all_topics(call) if topic.config.table]

@@ -148,7 +148,7 @@ class Leaders:
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(deadline_s):
                     await self._until_elected(electing, leaders)
-        return [leaders[each.group] for each in partitions]
+        return [leaders[partition.group] for partition in partitions]
 
     async def _until_elected(
         self, partitions: Sequence[PartitionInfo], leaders: dict[RaftGroupId, Leader]
@@ -156,14 +156,20 @@ class Leaders:
         """Enter each new leader in ``leaders``, so that a timeout keeps those that were found."""
         while True:
             # A replica of this node learns of its leader without a question.
-            elsewhere = [it.group for it in partitions if self._broker.node_id not in it.replicas]
+            elsewhere = [
+                partition.group
+                for partition in partitions
+                if self._broker.node_id not in partition.replicas
+            ]
             states = await self._broker.replica_states(elsewhere) if elsewhere else self._states
             found = self._running_leaders(states, partitions)
             for partition, leader in zip(partitions, found, strict=True):
                 if leader.node is not None:
                     leaders[partition.group] = leader
                     self._leaderless_since_s.pop(partition.group, None)
-            partitions = [each for each in partitions if leaders[each.group].node is None]
+            partitions = [
+                partition for partition in partitions if leaders[partition.group].node is None
+            ]
             if not partitions:
                 return
             await asyncio.sleep(_POLL_S)

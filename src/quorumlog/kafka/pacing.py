@@ -81,16 +81,16 @@ def _cost_of(call: Call, request: Any, size_bytes: int) -> Cost:
     if isinstance(request, ProduceRequest):
         return Cost(
             [
-                (charged(allows, WRITE, topic.name), len(each.records or b""))
+                (charged(allows, WRITE, topic.name), len(partition.records or b""))
                 for topic in request.topic_data
-                for each in topic.partition_data
+                for partition in topic.partition_data
             ]
             or [("", size_bytes)]
         )
     if isinstance(request, FetchRequest):
-        names = [charged(allows, READ, each.topic) for each in request.topics]
+        names = [charged(allows, READ, topic.topic) for topic in request.topics]
     elif isinstance(request, ListOffsetsRequest):
-        names = [charged(allows, DESCRIBE, each.name) for each in request.topics]
+        names = [charged(allows, DESCRIBE, topic.name) for topic in request.topics]
     else:
         return Cost([("", size_bytes)], is_vital=True)
     return Cost([(name, 0) for name in names or [""]], reads=isinstance(request, FetchRequest))

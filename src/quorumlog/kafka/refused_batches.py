@@ -69,7 +69,7 @@ class RefusedBatches:
 
     def awaits_retry(self, sender: Sender, epoch: int) -> bool:
         """Whether the sender has a refused batch of this epoch that it has not repeated yet."""
-        return any(each.epoch == epoch for each in self._by_sender.get(sender, ()))
+        return any(batch.epoch == epoch for batch in self._by_sender.get(sender, ()))
 
     def forget(self, sender: Sender) -> None:
         self._by_sender.pop(sender, None)

@@ -341,7 +341,7 @@ def _check_form(edit: Edit) -> None:
 def _edited_policy(policy: frozenset[str], operation: int, text: str) -> frozenset[str]:
     if operation == Operation.DELETE:
         return policy_of(_DEFAULTS)
-    given = frozenset(each.strip() for each in text.split(",", 10))
+    given = frozenset(word.strip() for word in text.split(",", 10))
     if operation == Operation.SET:
         policy = given
     elif operation == Operation.APPEND:

@@ -81,7 +81,7 @@ def _rules_of(effect: str, principal: str, **given: Any) -> "list[Rule]":
 
 
 def _change_rules(context: CliContext, verb: str, rules: "list[Rule]") -> None:
-    _, nodes = change(context, lambda it: (it.add if verb == "added" else it.remove)(*rules))
+    _, nodes = change(context, lambda api: (api.add if verb == "added" else api.remove)(*rules))
     if context.json:
         print_json({verb: [asdict(rule) for rule in rules], **nodes})
         return
@@ -168,7 +168,7 @@ def subjects(context: CliContext, pairs: tuple[tuple[str, str], ...], clear: boo
     rules = tuple(SubjectRule(*pair) for pair in pairs)
     nodes: dict[str, Any] = {}
     if pairs or clear:
-        _, nodes = change(context, lambda it: it.set_subject_rules(*rules))
+        _, nodes = change(context, lambda api: api.set_subject_rules(*rules))
     else:
         rules = with_client(context, lambda client: client.permissions.describe()).subject_rules
     if context.json:
@@ -189,7 +189,7 @@ def _print_subjects(rules: "tuple[SubjectRule, ...]") -> None:
 @pass_context
 def enable(context: CliContext) -> None:
     """Turn permissions on. Then callers may do only what a rule allows."""
-    _print_state(context, True, change(context, lambda it: it.enable())[1])
+    _print_state(context, True, change(context, lambda api: api.enable())[1])
 
 
 @permissions.command()
@@ -197,7 +197,7 @@ def enable(context: CliContext) -> None:
 @pass_context
 def disable(context: CliContext) -> None:
     """Turn permissions off. Tokens and rules are kept."""
-    _print_state(context, False, change(context, lambda it: it.disable())[1])
+    _print_state(context, False, change(context, lambda api: api.disable())[1])
 
 
 def _print_state(context: CliContext, is_on: bool, nodes: dict[str, Any]) -> None:

@@ -106,19 +106,19 @@ def list_quotas(context: CliContext) -> None:
     """Show each limit and its use. Rates and connections are those of the node that has most."""
     found = with_client(context, lambda client: client.list_quotas())
     if context.json:
-        print_json([dataclasses.asdict(each) for each in found])
+        print_json([dataclasses.asdict(info) for info in found])
     elif not found:
         print("no quotas: `quorumlog quota set` sets one")
     else:
         rows = [
             [
-                each.subject + (" (default)" if each.is_default else ""),
+                info.subject + (" (default)" if info.is_default else ""),
                 name,
-                _shown(name, each.used.get(name)),
+                _shown(name, info.used.get(name)),
                 _shown(name, limit),
             ]
-            for each in found
-            for name, limit in each.limits.items()
+            for info in found
+            for name, limit in info.limits.items()
         ]
         print_table(["SUBJECT", "QUOTA", "USED", "LIMIT"], rows)
 

@@ -75,7 +75,9 @@ def create(context: CliContext, name: str, principal: str | None, ttl_s: int | N
 
     To rotate a token, create another one with the same --principal, and revoke the old one later.
     """
-    secret, nodes = change(context, lambda it: it.create_token(name, principal, ttl_s=ttl_s))
+    secret, nodes = change(
+        context, lambda permissions: permissions.create_token(name, principal, ttl_s=ttl_s)
+    )
     if context.json:
         print_json({"name": name, "principal": principal or name, "secret": secret, **nodes})
     else:
@@ -89,13 +91,13 @@ def list_tokens(context: CliContext) -> None:
     """Show all tokens, without their secrets."""
     tokens = with_client(context, lambda client: client.permissions.describe()).tokens
     if context.json:
-        print_json([asdict(each) for each in tokens])
+        print_json([asdict(token) for token in tokens])
         return
     print_table(
         ["TOKEN", "PRINCIPAL", "CREATED", "EXPIRES"],
         [
-            [each.name, each.principal, local_time(each.created_ms), _expiry(each)]
-            for each in tokens
+            [token.name, token.principal, local_time(token.created_ms), _expiry(token)]
+            for token in tokens
         ],
     )
 
@@ -116,7 +118,7 @@ def _expiry(token: "Token") -> str:
 @pass_context
 def revoke(context: CliContext, name: str) -> None:
     """Delete the token NAME, and end the calls that use it."""
-    _, nodes = change(context, lambda it: it.revoke_token(name))
+    _, nodes = change(context, lambda permissions: permissions.revoke_token(name))
     if context.json:
         print_json({"revoked": name, **nodes})
     else:

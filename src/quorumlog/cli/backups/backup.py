@@ -230,8 +230,8 @@ def _print_restored_node(target: str, restored: "RestoredNode") -> None:
 
 
 def print_left_out(left_out: "Sequence[LeftOut]") -> None:
-    for each in left_out:
-        print(f"left out: {each}")
+    for records in left_out:
+        print(f"left out: {records}")
 
 
 def dependence_on(folder: str) -> str:

@@ -357,7 +357,7 @@ def cluster_backups(context: CliContext, location: str, verify: bool, keys: tupl
         print_json({"backups": backups})
     else:
         headers = ["BACKUP", "TIME", "TOPICS", "SIZE", "COPIED", "KEY", "STATE"]
-        print_table(headers, [_row(each, verify) for each in backups])
+        print_table(headers, [_row(backup, verify) for backup in backups])
         lines = (
             line
             for backup in backups

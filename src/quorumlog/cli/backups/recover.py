@@ -100,9 +100,9 @@ def _lines(plan: "Plan") -> Iterator[str]:
     )
     for name in result.missing:
         yield f"lost: all of {name}, of which this node has no replica"
-    for each in result.left_out:
-        yield f"left out: {each}"
-    if any(each.reason == ONLY_UPLOADED for each in result.left_out):
+    for records in result.left_out:
+        yield f"left out: {records}"
+    if any(records.reason == ONLY_UPLOADED for records in result.left_out):
         yield "to check that the bucket has these records, run the command with --object-storage"
     yield from map(dependence_on, result.needed_folders)
     yield from result.notes

@@ -158,7 +158,9 @@ async def _lost_without(client: "AsyncClient", node: str) -> list[str]:
     if not deleted:
         return []
     info = await client.cluster_status()
-    staying = {each.id for each in workers_of(info) if each.standing not in ("leaving", "removed")}
+    staying = {
+        worker.id for worker in workers_of(info) if worker.standing not in ("leaving", "removed")
+    }
     leaving = _ids_of(info, node)
 
     def survives(topic: "TopicInfo", left: set[str]) -> bool:
@@ -195,9 +197,10 @@ def drain(context: CliContext, node: str, replicas: bool, undo: bool, wait_s: fl
 
         def is_done(info: "ClusterInfo") -> bool:
             # The node keeps leading the partitions of which it has the only replica.
-            drained = [each for each in info.nodes if node in (each.id, each.name)]
+            drained = [member for member in info.nodes if node in (member.id, member.name)]
             return undo or all(
-                each.leads <= len(alone) and not (replicas and each.replicas) for each in drained
+                member.leads <= len(alone) and not (replicas and member.replicas)
+                for member in drained
             )
 
         await _wait(client, wait_s, is_done)
@@ -284,10 +287,10 @@ def cancel_moves(
         if partition is not None and partition >= len(topics[0].partitions):
             raise PartitionOutOfRange(topics[0].name, partition, len(topics[0].partitions))
         return [
-            (info.name, each)
+            (info.name, moved)
             for info in topics
-            for each in info.partitions
-            if each.wanted and partition in (None, each.partition)
+            for moved in info.partitions
+            if moved.wanted and partition in (None, moved.partition)
         ]
 
     refusals: list[QuorumlogError] = []
@@ -306,7 +309,7 @@ def cancel_moves(
                 cancelled.append(f"{name}/{each.partition}")
 
         async def have_ended() -> bool:
-            moving = {f"{name}/{each.partition}" for name, each in await find_moving(client)}
+            moving = {f"{name}/{moved.partition}" for name, moved in await find_moving(client)}
             return moving.isdisjoint(cancelled)
 
         await _wait_for(wait_s, have_ended)
@@ -345,7 +348,7 @@ def _ids_of(info: "ClusterInfo", node: str) -> set[str]:
 
 
 def _votes(info: "ClusterInfo", node: str) -> bool:
-    return any(node in (each.id, each.name) and each.role == "voter" for each in info.nodes)
+    return any(node in (member.id, member.name) and member.role == "voter" for member in info.nodes)
 
 
 async def _wait(

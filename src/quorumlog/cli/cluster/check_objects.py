@@ -72,8 +72,8 @@ def _print_failure(partition: "PartitionReport") -> None:
     name = f"{partition.topic}/{partition.partition}{' (deleted)' if partition.is_deleted else ''}"
     if partition.error:
         print(f"{name} could not be checked: {partition.error}")
-    archived = [each for each in partition.lost if each.cause == ARCHIVED]
-    lost = [each for each in partition.lost if each.cause != ARCHIVED]
+    archived = [flawed for flawed in partition.lost if flawed.cause == ARCHIVED]
+    lost = [flawed for flawed in partition.lost if flawed.cause != ARCHIVED]
     if lost:
         print(f"{name} has lost {plural(len(lost), 'object')}:")
         _print_objects(lost)
@@ -87,15 +87,15 @@ def _print_failure(partition: "PartitionReport") -> None:
 
 
 def _print_objects(objects: Sequence["LostObject"]) -> None:
-    for each in objects[:_MAX_NAMED]:
-        print(f"  {each.name} is {each.cause}")
+    for flawed in objects[:_MAX_NAMED]:
+        print(f"  {flawed.name} is {flawed.cause}")
     if len(objects) > _MAX_NAMED:
         print(f"  and {len(objects) - _MAX_NAMED:,} more, which --json names")
 
 
 def _print_last_resort(partition: "PartitionReport") -> None:
     """Print how to give up the lost records, so that readers no longer fail at them."""
-    end = max(each.next_offset for each in partition.lost)
+    end = max(flawed.next_offset for flawed in partition.lost)
     if partition.is_deleted:
         print(f"  Put them back, or give up the topic: `quorumlog topic purge {partition.topic}`")
     elif end and not partition.error:

@@ -40,8 +40,8 @@ def clients(context: CliContext, principal: str | None, limit: int) -> None:
         print_table(
             ["NODE", "ADDRESS", "PROTOCOL", "PRINCIPAL", "SINCE"],
             [
-                [each.node, each.address, each.protocol, each.principal, local_time(each.since_ms)]
-                for each in info.clients
+                [peer.node, peer.address, peer.protocol, peer.principal, local_time(peer.since_ms)]
+                for peer in info.clients
             ],
         )
     shown = f", of which {len(info.clients):,} shown" if len(info.clients) < info.total else ""

@@ -266,8 +266,13 @@ def history(context: CliContext, table: str, key: str, count: int | None) -> Non
     print_table(
         ["REVISION", "TIME", "CHANGE", "VALUE"],
         [
-            [each.revision, local_time(each.timestamp_ms), _kind(each), escaped(each.value or b"")]
-            for each in changes
+            [
+                change.revision,
+                local_time(change.timestamp_ms),
+                _kind(change),
+                escaped(change.value or b""),
+            ]
+            for change in changes
         ],
     )
 

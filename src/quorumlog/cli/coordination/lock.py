@@ -268,7 +268,7 @@ def _revoke(context: CliContext, table: str, name: str, token: int) -> int:
     async def work(client: "AsyncClient") -> None:
         locks = client.table(table)
         # A mistyped token could be that of another lock.
-        if all(each.token != token for each in await locks.lock(name).holders()):
+        if all(holder.token != token for holder in await locks.lock(name).holders()):
             raise NotFound(
                 f"{name!r} has no holder with token {token}: omit --revoke to see the tokens"
             )

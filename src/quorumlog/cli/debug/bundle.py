@@ -183,7 +183,7 @@ class _Survey:
                 async with asyncio.timeout(limit_s + _GRACE_S):
                     self._bundle.parts[name] = await part
 
-        await asyncio.gather(*(add(*each) for each in parts.items()))
+        await asyncio.gather(*(add(*part) for part in parts.items()))
 
     async def _status(self) -> Any:
         status = await self._client.cluster_status()

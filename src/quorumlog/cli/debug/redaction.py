@@ -68,7 +68,9 @@ class Redaction:
 
     def of_document(self, value: Any) -> Any:
         if isinstance(value, dict):
-            return {self.of_document(key): self.of_document(each) for key, each in value.items()}
+            return {
+                self.of_document(key): self.of_document(member) for key, member in value.items()
+            }
         if isinstance(value, list | tuple):
-            return [self.of_document(each) for each in value]
+            return [self.of_document(item) for item in value]
         return self.of_text(value) if isinstance(value, str) else value

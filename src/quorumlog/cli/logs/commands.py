@@ -85,14 +85,14 @@ def verify(context: CliContext, directory: str, keys: str | None, fast: bool) ->
         for records in uploaded_records(report.directory, report.start_offset, ring)
     ]
     if context.json:
-        is_clean = all(each.is_clean for each in reports)
-        not_checked = [asdict(each) for each in unchecked]
+        is_clean = all(report.is_clean for report in reports)
+        not_checked = [asdict(records) for records in unchecked]
         print_json({"clean": is_clean, "logs": _documents(reports), "not_checked": not_checked})
     else:
         _print_reports(reports)
         for each in unchecked:
             print(f"not checked: {each}")
-    return 0 if all(each.is_clean for each in reports) else DAMAGED
+    return 0 if all(report.is_clean for report in reports) else DAMAGED
 
 
 @log.command()
@@ -129,9 +129,9 @@ def dump(
     is_intact = print_dump(
         items, start_offset, count, with_records=not batches, as_json=context.json
     )
-    for each in listed_records(directory, ring):
-        if start_offset < each.end_offset:
-            print(f"not shown: {each}", file=sys.stderr)
+    for records in listed_records(directory, ring):
+        if start_offset < records.end_offset:
+            print(f"not shown: {records}", file=sys.stderr)
     return 0 if is_intact else DAMAGED
 
 
@@ -167,8 +167,10 @@ def repair(context: CliContext, directory: str, yes: bool, keys: str | None) -> 
     for path in paths:
         try:
             found = unlisted_records(path, ring)
-            for each in found:
-                print_note(f"{each}. Without these commands, a node cannot read them", context.json)
+            for records in found:
+                print_note(
+                    f"{records}. Without these commands, a node cannot read them", context.json
+                )
             unlisted += found
             if yes:
                 report = repair_log(disk, path, clock, ring)
@@ -184,12 +186,14 @@ def repair(context: CliContext, directory: str, yes: bool, keys: str | None) -> 
         if not context.json:
             print_repair(report, is_done=yes)
     if context.json:
-        logs = [document_of(each) for each in reports]
-        print_json({"done": yes, "logs": logs, "left_out": [asdict(each) for each in unlisted]})
-    elif not yes and any(each.actions for each in reports):
+        logs = [document_of(report) for report in reports]
+        print_json(
+            {"done": yes, "logs": logs, "left_out": [asdict(records) for records in unlisted]}
+        )
+    elif not yes and any(report.actions for report in reports):
         print("nothing was changed: run the command again with --yes to carry out the repair")
     damaged = {report.directory for report in reports if report.actions}
-    has_lost_objects = any(each.partition in damaged for each in unlisted)
+    has_lost_objects = any(records.partition in damaged for records in unlisted)
     return 0 if all(map(is_repaired, reports)) and not has_lost_objects else DAMAGED
 
 
@@ -296,15 +300,15 @@ def _print_reports(reports: "list[LogReport]") -> None:
         ["LOG", "STATE", "SEGMENTS", "BATCHES", "OFFSETS", "MIB", ""],
         [
             [
-                each.directory,
-                "clean" if each.is_clean else _worst(each),
-                each.segments,
-                each.counts.batches,
-                f"[{each.start_offset}, {each.end_offset})",
-                f"{each.size_bytes / _MIB:,.1f}",
-                "in use: checked up to the last synced byte" if each.is_open else "",
+                report.directory,
+                "clean" if report.is_clean else _worst(report),
+                report.segments,
+                report.counts.batches,
+                f"[{report.start_offset}, {report.end_offset})",
+                f"{report.size_bytes / _MIB:,.1f}",
+                "in use: checked up to the last synced byte" if report.is_open else "",
             ]
-            for each in reports
+            for report in reports
         ],
     )
     for report in reports:
@@ -313,7 +317,7 @@ def _print_reports(reports: "list[LogReport]") -> None:
         if report.dropped:
             print(f"{report.directory}: and {plural(report.dropped, 'finding')} more")
     for report in reports:
-        flaws = {each.flaw for each in report.findings if each.severity != "note"}
+        flaws = {finding.flaw for finding in report.findings if finding.severity != "note"}
         if flaws - {"locked"}:
             print(f"`quorumlog log repair {report.directory}` shows the possible repairs")
 

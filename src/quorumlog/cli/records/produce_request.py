@@ -15,7 +15,8 @@ from quorumlog.files.rows import Notify, ReadOptions
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """``reading`` has the options that say how to read. Each later field is one option."""
+    """The arguments of one command. ``reading`` has the options that say how to read. Each later
+    field is one option."""
 
     context: CliContext
     reading: ReadOptions

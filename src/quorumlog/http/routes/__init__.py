@@ -27,10 +27,10 @@ def _description() -> Response:
 
 ROUTES: Final[tuple[Route, ...]] = (
     *(
-        each
+        declared
         for module in (appends, reads, keys, topics, tables, groups, cluster, quotas)
-        for each in vars(module).values()
-        if isinstance(each, Route)
+        for declared in vars(module).values()
+        if isinstance(declared, Route)
     ),
     describe_api,
 )

@@ -245,7 +245,7 @@ async def _produce_in(
     failures += (outcome for outcome in outcomes if isinstance(outcome, BaseException))
     if not failures:
         return {run.partition: run.last_offset for run in runs}
-    failure = next((each for each in failures if isinstance(each, OutcomeUnknown)), failures[0])
+    failure = next((error for error in failures if isinstance(error, OutcomeUnknown)), failures[0])
     if not runs:
         raise failure
     count = sum(run.record_count for run in runs)

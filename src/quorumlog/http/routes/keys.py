@@ -150,14 +150,14 @@ async def read_key(call: Call) -> object:
     )
     page = Page(call[LIMIT])
     partition = partition_of_key(key, layout.partitions)
-    for each in records:
+    for versioned in records:
         if page.is_full:
-            next_version = each.version
+            next_version = versioned.version
             break
         await call.slices.pause_if_due()
-        record = in_partition(each, topic, partition)
+        record = in_partition(versioned, topic, partition)
         page.add(
-            record_document(record, call.member, call.value_member) | {"version": each.version}
+            record_document(record, call.member, call.value_member) | {"version": versioned.version}
         )
     return page.as_member("records", next_version=next_version)
 

@@ -320,7 +320,7 @@ async def watch(call: Call) -> NoReturn:
 async def _send(call: Call, changes: Sequence[Change[bytes]], first: WatchCursor) -> None:
     """Send ``changes``, which are whole transactions, as events. A caller may have reconnected
     within a transaction, so the changes up to the cursor ``first`` are left out."""
-    await call.reserve(sum(len(each.key) + len(each.value or b"") for each in changes))
+    await call.reserve(sum(len(change.key) + len(change.value or b"") for change in changes))
     cursor = WatchCursor(first.topic_id, 0, 0)
     for change in changes:
         await call.slices.pause_if_due()
@@ -375,7 +375,7 @@ async def revoke_lock(call: Call) -> object:
     name = call[_KEY]
     token = call[_TOKEN]
     # A mistyped token could be that of another lock.
-    if all(each.token != token for each in await table.lock(name).holders()):
+    if all(holder.token != token for holder in await table.lock(name).holders()):
         raise NotFound(f"{name!r} has no holder with token {token}")
     await table.revoke(token)
     return {"name": name, "revoked": token}

@@ -67,8 +67,8 @@ _PARTITIONS: Final = optional("partitions", integer(1, MAX_PARTITIONS_PER_TOPIC)
 _REPLICAS: Final = optional("replicas", integer(1, 1000), "Their number for each partition.")
 _KINDS: Final[dict[object, Kind[Any]]] = {str: TEXT, int: integer(-1), bool: FLAG}
 _SETTINGS: Final = {
-    each.name: optional(f"config.{each.name}", _KINDS[each.type], "A setting of topics.")
-    for each in fields(TopicConfig)
+    field.name: optional(f"config.{field.name}", _KINDS[field.type], "A setting of topics.")
+    for field in fields(TopicConfig)
 }
 """A member of the body for each field of ``TopicConfig``, so that a new setting needs nothing here.
 """
@@ -126,7 +126,7 @@ async def _encoded(call: Call, topic: TopicInfo) -> bytes:
     for partition in topic.partitions:
         await call.slices.pause_if_due()
         partitions.add(partition)
-    names = (each.name for each in fields(topic) if each.name != "partitions")
+    names = (field.name for field in fields(topic) if field.name != "partitions")
     return partitions.encode_in("partitions", {name: getattr(topic, name) for name in names})
 
 
@@ -197,7 +197,7 @@ async def alter_topic(call: Call) -> object:
 
 
 def _config(call: Call) -> dict[str, Any]:
-    return {name: call[each] for name, each in _SETTINGS.items() if call[each] is not None}
+    return {name: call[setting] for name, setting in _SETTINGS.items() if call[setting] is not None}
 
 
 @route("DELETE", _PATH, TOPIC, _FORCE, needs=["Admin/DeleteTopic"], returns=_DELETION)

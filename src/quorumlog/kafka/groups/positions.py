@@ -116,7 +116,7 @@ class Positions:
         for some in _chunks(sorted(commits)):
             # Partition 0 of each topic needs a position too. It usually has one, so the first
             # attempt assumes that, and a failed comparison tells which are `missing`.
-            firsts = {_first(each) for each in some}.difference(some)
+            firsts = {_first(source) for source in some}.difference(some)
             missing: set[Source] = set()
             while True:
                 transaction = begin()
@@ -133,12 +133,12 @@ class Positions:
                     await transaction.commit()
                     break
                 except ComparisonFailed as error:
-                    failed = {each.key for each in error.failed}
+                    failed = {comparison.key for comparison in error.failed}
                     if not failed.issubset(map(position_key, firsts)):
                         raise
                     # Each failed assumption is turned around: missing becomes present, and the
                     # reverse.
-                    missing ^= {each for each in firsts if position_key(each) in failed}
+                    missing ^= {first for first in firsts if position_key(first) in failed}
 
     async def delete(
         self, sources: Iterable[Source], begin: Callable[[], AsyncTransaction[bytes]]
@@ -147,9 +147,11 @@ class Positions:
         deleted = set(sources)
         existing = await self.sources()
         # Partition 0 keeps a placeholder while other partitions of its topic have positions.
-        needed = {_first(each) for each in existing if each.partition and each not in deleted}
+        needed = {
+            _first(source) for source in existing if source.partition and source not in deleted
+        }
         # A placeholder goes with the last position of its topic.
-        for first in sorted({_first(each) for each in deleted} - needed - deleted):
+        for first in sorted({_first(source) for source in deleted} - needed - deleted):
             if (await self.read([first])).get(first) == Commit():
                 deleted.add(first)
         await self.write(dict.fromkeys(deleted & needed, Commit()), begin)

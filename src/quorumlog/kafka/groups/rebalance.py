@@ -220,8 +220,8 @@ class Group:
             return
         _check_size("assignments", sum(map(len, assignments.values())))
         self._wait(who.id, reply)
-        for each in self.members.values():
-            each.assignment = assignments.get(each.id, b"")
+        for receiver in self.members.values():
+            receiver.assignment = assignments.get(receiver.id, b"")
         self.state = State.STABLE
         self.version += 1
         self._end_round(lambda id: self._synced(self.members[id]), now_s)
@@ -250,11 +250,11 @@ class Group:
         is_over = self.state in (State.JOINING, State.SYNCING) and now_s >= self._round_ends_s
         absent = [member for member in self.members.values() if member.id not in self._waiting]
         gone = [
-            each.id
-            for each in absent
-            if now_s >= self._heard_s[each.id] + each.session_ms / 1000
+            member.id
+            for member in absent
+            if now_s >= self._heard_s[member.id] + member.session_ms / 1000
             # A static member keeps its place until its session ends.
-            or (is_over and (each.instance is None or self.state is State.SYNCING))
+            or (is_over and (member.instance is None or self.state is State.SYNCING))
         ]
         was_joining = self.state is State.JOINING
         if gone:
@@ -306,13 +306,15 @@ class Group:
         return known
 
     def _check_fits(self, member: Member, protocol_type: str, known: Member | None) -> None:
-        others = [each for each in self.members.values() if each is not known]
+        others = [other for other in self.members.values() if other is not known]
         invited = len(self._invited) - (member.id in self._invited)
         if known is None and len(others) + invited >= limits.MAX_MEMBERS:
             raise Refusal(
                 Code.GROUP_MAX_SIZE_REACHED, f"a group can have {limits.MAX_MEMBERS} members"
             )
-        _check_size("subscriptions", sum(each.subscription_bytes for each in (member, *others)))
+        _check_size(
+            "subscriptions", sum(subscriber.subscription_bytes for subscriber in (member, *others))
+        )
         is_other_type = self.members and protocol_type != self.protocol_type
         if is_other_type or not _common_protocols([member, *others]):
             raise Refusal(
@@ -407,8 +409,8 @@ class Group:
     def _joined(self, id: str) -> Joined:
         leader = self.leader
         subscriptions = [
-            (Identity(each.id, each.instance), each.protocols[self.protocol])
-            for each in (self.members.values() if id == leader else ())
+            (Identity(member.id, member.instance), member.protocols[self.protocol])
+            for member in (self.members.values() if id == leader else ())
         ]
         return Joined(self.generation, self.protocol_type, self.protocol, leader, id, subscriptions)
 

@@ -106,7 +106,7 @@ def _resume(group: Group, value: bytes, now_s: float) -> None:
     value that makes no sense is ignored."""
     try:
         tree = json.loads(value)
-        members = [_member(each) for each in tree["members"]]
+        members = [_member(member) for member in tree["members"]]
         protocol = str(tree["protocol"])
         leader = str(tree["leader"])
         is_stable = tree["stable"]
@@ -142,7 +142,7 @@ def writes(group: Group, state: TableState, lease: int) -> list[Write]:
         Write(keys.KAFKA_MEMBERS, _encode(group) if group.members else None, lease),
         *(Write(key, value, lease) for key, value in _shown(group)),
     ]
-    kept = {each.key for each in wanted}
+    kept = {write.key for write in wanted}
     gone = [Write(key, None) for key, _ in rows_of(state, keys.KAFKA_MEMBER) if key not in kept]
     # A reset of the positions compares the revision of GENERATION.
     return [

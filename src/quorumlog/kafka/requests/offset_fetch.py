@@ -78,7 +78,7 @@ async def _check_missing(call: Call, positions: Positions, missing: set[tuple[st
 
 
 async def _all(call: Call, positions: Positions) -> _Results:
-    sources = [each for each in await positions.sources() if _is_visible(call, each)]
+    sources = [source for source in await positions.sources() if _is_visible(call, source)]
     results: _Results = {}
     for source, commit in (await positions.read(sources)).items():
         if commit != Commit():

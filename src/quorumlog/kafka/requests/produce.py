@@ -69,8 +69,8 @@ async def _handle(call: Call, request: ProduceRequest) -> Later:
     topics = []
     for topic in request.topic_data:
         outcomes = [
-            (each.index, await _append(call, acks, topic.name, each, may_wait))
-            for each in topic.partition_data
+            (partition.index, await _append(call, acks, topic.name, partition, may_wait))
+            for partition in topic.partition_data
         ]
         topics.append(_Appended(topic.name, outcomes))
 
@@ -91,7 +91,7 @@ async def _handle(call: Call, request: ProduceRequest) -> Later:
         if waiting:
             await asyncio.wait(waiting, timeout=deadline_s - loop.time())
         if acks != _NO_ACKS:
-            return ProduceResponse(responses=[_topic_result(call, each) for each in topics])
+            return ProduceResponse(responses=[_topic_result(call, topic) for topic in topics])
         # Only the end of the connection makes this client look for the leader again.
         for outcome in outcomes:
             if isinstance(outcome, QuorumlogError):

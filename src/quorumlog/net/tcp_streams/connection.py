@@ -33,7 +33,7 @@ side decrypts the first while this side encrypts the next."""
 
 
 class TcpConnection(asyncio.Protocol):
-    """One task can send while another one receives."""
+    """One side of a connection to the stream port. One task can send while another one receives."""
 
     def __init__(self, max_message_bytes: int) -> None:
         self.decoder = MessageDecoder(max_message_bytes)

@@ -26,12 +26,14 @@ SWITCH: Final = b"\x00"
 _STATUS_S: Final = 1.0
 """After the end of the connection, the caller waits this long for the status of the call."""
 
-_PAUSES_S: Final = (1.0, 600.0)
-"""The first and the longest pause between attempts to connect."""
+_FIRST_PAUSE_S: Final = 1.0
+_LONGEST_PAUSE_S: Final = 600.0
+"""The pauses between attempts to connect."""
 
 
 class SwitchingStream:
-    """One task can send while another one receives. The owner must call :meth:`close`.
+    """One side of a stream, on gRPC or on TCP. One task can send while another one receives. The
+    owner must call :meth:`close`.
 
     ``read`` and ``write`` are those of the gRPC call. ``read`` returns None or raises an error at
     its end, each time that it is called. ``on_switch`` is called when the messages of the other
@@ -159,14 +161,14 @@ class SwitchingStream:
         on_failure: Callable[[str, Exception], None],
         certificates: Certificates | None,
     ) -> None:
-        pause_s = _PAUSES_S[0]
+        pause_s = _FIRST_PAUSE_S
         while True:
             address = route(offer.port)
             try:
                 host, port = parse_address("the stream port", address)
                 connection = await connect(host, port, offer, certificates)
             except (OSError, ProtocolError) as error:
-                if pause_s == _PAUSES_S[0]:
+                if pause_s == _FIRST_PAUSE_S:
                     on_failure(address, error)
             else:
                 # If a program does not close its client, the end of the event loop cancels this.
@@ -177,7 +179,7 @@ class SwitchingStream:
                 if self.uses_tcp:
                     return
             await asyncio.sleep(pause_s)
-            pause_s = min(4 * pause_s, _PAUSES_S[1])
+            pause_s = min(4 * pause_s, _LONGEST_PAUSE_S)
 
     def _begin_receiving(self) -> TcpConnection:
         connection = self._sending if self._is_caller else self._connection

@@ -160,8 +160,8 @@ def _builder(
 def _load(path: Path, key_path: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     try:
         key = serialization.load_pem_private_key(key_in(key_path.read_bytes(), str(key_path)), None)
-        for each in certificates_in(path.read_bytes(), str(path)):
-            certificate = x509.load_pem_x509_certificate(each.pem)
+        for block in certificates_in(path.read_bytes(), str(path)):
+            certificate = x509.load_pem_x509_certificate(block.pem)
             if certificate.public_key() == key.public_key() and isinstance(
                 key, ec.EllipticCurvePrivateKey
             ):

@@ -259,9 +259,9 @@ class NodeCertificates(Certificates):
         loaded = self._loaded
         own, *issuers = loaded.chain
         shown = [issuer.lifetime for issuer in issuers if issuer not in loaded.trusted]
-        found = {"node": min([own.lifetime, *shown], key=lambda each: each.end_s)}
-        if authorities := in_use([each.lifetime for each in loaded.trusted], now_s):
-            found["authority"] = min(authorities, key=lambda each: each.warning_s)
+        found = {"node": min([own.lifetime, *shown], key=lambda lifetime: lifetime.end_s)}
+        if authorities := in_use([trusted.lifetime for trusted in loaded.trusted], now_s):
+            found["authority"] = min(authorities, key=lambda lifetime: lifetime.warning_s)
         return found
 
     def server_name(self, host: str) -> str:
@@ -306,7 +306,7 @@ class NodeCertificates(Certificates):
     def _try(self, loaded: Loaded) -> str:
         failure = try_as_node(loaded.pem, [NODE_NAME, self._host] if self._host else [NODE_NAME])
         # Other authorities cannot be tried without a certificate that they have issued.
-        unusual = {each.key_kind for each in loaded.trusted}.difference(_AUTHORITY_KEYS)
+        unusual = {trusted.key_kind for trusted in loaded.trusted}.difference(_AUTHORITY_KEYS)
         if unusual and not failure:
             _log.warning(
                 "authority_not_usable",

@@ -122,8 +122,8 @@ def _own_first(shown: list[Certificate], key: bytes, files: Tls) -> list[Certifi
 
 def _needed(authorities: list[Certificate], trusted: list[Certificate]) -> list[Certificate]:
     """Leave out those above the last trusted one: nothing verifies them."""
-    subjects = {each.subject for each in trusted}
-    ends = [at + 1 for at, each in enumerate(authorities) if each.subject in subjects]
+    subjects = {certificate.subject for certificate in trusted}
+    ends = [at + 1 for at, authority in enumerate(authorities) if authority.subject in subjects]
     return authorities[: max(ends, default=len(authorities))]
 
 

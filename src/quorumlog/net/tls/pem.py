@@ -111,7 +111,7 @@ def authorities_of(own: Certificate, others: Iterable[Certificate]) -> list[Cert
     """Return the issuer of ``own``, its issuer and so on, as far as ``others`` has them. Of
     several with one name, the one that expires last counts."""
     by_subject = {
-        each.subject: each for each in sorted(others, key=lambda each: each.lifetime.end_s)
+        other.subject: other for other in sorted(others, key=lambda other: other.lifetime.end_s)
     }
     chain = []
     wanted = own.issuer
@@ -176,7 +176,9 @@ def _certificate(der: bytes) -> Certificate:
     lifetime = Lifetime(*map(_seconds, _elements(validity)))
     algorithm, _ = _elements(key)
     kinds = [
-        _KEY_KINDS[name] for each in _elements(algorithm) if (name := each.hex()) in _KEY_KINDS
+        _KEY_KINDS[name]
+        for element in _elements(algorithm)
+        if (name := element.hex()) in _KEY_KINDS
     ]
     # The curve follows the algorithm, and says more.
     kind = kinds[-1] if kinds else "unknown"

@@ -17,7 +17,8 @@ def begins_tls(data: bytes) -> bool:
 
 
 class TlsSession:
-    """After each :meth:`receive`, send the result of :meth:`take_output` to the other side."""
+    """The TLS state of one side. After each :meth:`receive`, send the result of :meth:`take_output`
+    to the other side."""
 
     def __init__(self, context: ssl.SSLContext, server_name: str | None = None) -> None:
         """A client passes the ``server_name`` to verify, and begins with ``receive(b"")``."""
