@@ -383,7 +383,7 @@ class AsyncEventStore:
         if wanted is not None:
             reader.filter_by(wanted)
         while reader.offset < reader.end_offset and (records := await reader.read(wait=False)):
-            events = chosen.plain_events(records)
+            events: Sequence[Event] | None = chosen.plain_events(records)
             if events is None:
                 events = await self._events_of(chosen.select(records))
             for event in events:

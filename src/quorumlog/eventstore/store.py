@@ -126,7 +126,7 @@ class EventStore:
     def _read_to_end(self, reader: RecordReader, chosen: EventFilter) -> Iterator[Event]:
         end = reader.end_offset
         while reader.offset < end and (records := reader.read(wait=False)):
-            events = chosen.plain_events(records)
+            events: Sequence[Event] | None = chosen.plain_events(records)
             if events is None:
                 events = self._events_of(chosen.select(records))
             yield from events
