@@ -109,7 +109,8 @@ class Applier:
 
     def apply(self) -> None:
         """Apply committed batches, unless a state is pending. Raises as :meth:`advance`."""
-        commit_index, chunk_bytes = self._core.commit_index, self._chunk_bytes
+        commit_index = self._core.commit_index
+        chunk_bytes = self._chunk_bytes
         self._log.advance_commit_floor(commit_index)
         if self.pending_state is not None:
             return

@@ -246,8 +246,11 @@ class GroupFiles:
         """The size of the segment files of a group, which need not be open; 0 without any."""
         path = self.path_of(group)
         try:
-            names = [it for it in self._disk.list_directory(path) if it.endswith(SEGMENT_SUFFIX)]
-            return sum(self._disk.file_stamps([f"{path}/{name}" for name in names])[::2])
+            names = [
+                name for name in self._disk.list_directory(path) if name.endswith(SEGMENT_SUFFIX)
+            ]
+            stamps = self._disk.file_stamps([f"{path}/{name}" for name in names])
+            return sum(stamps[::2])  # each file has two numbers, of which the first is its size
         except FileNotFoundError:
             return 0
 
