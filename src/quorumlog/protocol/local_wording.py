@@ -76,7 +76,7 @@ REPLACEMENTS: Final = (
     (r"this node (is not the leader|does not lead the partition)", "the partition is not open"),
     (r"this node has no replica of the partition", "the partition is not open"),
     (r".+ has no replica of (\S+); its replicas are on .*", r"partition \1 has only one copy"),
-    (r"has no replica of group", "has no group"),
+    (r"has no replica of ((Raft )?group)", r"has no \1"),
     (r"check that those have leaders", _SLOW_DISK),
     (r"has no leader\b", "is not open"),
     (r"no leader of (\S+) answered", r"partition \1 has not answered"),
