@@ -7,8 +7,7 @@ kind of reference between logs:
 =========================================  ====================================================
 this batch                                 refers to
 =========================================  ====================================================
-``position/``, ``redrive/`` of a consumer  the partition, up to that offset
-group or a queue, in its table
+a position of a consumer group or a queue  the partition, up to that offset
 the part of a transaction, in its target   the table that has committed it, up to its revision
 a transaction, in its table                the metadata, which has to know the targets
 =========================================  ====================================================
@@ -51,6 +50,7 @@ from quorumlog.tables.rows import DELIVERED, PARTS, RESTORED, decode_rows, numbe
 from quorumlog.types import RaftGroupId
 
 _POSITIONS: Final = keys.POSITION.encode(), keys.REDRIVE.encode()
+"""How the keys with a position begin, in the table of a consumer group or a queue."""
 
 _IDLE_MS: Final = 60_000
 """Only the next batch stores that a batch is committed. So a last batch of this age counts as

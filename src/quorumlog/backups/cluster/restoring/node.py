@@ -73,6 +73,7 @@ async def restore_cluster(
         ConfigError: they have records from object storage, and ``point`` has no bucket.
         Corrupt, Unavailable, StorageError, OSError
     """
+    # Step 1: find out what there is.
     clock = _StoppedClock(plan.restore_ms)
     download = f"{destination.path}/{_DOWNLOAD}"
     metadata, metadata_log = await point.metadata()
@@ -86,6 +87,7 @@ async def restore_cluster(
     ]
     on_start([*notes, *shortfalls], any(each.pieces for each in partitions.values()))
 
+    # Step 2: download.
     async def copy(group: RaftGroupId) -> None:
         config = _log_config(settings[group], keys)
         await _download(partitions[group], disk, f"{download}/{GROUPS}/{group}", config, clock)
@@ -93,6 +95,7 @@ async def restore_cluster(
     disk.make_directory(f"{download}/{GROUPS}")
     await for_each(partitions, copy)
 
+    # Step 3: make the logs agree, and write the node.
     nodes = [each.node_id for each in plan.of_all_nodes]
     cluster = NewCluster(disk, clock, LogConfig(keys=keys), destination.path, nodes, plan.node_id)
     with_uploads = {group: each for group, each in partitions.items() if each.has_uploads}
@@ -106,7 +109,7 @@ async def restore_cluster(
     restored = restore_copies(disk, backups, cluster, clock, keys, (metadata, metadata_end), kept)
     disk.remove_directory(download)
 
-    # The objects come last, because their folder has the id of the new cluster.
+    # Step 4. The objects come last, because their folder has the id of the new cluster.
     for group, partition in with_uploads.items():
         if disk.exists(cluster.path_of(group)):  # this node has a replica of the partition
             catalog = None

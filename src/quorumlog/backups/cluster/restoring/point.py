@@ -110,7 +110,8 @@ class Point:
             manifests = ended = [await archive.load(ids[-1])]
         else:
             manifests = await _manifests_around(archive, ids, time_ms)
-            ended = list(takewhile(lambda manifest: manifest.created_ms <= time_ms, manifests))
+            wanted_ms = time_ms
+            ended = list(takewhile(lambda manifest: manifest.created_ms <= wanted_ms, manifests))
         earlier = ended[-1] if ended else None
         later = manifests[len(ended) :]
         if later:
