@@ -1,4 +1,9 @@
-"""Runs a projection in a task. The database is used in a thread."""
+"""Runs a projection in a task. The database is used in a thread.
+
+This is :mod:`.runner` for asyncio. The task reads the events of the store, and passes them to the
+*projection loop* (:mod:`.projection_loop`), which applies them. Its methods block, so they run in
+one thread, which also owns the connection.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -87,7 +92,8 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
     # -- the task of the runner ----------------------------------------------------------------
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        if not task.cancelled() and (error := task.exception()) is not None:
+        error = None if task.cancelled() else task.exception()
+        if error is not None:
             self._report(error)
 
     async def _run(self, *, follow: bool) -> None:
@@ -168,6 +174,7 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
         """Replace an earlier version. False: that has applied more events of the store."""
         ahead = await self._call(thread, partial(self._projection_loop.take_over, session))
         if ahead is not None and not self.progress.position < ahead <= await self._end():
+            # Its last events were removed by compaction, or are not in this store.
             replace = partial(self._projection_loop.take_over, session, always=True)
             ahead = await self._call(thread, replace)
         return ahead is None

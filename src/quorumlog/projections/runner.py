@@ -1,4 +1,9 @@
-"""Runs a projection in a thread, or in the foreground."""
+"""Runs a projection in a thread, or in the foreground.
+
+The runner reads the events of the store, and passes them to the *projection loop*
+(:mod:`.projection_loop`), which does all work in the database. When that raises ``Reopen``, the
+runner subscribes again from the position that the database has.
+"""
 
 from contextlib import suppress
 from threading import Thread, current_thread

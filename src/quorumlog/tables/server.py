@@ -504,7 +504,7 @@ class TableServer:
 
     async def do_due_work(self) -> None:
         """At the leader, before a stop: expire what is due, and store the clock. Otherwise the
-        clock would stand still after a reboot, if no process lives until its first tick.
+        clock would not advance after a reboot, if no process lives until its first tick.
 
         Raises NotLeader, Unavailable and what appending raises.
         """

@@ -96,7 +96,8 @@ class PositionCheck:
         end = await self._topics.find_offset(source, None)
         where = {"table": self._table, "partition": f"{source.topic}/{source.partition}"}
         if max(position, read_to) > end:
-            # Go back to the first record that is newer than the position, not only to the end.
+            # Not only back to the end: all records that came after the position was written are
+            # new.
             unread = min(position, await self._topics.find_offset(source, written_ms + 1))
             await replica.lead()
             if replica.state.rows.get(key) is not row:

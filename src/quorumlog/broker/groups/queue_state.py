@@ -430,7 +430,8 @@ class QueueState:
             for state in filter(self._is_worth_keeping, lane.delayed.states(chunk)):
                 offset = chunk * CHUNK + state[PLACE]
                 steps -= 1
-                if offset not in lane.contents and (content := read(offset)) is not None:
+                content = None if offset in lane.contents else read(offset)
+                if content is not None:
                     self._keep(lane, offset, content)
             if steps <= 0:
                 return

@@ -1,4 +1,4 @@
-"""Decodes the commands of the metadata group, and checks what does not depend on its state."""
+"""Decodes the commands of the cluster's metadata, and checks what does not depend on its state."""
 
 from typing import Final
 

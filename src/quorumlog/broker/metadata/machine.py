@@ -1,4 +1,4 @@
-"""The cluster's metadata as the state machine of group 0."""
+"""The cluster's metadata as the state machine of its Raft group, number 0."""
 
 from collections.abc import Callable
 

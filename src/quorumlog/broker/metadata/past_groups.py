@@ -1,7 +1,7 @@
-"""Determines which groups a node may have had before it started, from its log of the metadata.
+"""Determines which Raft groups a node may have had before it started, from the metadata's log.
 
 A node opens a group only after the command that created it is durable in the node's own log of
-group 0 (:mod:`quorumlog.broker.reconcilers.local_replicas`). Applied batches are never truncated,
+the metadata (``reconcilers/local_replicas.py``). Applied batches are never truncated,
 and durable ones survive the process. So after a restart the log contains the creation of every
 group that the node ever opened. A group with a higher number was never on this node.
 

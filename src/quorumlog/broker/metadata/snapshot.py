@@ -35,7 +35,8 @@ Earlier formats can be read:
 - 2 also has no ``status``, ``removed`` and ``voters``, and partitions are ``[group, replicas]``.
 - 1 also has ``fsync`` instead of ``config``.
 
-The caller that stores the bytes adds a checksum.
+``group`` is the number of a partition's Raft group. The caller that stores the bytes adds a
+checksum.
 """
 
 import json
@@ -162,11 +163,12 @@ def _encode_settings(
 ) -> dict[str, Any]:
     """The settings of release 0.1, and the later ones that differ from their ``defaults``."""
     # `asdict` copies deeply. That is too slow for all topics of every snapshot.
-    return {
-        name: value
-        for name, default in defaults.items()
-        if (value := getattr(settings, name)) != default or name in _SETTINGS_OF_0_1
-    }
+    encoded = {}
+    for name, default in defaults.items():
+        value = getattr(settings, name)
+        if value != default or name in _SETTINGS_OF_0_1:
+            encoded[name] = value
+    return encoded
 
 
 def _decode_settings(tree: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:

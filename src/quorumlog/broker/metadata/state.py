@@ -389,15 +389,17 @@ class MetadataState:
             case "raise_level":
                 return self._raise_level(parse_level(command.raise_level.level))
             case "note_backup":
-                note = command.note_backup
-                self.last_backup = LastBackup(note.time_ms, note.max_age_s)
-                return []
+                return self._note_backup(command.note_backup)
             case "trim_log":
                 # Only committed batches may be deleted: everything before this command is.
                 self.free_index = max(self.free_index, min(command.trim_log.free_index, index - 1))
                 return []
             case other:
                 raise InvariantViolation(f"there is no handler for the metadata command {other}")
+
+    def _note_backup(self, message: metadata_pb2.NoteBackup) -> list[Change]:
+        self.last_backup = LastBackup(message.time_ms, message.max_age_s)
+        return []
 
     def _raise_level(self, level: Level) -> list[Change]:
         if self.has_level(level):

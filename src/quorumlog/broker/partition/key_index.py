@@ -307,8 +307,10 @@ class PartitionKeyIndex:
             after = found[-1]
 
     def truncation(self, key: bytes, before_version: int) -> Truncation | None:
-        """The command that deletes the records of ``key`` before a version; None: none is
-        needed."""
+        """The command that deletes the records of ``key`` before a version, except its newest one.
+
+        None: there are no such records.
+        """
         try:
             return self._index.truncation(key, before_version)
         except DamagedIndex as error:

@@ -53,7 +53,7 @@ class KeyedRecordHandler:
     """The part of the broker that serves the calls by key, for all partitions of a node.
     Attributes:
         lead: finds a partition that this node leads.
-        indexes: the key indexes of the partitions on this node.
+        indexes: the key indexes of the partitions on this node, by their Raft groups.
         append_records: appends a batch with versions. Raises what :meth:`Broker.produce`
             raises.
         client_state: checks and raises fencing tokens.

@@ -103,7 +103,7 @@ class UploadedRecords:
         return catalog is not None and catalog.erasure != NOT_ERASED
 
     def may_have(self, index: int) -> bool:
-        """Whether the batch with ``index`` may be in the bucket."""
+        """Whether batches from ``index`` on may be in the bucket."""
         if not self.is_known:
             return True
         catalog = catalog_of(self._replica)
@@ -156,7 +156,10 @@ class UploadedRecords:
 
     async def offset_for_time(self, timestamp_ms: int, end_offset: int) -> int:
         """As ``Log.offset_for_time``, for the whole partition."""
-        while (catalog := catalog_of(self._replica)) is not None and catalog.has_records:
+        while True:
+            catalog = catalog_of(self._replica)
+            if catalog is None or not catalog.has_records:
+                break
             if timestamp_ms > catalog.recent[-1].last_timestamp_ms:
                 break
             offset = await self._read(

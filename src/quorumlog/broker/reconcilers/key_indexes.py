@@ -150,7 +150,7 @@ class KeyIndexReconciler:
             is_due = group not in self.indexes and self._has_descriptors(group)
             if is_due and replica is not None and _is_readable(replica):
                 await self._open(group, replica)
-        # Old metadata may lack a topic whose index is needed, and would take long to rebuild.
+        # Old metadata may not show an index that is needed, and rebuilding one takes long.
         if self._is_caught_up():
             await self._remove_unused(assigned)
         for index in self.indexes.values():
@@ -188,5 +188,5 @@ class KeyIndexReconciler:
 
 
 def _is_readable(replica: Replica) -> bool:
-    """Whether ``replica`` is open and not fenced, and is not about to install a leader's state."""
+    """Whether ``replica`` is open and not fenced, and no snapshot waits for its log to catch up."""
     return replica.takes_part and replica.pending_state is None

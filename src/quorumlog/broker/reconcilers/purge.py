@@ -66,7 +66,8 @@ class PurgeReconciler:
         }
         if not kept or replica is None:
             return
-        if replica.serving and (now_ms := self._now_ms()) is not None:
+        now_ms = self._now_ms() if replica.serving else None
+        if now_ms is not None:
             await self._purge(
                 [deleted for deleted in kept if deleted.kept_until_ms <= now_ms], "time"
             )

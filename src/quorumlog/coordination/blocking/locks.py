@@ -26,6 +26,8 @@ A = TypeVar("A", bound=AsyncLease)
 
 
 class _Kept(KeepsFormerNames, Generic[A]):
+    """A lease for threads: the base of leases, held locks and leaderships, around the async one."""
+
     _former_names = ("port",)
 
     def __init__(self, lease: A, background: BackgroundLoop) -> None:
@@ -101,6 +103,8 @@ H = TypeVar("H", bound=AsyncHeldLock)
 
 
 class _Held(_Kept[H]):
+    """A lease that holds a lock: the base of held locks and leaderships."""
+
     @property
     def token(self) -> int:
         """The fencing token: greater than that of each earlier holder. Pass it with each write."""

@@ -79,6 +79,7 @@ class LocalCompactionReconciler:
         self._executor = executor
         self._config = config
         self._work: dict[RaftGroupId, _Work] = {}
+        """By the Raft group of the replica."""
 
     async def reconcile(self) -> float | None:
         """Run at most one pass in each partition. The next call is due soon if there is more."""

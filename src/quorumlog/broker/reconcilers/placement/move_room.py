@@ -90,6 +90,7 @@ class MoveRoom:
         self._requeue = requeue
         self._on_checked = on_checked
         self._checked: dict[RaftGroupId, _Checked] = {}
+        """The newest verdicts, by the Raft group of their partition."""
         self._clock = clock
         self._unreported_since_s: dict[RaftGroupId, float] = {}
         """The moves that cannot begin, because a node that is up does not report its disk."""

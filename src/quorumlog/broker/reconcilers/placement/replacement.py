@@ -128,6 +128,7 @@ class ReplacementReconciler:
         self._propose = propose
         self._clock = clock
         self._begun: dict[RaftGroupId, _Begun] = {}
+        """The reassignments that this leader has begun, by the Raft group of their partition."""
         self._retry_at_s: dict[NodeId, float] = {}
         """For failed nodes whose last plan had no step: when to plan again."""
         self._found: dict[NodeId, Replacement] = {}
