@@ -55,10 +55,12 @@ YEAR_DAYS: Final = 365
 _FURTHER_BACKUPS: Final = 3
 """In each round. So most restores find a location with a history."""
 
+_COMPACTED: Final = "records given up by compaction"
+
 _MUST_HAPPEN: Final = (
     *UPKEEP.values(),
     "records given up by retention",
-    "records given up by compaction",
+    _COMPACTED,
     "records of the group",
     "records of the queue",
     "audits of a cluster without problems",
@@ -147,7 +149,10 @@ class Scenario:
         if not missing:
             return None
         await office.write()
-        await office.world.pass_days(0.001)
+        # The few records of a short run may all have had different keys. Those that were just
+        # written fill no segment, so only their age gets them compacted.
+        days = topics.COMPACTION_LAG_DAYS if _COMPACTED in missing else 0.001
+        await office.world.pass_days(days)
         await office.audit()
         return f"there were no {', no '.join(missing)}"
 

@@ -15,6 +15,8 @@ _MOST_SPARE_TOPICS: Final = 2
 _MOST_PARTITIONS_OF_A_TOPIC: Final = 3
 _LOCAL_DAYS: Final = 2
 _RETENTION_DAYS: Final = 20
+COMPACTION_LAG_DAYS: Final = 2
+"""After this time, a record is compacted even if its segment is not full."""
 _TOMBSTONE_DAYS: Final = 10
 
 
@@ -32,7 +34,10 @@ async def _create(
     """All but the compacted topics move their old records to the bucket."""
     topic = TopicLedger(name, kind, [{} for _ in range(partitions)], retention_ms)
     flags = [f"--partitions={partitions}", f"--retention-ms={retention_ms or -1}"]
-    lags = ["--min-compaction-lag-ms=0", f"--max-compaction-lag-ms={office.days_ms(2)}"]
+    lags = [
+        "--min-compaction-lag-ms=0",
+        f"--max-compaction-lag-ms={office.days_ms(COMPACTION_LAG_DAYS)}",
+    ]
     if kind is Kind.COMPACTED:
         topic.tombstone_retention_ms = office.days_ms(_TOMBSTONE_DAYS)
         flags += ["--cleanup=compact", f"--tombstone-retention-ms={topic.tombstone_retention_ms}"]
