@@ -139,6 +139,8 @@ class AdminService:
     async def DescribeTopic(
         self, request: quorumlog_pb2.DescribeTopicRequest, caller: Caller
     ) -> quorumlog_pb2.Topic:
+        """Return a topic with the state of each replica, for which all nodes are asked. With
+        ``request.usage``, they are also asked for its size and rates."""
         topic = self._broker.metadata.topic(request.name)
         groups = [partition.group for partition in topic.partitions]
         if request.usage:
@@ -202,6 +204,7 @@ class AdminService:
         return quorumlog_pb2.DeleteBeforeResponse(log_start_offset=start)
 
     def _describe(self, name: str) -> quorumlog_pb2.Topic:
+        """The topic as this node knows it, without asking other nodes."""
         return topic_message(self._broker, self._broker.metadata.topic(name))
 
     # ----------------------------------------------------------------------------------- cluster
@@ -215,7 +218,8 @@ class AdminService:
         """
         view = self._broker.cluster_status()
         metadata = self._broker.known_metadata
-        # Now, because `view` does not have a node that joins during the calls.
+        # Before the calls below: a node that joins meanwhile would be in `metadata`, but not in
+        # `view`.
         nodes = nodes_of(view, metadata)
         # Concurrently, because they call other nodes, which may hang.
         states, usage, replacements, problems = await asyncio.gather(
@@ -230,8 +234,8 @@ class AdminService:
             if node.id in replacements:
                 node.replacement.CopyFrom(replacement_message(replacements[node.id]))
             summary.fill_node(node)
-            if (used := usage.get(NodeId(node.id))) is not None:
-                fill_node_usage(node, used)
+            if node.id in usage:
+                fill_node_usage(node, usage[NodeId(node.id)])
             unreachable = view.unreachable.get(NodeId(node.id))
             if unreachable is not None:
                 node.unreachable = f"{unreachable.address}: {unreachable.reason}"
@@ -280,9 +284,12 @@ class AdminService:
     async def PlanBalance(
         self, request: quorumlog_pb2.PlanBalanceRequest, caller: Caller
     ) -> quorumlog_pb2.BalancePlan:
+        """Return the moves that would spread replicas and leaders evenly. Nothing is changed."""
         message = plan_message(await self._broker.plan_balance())
         topics = self._broker.metadata.topics()
-        message.pinned = sum(each.is_pinned for topic in topics for each in topic.partitions)
+        message.pinned = sum(
+            partition.is_pinned for topic in topics for partition in topic.partitions
+        )
         return message
 
     async def CheckObjects(
@@ -293,6 +300,8 @@ class AdminService:
     async def GetMetadata(
         self, request: quorumlog_pb2.MetadataRequest, caller: Caller
     ) -> quorumlog_pb2.Metadata:
+        """Return the nodes, and the leader of each partition as far as this node knows it. Clients
+        route their requests by this, so no other node is asked."""
         metadata = self._broker.metadata
         view = self._broker.cluster_status()
         names = sorted(set(request.topics)) or [topic.name for topic in metadata.topics()]
@@ -376,9 +385,10 @@ class AdminService:
         """Return the replacements of failed nodes, by node. Empty if this node does not know the
         metadata yet."""
         try:
-            return {each.node: each for each in await self._broker.replacements()}
+            replacements = await self._broker.replacements()
         except Unavailable:
             return {}
+        return {replacement.node: replacement for replacement in replacements}
 
 
 def nodes_of(view: ClusterView, metadata: MetadataState) -> list[quorumlog_pb2.Node]:
@@ -419,7 +429,8 @@ def nodes_of(view: ClusterView, metadata: MetadataState) -> list[quorumlog_pb2.N
         address = tags.get("rpc", "")
         message.gossip_address = address if address != node.address else ""
         if len(claimed) > 1:
-            message.claimed_by.extend(each.name for each in claimed)
+            # Several running processes claim this id, which an operator has to resolve.
+            message.claimed_by.extend(claimant.name for claimant in claimed)
         nodes.append(message)
     return nodes
 

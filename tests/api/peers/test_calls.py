@@ -176,3 +176,9 @@ async def test_a_command_to_an_unreachable_leader_is_unavailable() -> None:
     with pytest.raises(Unavailable, match="cannot be reached"):
         await calls.propose(LEADER, b"command")
     await calls.close()
+
+
+async def test_a_node_without_partitions_responds_with_empty_reports() -> None:
+    service: Any = PeerService(cast(PeerPort, SimpleNamespace(reports=None)))
+    assert await service.Usage(peer_pb2.UsageRequest(), None) == peer_pb2.UsageReply()
+    assert await service.LedGroups(peer_pb2.LedGroupsRequest(), None) == peer_pb2.LedGroupsReply()
