@@ -3,7 +3,7 @@
 The reader of a node's bucket keeps the heads and blocks of objects here. A key passes through three
 states::
 
-    loading  --download ends-->  unread  --get()-->  read  --cache is full-->  evicted
+    loading -> (the download ends) -> unread -> (get) -> read -> (the cache is full) -> evicted
 
 *Unread* values were usually read ahead, and a consumer will need them soon. *Read* values have
 served their reader, so they are evicted first, the least recently used first.
