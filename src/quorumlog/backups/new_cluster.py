@@ -1,7 +1,8 @@
 """Writes the data directory of one of the first nodes of a new cluster, which has topics already.
 
-Every restore, recovery and import ends here. The caller writes the logs of the partitions, and
-:class:`NewCluster` adds what makes them a node: the log of the metadata, and the identity.
+Every restore and recovery ends here, and so does the import of embedded logs (``log_import.py``).
+The caller writes the logs of the partitions, and :class:`NewCluster` adds what makes them a node:
+the log of the metadata, and the identity.
 
 The ids are new. The metadata begins with a snapshot in which the first nodes have all partitions.
 The node then starts like any other: it registers its name and address, and more nodes can join.
@@ -143,7 +144,8 @@ class NewCluster:
         )
         self.save_term(METADATA_GROUP, end.prev_term)
         disk.sync_directory(f"{self._data_dir}/{GROUPS}")
-        # The node completes its seat when it starts, and finds the others by gossip.
+        # A seat is the id, name and address of a first member of the cluster. The node completes
+        # its seat when it starts, and finds the others by gossip.
         seats = tuple(Seat(node, "", "") for node in self._nodes)
         identity = Identity(self.node_id, self.cluster_id, seats, level=NEWEST)
         IdentityFile(disk, self._data_dir).save(identity)
@@ -170,7 +172,10 @@ class NewCluster:
 
 
 def _warn_of_open_files(topics: Iterable[Topic]) -> None:
-    """Not an error, because the node may run with a higher limit than this process."""
+    """Not an error, because the node may run with a higher limit than this process.
+
+    The advised limit is more than the partitions need, to leave room for connections and growth.
+    """
     needed = sum(len(topic.partitions) * descriptors_of(topic.config) for topic in topics)
     if needed > PartitionCapacity(descriptor_limit()).stored:
         _log.warning(

@@ -143,6 +143,8 @@ class PeerCalls(ABC):
         """Return the identity of the node that answers at ``address``, or raise within two seconds.
 
         With ``caller``, the id of this node, the other node learns that this one is running.
+        The gRPC transport overrides this method. Its limit is the two seconds, which include the
+        time to connect.
         """
         request = peer_pb2.IdentifyRequest(node_id=caller or "")
         return introduction_of(await self.call(address, "Identify", request, QUICK_TIMEOUT_S))
@@ -159,7 +161,7 @@ class PeerCalls(ABC):
         try:
             await self.call(address, "RequireLevel", request)
         except (Unavailable, OutcomeUnknown) as error:
-            if error.is_answer:
+            if error.is_answer:  # the peer has sent this error, so it has responded
                 raise
             raise Unavailable(f"no response at {address}") from error
 

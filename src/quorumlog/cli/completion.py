@@ -149,7 +149,8 @@ class _Name(click.types.StringParamType):
     ) -> list[CompletionItem]:
         context = ctx.ensure_object(CliContext)
         context.timeout_s = _TIMEOUT_S
-        # For file:, a client would start a node.
+        # Only servers are asked, which `destination` returns as a list. For file:, a client would
+        # start a node. Click has already put options such as --context into `context`.
         if self._find is not _contexts and not isinstance(destination(context)[0], list):
             return []
         names = sorted(self._find(context))

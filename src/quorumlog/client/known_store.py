@@ -7,7 +7,12 @@ three things at its first connection, and compares them before each later one:
 - the id of the store, which tells it from other data;
 - the inode of its folder of logs, which tells it from a copy;
 - its newest *run*, the record of one start of a node (``protocol/runs.py``), which tells it from
-  older files that were copied back into the same folder.
+  older files that were copied back into the same folder. A run counts the requests that may change
+  data, so an older copy lacks the run or has a lower count.
+
+The callers are ``directory/connector.py`` and, for a node in this process (``exclusive=1``),
+``local/in_process/exclusive.py``. The *renewer process* is a helper that renews the client's
+leases. It has its own connection, and gets what the client has seen as JSON.
 
 The client reads the files itself, so this works with the node of any release (decision 0077).
 """

@@ -23,7 +23,10 @@ With these, a node hands its directory over (decision 0043). Release 0.3 ignores
 
 Clients of a ``file:`` address and the node of that directory use this on a Unix socket. Each side
 of a stream may send ``WINDOW_BYTES`` that the other has not read. That is its *credit*, which the
-reader gives back as it reads.
+reader gives back as it reads. A message needs only some credit, so it may exceed the window.
+
+``Terms`` (``protocol/surroundings.py``) are the release, limits and priority of the node, and the
+modules and files that it needs. From them, a client sees whether it could start a better node.
 """
 
 import asyncio
@@ -164,7 +167,11 @@ class Messages:
 
 
 class Link(asyncio.Protocol):
-    """One side of a connection."""
+    """One side of a connection.
+
+    The subclasses are ``ClientLink`` (``client/local_transport.py``) and the node's ``Session``
+    (``local/sessions.py``). They implement :meth:`arrived`, and set the event ``ended``.
+    """
 
     def __init__(self) -> None:
         self.transport: asyncio.Transport | None = None

@@ -1,5 +1,13 @@
 """Decides where the import of each checked file begins, or refuses to double its rows.
 
+``import_run.py`` calls the planner after it has checked all files, and before it appends a record.
+The *history* of the topic has the number and the digest of the records of each earlier import.
+
+- An import is *partial* if the topic lacks rows of its file: it was interrupted, it has set bad
+  rows aside, or it has left a half-written last line. So a finished import can be partial too.
+  All other imports are *whole*.
+- A *part* is one of the files of a directory that is imported as one table.
+
 A file with the path or the content of an imported file continues that import if it begins with
 exactly the imported records. Otherwise it is refused.
 
@@ -92,6 +100,7 @@ class Planner:
             if skip_records:
                 step = self._skipping(file, step, skip_records)
             steps.append(step)
+        # A second pass, so that no file is refused for an import that a later file continues.
         for file, step in zip(self._files, steps, strict=True):
             if step is None:
                 self._check_is_new(file)
@@ -144,6 +153,8 @@ class Planner:
             if digests.get(progress.records) == progress.digest:
                 steps.append(self._continuing(file, earlier, progress.records))
             elif earlier.id in file.reinterpreted:
+                # The rows of this CSV file are the same, but are read in another way now. For
+                # example, a new row with 9.5 has turned an imported 10 into 10.0.
                 steps.append(self._continuing(file, earlier, file.reinterpreted[earlier.id]))
         own = self._own_imports(file)
         own_steps = [step for step in steps if step.earlier in own]
@@ -206,6 +217,7 @@ class Planner:
                     f"which an import has appended {self._records_of(earlier)}: "
                     f"{self._advice(file, earlier)}"
                 )
+        # Release 0.3 stopped at a bad row, and kept no sample by which to recognize a copy.
         stopped = self._history.stopped_in_release_0_3()
         if stopped and stopped.id not in self._taken and stopped.progress.records < file.records:
             raise InvalidArgument(

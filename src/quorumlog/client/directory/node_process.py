@@ -7,7 +7,8 @@ can serve other programs when this one has ended (decision 0043)::
                           `--forks--> keeper --forks--> node
 
 The program passes one end of a socket pair to the first process. That becomes its connection to the
-node.
+node. The *keeper* forks the node again if that is killed. The first process begins a new process
+group, so its process id also names the group of the keeper and the node.
 
 Importing this module installs two hooks. After a fork, the child gives up the connections of its
 parent. At the end of the program, it waits for each node that has no other client, so that the
@@ -195,6 +196,8 @@ def _spawn(command: list[str], passed: dict[int, int]) -> int:
             copies.callback(os.close, copy)
             actions.append((os.POSIX_SPAWN_DUP2, copy, number))
         actions.append((os.POSIX_SPAWN_OPEN, _STDOUT, os.devnull, os.O_RDWR, 0))
+        # The node tells its clients the release, limits and priority of this program. A client
+        # that has better ones can then replace the node.
         surroundings = {shared.SURROUNDINGS_VARIABLE: Surroundings.here().encode()}
         environment = module_environment() | surroundings
         # Not `subprocess`, which waits for a pipe that the fork of another thread may inherit.
@@ -316,7 +319,7 @@ def _visit(path: str, deadline_s: float) -> bool:
         return False
     with connection, suppress(ConnectionError):
         connection.settimeout(max(deadline_s - time.monotonic(), _EXIT_POLL_S))
-        if connection.recv(1):
+        if connection.recv(1):  # the node's greeting has begun
             connection.sendall(calls.frame(calls.LEAVE))
             while connection.recv(_READ_BYTES):
                 pass

@@ -4,6 +4,8 @@ A ``Survey`` notes which shapes the cells of a column have, such as "integer" or
 comma". ``choose_types`` then takes for each column a type that damages none of its cells: one zip
 code with a leading zero in the last line makes all of them text. A number never becomes a float
 on its way, so it keeps all its digits.
+
+``reader.py`` therefore reads a file twice: first for the surveys, and then to convert the cells.
 """
 
 import re
@@ -82,7 +84,8 @@ _TO_JSON: Final = {
 class ColumnType:
     """How the cells of a column become JSON.
 
-    The methods raise InvalidArgument only for times. Their ``fold`` is that of ``parse_time``.
+    The methods raise InvalidArgument only for times. Their ``fold`` chooses between the two
+    occurrences of a time that repeats when clocks go back: 0 is the first, and 1 the second.
 
     Attributes:
         nulls: the cells that become null.
@@ -183,7 +186,14 @@ class Survey:
         return cls(name, frozenset(options.nulls or _NULLS), has_times)
 
     def observe(self, texts: Iterable[str], column: Sequence[str], lines: Sequence[int]) -> None:
-        """Note the cells ``texts``. They are in ``column``, whose cells are in ``lines``."""
+        """Note the shapes of the new cells in one block of rows.
+
+        Args:
+            texts: the cells that the caller has not seen recently, in the order of the file. The
+                caller's memory is limited, so a cell may come again, and ``counts`` is not exact.
+            column: all cells of this column in the block.
+            lines: the line number of each cell of ``column``.
+        """
         for text in texts:
             cell = text.strip()
             if not cell:
@@ -203,7 +213,10 @@ class Survey:
         return {example.line for example in (*self.shapes.values(), *self.nulls.values())}
 
     def before(self, line: int) -> "Survey":
-        """Return the survey of a file that ends before ``line``."""
+        """Return the survey of a file that ends before ``line``.
+
+        ``history.py`` finds in this way the types that a growing file had at an earlier import.
+        """
         return replace(
             self,
             shapes={shape: first for shape, first in self.shapes.items() if first.line < line},

@@ -1,8 +1,8 @@
 """A bucket at S3, Google Cloud Storage or Azure, through the library obstore.
 
 obstore reads the endpoint and the credentials from the environment, as the tools of each provider
-do. Its *store* is a client for one folder of a bucket, with fixed options. This module adds what
-callers rely on:
+do. Its *store* is a client for one folder of a bucket, with fixed options. Nodes and backups get
+a :class:`CloudBucket` from ``locations.py``. It adds what these callers rely on:
 
 - A request fails when the provider is silent, and not because a large transfer is slow.
 - FileNotFoundError means that the provider has said that the object does not exist. Every other
@@ -87,6 +87,8 @@ class CloudBucket:
             try:
                 response = await obstore.get_async(self._store, name, options=options)
             except FileNotFoundError as error:
+                # A gateway without its store also answers with 404, and so does Azure to a caller
+                # without credentials.
                 if not Failure.of(error).is_missing_object:
                     raise
             else:
@@ -95,6 +97,7 @@ class CloudBucket:
         raise FileNotFoundError(f"{self._url}/{name}")
 
     async def copy_from(self, source: Bucket, source_name: str, name: str) -> bool:
+        """Let the provider copy an object. False: it cannot, so use ``get`` and ``put``."""
         if not isinstance(source, CloudBucket) or source._scheme != self._scheme:
             return False
         if source._bucket_name not in self._copiers:

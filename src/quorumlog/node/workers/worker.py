@@ -71,7 +71,8 @@ class WorkerNode(Node):
     async def _talk(self) -> None:
         """Send reports, and read the supervisor's lines. When the supervisor has gone, stop this
         process as an operator would."""
-        # A duplicate, so that the socket stays open until the process ends.
+        # A duplicate, so that the socket stays open until the process ends. The supervisor
+        # watches for a worker that hangs only while the socket is open.
         reader, writer = await asyncio.open_connection(sock=self._channel.dup())
         reporting = asyncio.create_task(self._report(writer))
         try:
@@ -84,6 +85,7 @@ class WorkerNode(Node):
             writer.close()
 
     async def _report(self, writer: asyncio.StreamWriter) -> None:
+        # The supervisor gives this address to a worker that starts, so that it finds the cluster.
         host, port = self._gossip.address
         seed = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         with suppress(OSError):
@@ -98,6 +100,7 @@ class WorkerNode(Node):
         # The health of this worker alone. That of `FirstWorker` depends on the reports.
         health = Node._health(self)
         removed: list[str] = []
+        # The supervisor deletes the directories of the workers that worker 0 reports as removed.
         # If the whole machine was removed, its data stays, as that of any removed node does.
         if not metadata.is_removed(self.node_id):
             removed = sorted(
@@ -191,6 +194,11 @@ def _end_with(supervisor: int) -> None:
 
 
 async def _serve(assignment: Assignment, config: NodeConfig, channel: socket.socket) -> int:
+    """Run the worker until it stops, and return the exit code of the process.
+
+    After ``NOT_A_MEMBER`` from a further worker, the supervisor deletes that worker's directory. It
+    starts a new worker in its place if the node is still to have one with this number.
+    """
     kind = FurtherWorker if assignment.number else FirstWorker
     try:
         return await serve(kind(config, assignment, channel), stop_event())
