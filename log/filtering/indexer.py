@@ -39,7 +39,8 @@ _MAX_BACKLOG_BYTES: Final = 32 * 1024 * 1024
 has caught up may commit much more at once."""
 
 _TIME_AT_END: Final = bytes([TIME_TAG]) + rb"[\x80-\xff]{2,}[\x00-\x7f]\Z"
-"""The pattern of an event time at the end of a record: its tag and a varint of 3 bytes or more."""
+"""The pattern of an event time at the end of a record: its tag and a varint of 3 bytes or more.
+The event time has the highest number among the fields of a record, so protobuf writes it last."""
 
 
 class Indexer:
@@ -66,6 +67,7 @@ class Indexer:
         self._due_byte_position = segment.end + _SAMPLE_BYTES
         with self._state.lock:
             last_index = layout.next_index - 1
+            # The tail has the newest batches in memory, so a sample needs no read from the disk.
             sample = layout.tail.get(last_index) if last_index >= layout.tail.first_index else None
         was_loading = self._is_loading
         self._is_loading = False

@@ -7,6 +7,12 @@ But with the wrong key file, all data would look erased, and this module must te
 Each encrypted event has the id of its key, and a store for keys remembers the ids of the keys that
 it has deleted. So a key is present, forgotten or unknown. The keys belong to an event store if they
 know the key of its newest encrypted event.
+
+The event store checks this once, at the latest before it creates or deletes a key: it reads its log
+backwards (:func:`ranges_from_end`), and passes the keys of the events to :meth:`Subjects.check`.
+
+Release 0.2 did not record deletions. Its keys are *old*, which their ids show. If it has used the
+key file, an unknown old key is *doubtful*: it was either forgotten, or belongs to another file.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -68,7 +74,8 @@ def ranges_from_end(start: int, end: int) -> Iterator[tuple[int, int]]:
 class Subjects:
     """One event store's access to the keys of its subjects, with the check that they are its own.
 
-    Any thread may call it. All methods block, and raise KeyMissing if the store has no keys.
+    Any thread may call it. The methods block. Those that need keys raise KeyMissing if the store
+    was opened without ``subject_keys``.
 
     Attributes:
         is_checked: the keys belong to the event store, or that cannot be found out. Until then, no
@@ -96,8 +103,11 @@ class Subjects:
         return encryption.encrypted(records, self._keys.create(encryption.subjects_of(records)))
 
     def decrypted(self, records: Sequence[VersionedRecord]) -> tuple[list[VersionedRecord], bool]:
-        """``records`` without encryption, and whether that result is only true if the keys belong
-        to the event store. Raises KeyMissing for an unknown key."""
+        """Return ``records`` without encryption, and whether one of their keys is doubtful.
+
+        An event with such a key looks erased. The caller may trust that only after the check that
+        the keys belong to the event store. Raises KeyMissing for any other unknown key.
+        """
         used = set(used_keys(records))
         present = self._keys.find({used_key.subject for used_key in used})
         unknown = self._unknown(used, present)
@@ -107,7 +117,7 @@ class Subjects:
         return encryption.decrypted(records, present), bool(unknown)
 
     def secrets(self, used: Collection[UsedKey]) -> dict[UsedKey, bytes]:
-        """The secrets of those keys that exist."""
+        """The secrets of those keys that exist. Snapshots of aggregates are encrypted with them."""
         present = self._keys.find({used_key.subject for used_key in used})
         existing = {UsedKey(subject, key.id): key.secret for subject, key in present.items()}
         return {used_key: existing[used_key] for used_key in used if used_key in existing}
@@ -133,11 +143,13 @@ class Subjects:
         try:
             yield
         except Unauthenticated:
-            raise
+            raise  # It is a kind of PermissionDenied, but must not end the check.
         except PermissionDenied:
             pass  # A program may be allowed to append only.
         else:
-            # Release 0.2 has forgotten all subjects of the store, or the keys are those of another.
+            # If all keys were doubtful, release 0.2 has forgotten all subjects of the store, or the
+            # file is that of another store. Old keys that are left in it suggest the latter,
+            # because no event of this store uses them.
             if not self.is_checked and self._doubtful is not None and has_old_keys(self._keys):
                 raise self._unknown_key(self._doubtful)
         self.is_checked = True

@@ -130,7 +130,8 @@ def place_at(address: Address) -> "list[str] | Connector":
         require_posix("a directory after file:")
         from quorumlog.client.directory.early_start import early_start
 
-        # Another process imports the node, while this one imports the client.
+        # Another process imports the node, while this one imports the client. It opens no data
+        # before the client's first call, and ends by itself if no call follows soon.
         with early_start(address):
             import_module("quorumlog.client.client")
             from quorumlog.client.directory.connector import directory_connector

@@ -5,7 +5,9 @@ Each method of a blocking client passes a coroutine of its asyncio twin to a
 returned, such as a producer or a table.
 
 A change of thread takes longer than some calls do. So a *direct* call begins in the calling thread,
-and moves to the event loop only if it needs that (``calling_thread.py``).
+and moves to the event loop only if it needs that (``calling_thread.py``). Until then, its coroutine
+must use no object of asyncio. Only the client of a shared directory makes direct calls: a signal
+handler can interrupt the calling thread anywhere, which a node in this process would not survive.
 """
 
 import asyncio
@@ -61,7 +63,7 @@ class BackgroundLoop:
         on_drop: returns the last coroutine, if this object becomes garbage without ``close``.
         reopens_handles: whether :meth:`take_over` may be called with this object after a fork.
         has_direct_calls: without it, :meth:`run_direct` is the same as :meth:`run`.
-        borrow: returns a thread to use instead of a new one.
+        borrow: returns a thread to use instead of a new one: that of a node in this process.
     """
 
     def __init__(
@@ -102,7 +104,8 @@ class BackgroundLoop:
     def take_over(self, previous: "BackgroundLoop", state: object) -> None:
         """Reopen the handles of a loop of the parent process, and keep its ``state`` forever.
 
-        The order is that of their creation, so a table is reopened before its locks.
+        The client of a directory calls this in the child, from its hook for forks. The order of the
+        handles is that of their creation, so a table is reopened before its locks.
         """
         _inherited.extend((previous, state))
         for handle, make in list(previous._handles.items()):
@@ -128,13 +131,16 @@ class BackgroundLoop:
         # After an interruption, the next call must know what the cancelled one has left in doubt.
         if not self._has_direct_calls or self._running is None or self._abandoned or is_in_loop():
             return self.run(coroutine)
-        # Not a lock: signal handlers run in calls, so they could raise between it and the `try`.
+        # The entries show whether this call is alone. A lock could stay held for ever: a signal
+        # handler can run in any function call, and so raise between `acquire` and the `try`.
         self._direct_calls[coroutine] = None
         try:
             if len(self._direct_calls) > 1:
                 return self.run(coroutine)
             return self._run(coroutine, copy_context())
         except Interruption as interruption:
+            # The error of a signal handler was wrapped, so that the coroutine would not take it for
+            # the outcome of its request.
             raise interruption.error from interruption.error.__cause__
         finally:
             del self._direct_calls[coroutine]
@@ -149,6 +155,8 @@ class BackgroundLoop:
         try:
             self._affinity.check_process()
             if context is not None:
+                # The coroutine either ends here, or stops at `await enter_loop()`. The task that is
+                # created for it below then continues it from that point.
                 try:
                     context.run(coroutine.send, None)
                 except StopIteration as end:
@@ -225,6 +233,7 @@ class BackgroundLoop:
     def _start_thread(self) -> LoopThread:
         watch_forks_of_uwsgi()
         if self._borrow is None:
+            # A direct call reads the time in both threads, so they need the same clock.
             running = LoopThread(shares_clock=self._has_direct_calls)
         else:
             running = BorrowedThread(self._borrow())

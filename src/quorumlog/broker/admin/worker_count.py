@@ -7,6 +7,10 @@ steps:
 1. It is drained, which moves its replicas to other workers or nodes.
 2. It waits until it holds no replica, not even of a topic that is deleted but kept.
 3. It is removed from the cluster. Only then may its directory be deleted.
+
+Worker 0, which has the id of the machine, runs this loop as soon as it is ready. The supervisor,
+which starts the processes, keeps the surplus workers running meanwhile. A node that runs as a
+single process, without a supervisor, has no such loop.
 """
 
 import asyncio
@@ -43,10 +47,13 @@ class WorkerCount:
         self._returning: set[NodeId] = set()
         """The workers that are needed again, until no replica moves off them any more."""
         self._kept = Condition("workers_not_removed", "workers_can_be_removed", clock, _WAITING_S)
+        """Logs the first event while an obstacle lasts, and the second when none is left."""
 
     async def run(self) -> NoReturn:
         while True:
             obstacles: dict[str, str] = {}
+            # `known_metadata` may be outdated, but unlike `metadata` it does not raise while the
+            # node catches up. The first part of a machine is worker 0, which always stays.
             for worker in self._broker.known_metadata.parts_of(self._broker.node_id)[1:]:
                 try:
                     obstacles[worker.name] = await self._reconcile(worker)
@@ -98,6 +105,7 @@ class WorkerCount:
             partition = metadata.group(held.group)
             if partition is None or worker not in partition.replicas:
                 continue
+            # The target has at most one worker of each machine. `worker` takes that place again.
             wanted = [worker if is_part_of(node, machine) else node for node in partition.target]
             if tuple(wanted) != partition.target:
                 message = metadata_pb2.AssignReplicas(group=partition.group, wanted=wanted)

@@ -7,6 +7,11 @@ then given out again, and the group would skip the new records.
 A record cannot be read before it is appended. So the records that were appended after a position
 was written are unread, whatever their offsets. The two times may be from different clocks. So only
 a position beyond the end moves by itself. If the partition has passed it again, the node warns.
+
+The positions are keys in a table that each group or queue has. :meth:`PositionCheck.run` runs at
+every replica of that table, and acts only at its leader. The broker starts it for a consumer group,
+and ``QueueServer`` for a queue. A queue also calls :meth:`PositionCheck.check` when it has tried to
+fetch from beyond the end.
 """
 
 from typing import Final
@@ -46,6 +51,8 @@ class PositionCheck:
         await control(self._table, self._replica, self._step)
 
     async def _step(self) -> float | None:
+        """Check the positions that are left in this term. Return the seconds until the next
+        attempt, or None if all are checked."""
         replica = self._replica
         if self._term != replica.term:
             inherited = (
@@ -71,6 +78,9 @@ class PositionCheck:
         """Move the position back if it is beyond the end. A queue also forgets the records that it
         has read ahead, if ``read_to`` is beyond the end.
 
+        Args:
+            read_to: the offset that a queue wants to fetch next; 0 for any other check.
+
         Raises:
             Unavailable, NotFound, and the errors of the table's log.
         """
@@ -83,6 +93,7 @@ class PositionCheck:
             return
         await replica.committed()
         # The time at which the position was written is that of its batch in the table's log.
+        # A write during an `await` replaces the row, which the comparisons with `is` notice.
         written_ms = 0
         if row is not None and replica.state.rows.get(key) is row and row.offset < replica.log.end:
             batches, _ = replica.log.read(row.offset, 1)
@@ -90,10 +101,11 @@ class PositionCheck:
         elif row is not None:
             raise Unavailable(f"the position in {source} is changing")
         # The first record that was certainly appended after that. The group cannot have read it.
+        # If there is no such record, this is the end of the partition.
         newer = await self._topics.find_offset(source, written_ms + _CLOCK_DIFFERENCE_MS)
         if position <= newer and not read_to:
             return
-        end = await self._topics.find_offset(source, None)
+        end = await self._topics.find_offset(source, None)  # None asks for the end
         where = {"table": self._table, "partition": f"{source.topic}/{source.partition}"}
         if max(position, read_to) > end:
             # Not only back to the end: all records that came after the position was written are

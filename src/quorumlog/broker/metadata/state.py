@@ -11,6 +11,13 @@ The state says what should be. The reconcilers are notified of each change, and 
 again. So the *first group* of a topic, that of its partition 0, tells it from an earlier or later
 topic with the same name. The *candidates* of a command are the nodes that its proposer has offered
 for new replicas.
+
+A machine can run several processes, its *workers*. Each is a node here, and worker 0 has the id of
+the machine. The *parts* of that id are all workers of the machine.
+
+A partition's ``replicas`` are the nodes that have it now, and its ``target`` those that will have
+it after the present move. A topic's ``replicas`` is a number, which grows to ``target_replicas`` as
+nodes join. The *feature level* is the oldest release that must be able to read what is stored.
 """
 
 from collections.abc import Callable, Iterable
@@ -238,6 +245,7 @@ class MetadataState:
         """The feature level of the cluster (:mod:`quorumlog.broker.metadata.levels`)."""
         if self._raised_level is not None:
             return self._raised_level
+        # Release 0.2 has no command to raise the level, so the releases of the nodes decide.
         return LEVEL_0_2 if self._nodes.every_node_runs(LEVEL_0_2) else LEVEL_0_1
 
     def has_level(self, level: Level) -> bool:
@@ -284,7 +292,11 @@ class MetadataState:
         return self._partitions.of_node(node_id)
 
     def topics_after(self, command: metadata_pb2.Command) -> list[Topic] | None:
-        """The topics as they would be after ``command``; None if it would be refused."""
+        """The topics as they would be after ``command``; None if it would be refused.
+
+        ``capacity.py`` finds out with it whether a command would give a node more replicas than its
+        limit of open files allows.
+        """
         # Commands change these three in place, so the trial needs its own. It notifies no observer.
         trial = copy(self)
         trial._nodes = deepcopy(self._nodes)
@@ -605,6 +617,7 @@ class MetadataState:
         replicas = message.replicas or topic.replicas
         config = topic.config._changed_by(message.config)
         if config.table and not topic.config.table and self.has_level(LEVEL_0_3):
+            # This repairs a table that has lost its settings, because release 0.1 ran after 0.2.
             config = topic.config._as_table()._changed_by(message.config)
         elif config.table != topic.config.table:
             raise InvalidArgument("the setting table cannot be changed: create another topic")

@@ -75,6 +75,7 @@ def bundle(
     """
     from quorumlog.cli.debug.bundle import Bundle, add_cluster, add_node, add_versions
 
+    # Only a check, so that a malformed address fails before the file is created.
     for address in http:
         parse_address("--http", address.removeprefix("http://"))
     context.timeout_s = timeout_s

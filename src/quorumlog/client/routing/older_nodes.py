@@ -3,6 +3,10 @@
 Every node refuses a call that it lacks. But nodes before release 0.3 drop a field that they do not
 know, and carry out the rest. So the client asks a node for its release before it sends such a
 field. ``tests/upgrade/test_new_fields.py`` fails if a call or a field is missing here.
+
+The gRPC transport calls :func:`need_of` before each attempt of a call of ``CHECKED_SERVICES``, and
+:func:`lacks_call` when a node answers UNIMPLEMENTED. The fields of other services are not checked:
+an option that they must not lose needs a method of its own, or a feature level.
 """
 
 from collections.abc import Iterator, Mapping
