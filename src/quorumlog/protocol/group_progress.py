@@ -1,4 +1,4 @@
-"""How far a group is in one partition."""
+"""How far a consumer group or queue is in one partition."""
 
 from collections.abc import Container
 
@@ -8,13 +8,13 @@ from quorumlog.protocol.pending_jobs import CHUNK, HOLDER, PLACE, states_in
 
 @dataclass(slots=True)
 class PartitionProgress:
-    """A group in one partition.
+    """A consumer group or queue in one partition.
 
     Attributes:
         position: the next offset. In a queue: the first one without a state.
         oldest: the first offset that is not finished.
         pending: the records before ``position`` that a queue has not finished.
-        delivered: those of them that a worker has.
+        delivered: those of them that a queue consumer has.
         end: for dead letters, the offset up to which they are redriven.
         is_blocked: the queue is at a limit, so the records from ``position`` on have to wait.
     """
@@ -27,7 +27,7 @@ class PartitionProgress:
     is_blocked: bool = False
 
     def add_chunk(self, chunk: int, value: bytes, members: Container[int | None]) -> None:
-        """Count the records of a key ``pending``. ``members`` has the tokens of the workers."""
+        """Count the records of a key ``pending``. ``members`` has the queue consumers' tokens."""
         if states := states_in(value):
             self.oldest = min(self.oldest, chunk * CHUNK + min(states)[PLACE])
             self.pending += len(states)
