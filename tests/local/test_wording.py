@@ -115,6 +115,14 @@ def test_each_replacement_is_needed():
     assert unused == []
 
 
+@pytest.mark.parametrize(
+    "message",
+    ["the metadata group has no leader now", "this node does not lead the metadata group"],
+)
+def test_the_messages_of_a_node_of_release_0_3_have_other_words(message):
+    assert reworded(message) == "its metadata is not open"
+
+
 def test_names_and_keys_stay_as_they_are():
     message = "this node's replica of the table 'this node' lacks b'the leader'"
     assert reworded(message) == "the table 'this node' lacks b'the leader'"

@@ -124,6 +124,8 @@ class PeerCalls(ABC):
         A node whose call fails is missing from the result, and ``on_failure`` gets its error.
         ``nodes`` must not contain this node, which may have no network.
         """
+        # A wrong name is a bug of the caller. Below, it would look like nodes that do not answer.
+        _find_method(method, request.DESCRIPTOR)
 
         async def ask(node: NodeId) -> Any:
             try:

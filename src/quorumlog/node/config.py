@@ -211,6 +211,8 @@ class NodeConfig:
         self._resolve_paths()
         check_mode(self.tls_mode, self.tls)
         _check_auth_mode(self)
+        _check_initial_level(self.initial_feature_level)
+        self._check_can_be_reached()
 
     def _check_addresses(self) -> None:
         parse_address("listen", self.listen)
@@ -296,7 +298,8 @@ class NodeConfig:
 
             location = resolved_location("object_storage", self.object_storage)
             object.__setattr__(self, "object_storage", location)
-        _check_initial_level(self.initial_feature_level)
+
+    def _check_can_be_reached(self) -> None:
         host, _ = parse_address("listen", self.listen)
         if not self.advertise and is_wildcard(host):
             raise ConfigError(

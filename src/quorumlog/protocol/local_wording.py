@@ -70,9 +70,10 @@ REPLACEMENTS: Final = (
     (r"check with `quorumlog cluster status` that a majority of its voters is up", _SLOW_DISK),
     (r"; the leader is \S+", ""),
     (r"the cluster's metadata has no leader now", "the store accepts no changes now"),
-    (r"the metadata's Raft group has no leader now", "its metadata is not open"),
+    # Up to release 0.3, these messages say "the metadata group".
+    (r"the metadata('s Raft)? group has no leader now", "its metadata is not open"),
+    (r"this node does not lead the metadata('s Raft)? group", "its metadata is not open"),
     (r"has not loaded the cluster's metadata", "has not loaded its metadata"),
-    (r"this node does not lead the metadata's Raft group", "its metadata is not open"),
     (r"this node (is not the leader|does not lead the partition)", "the partition is not open"),
     (r"this node has no replica of the partition", "the partition is not open"),
     (r".+ has no replica of (\S+); its replicas are on .*", r"partition \1 has only one copy"),
@@ -95,7 +96,7 @@ REPLACEMENTS: Final = (
 """Patterns and what replaces them, in the order in which they apply."""
 
 _IN_ANY_PATTERN: Final = "node|leader|replica|cluster|majority|--data-dir|key file"
-"""Each pattern contains one of these words, so a message without them needs no change."""
+"""Each message that needs a replacement has one of these words."""
 _QUOTED: Final = r"((?<![\w'])b?'[^']*')"
 
 

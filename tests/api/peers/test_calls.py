@@ -137,6 +137,8 @@ async def test_led_groups_are_returned_as_their_leader_knows_them() -> None:
     assert {node: type(error) for node, error in failures.items()} == {"unknown": Unavailable}
     with pytest.raises(InvariantViolation, match="no method Usage that takes LedGroupsRequest"):
         await calls.ask_node("Usage", request, LEADER)
+    with pytest.raises(InvariantViolation, match="no method Usage that takes LedGroupsRequest"):
+        await calls.ask_nodes("Usage", request, nodes)
     await calls.close()
     await stop_server(server)
 
