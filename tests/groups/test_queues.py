@@ -217,7 +217,9 @@ async def test_a_record_that_kills_workers_takes_no_other_one_along(cluster, cli
     async with client.queue("in", "g", max_attempts=3) as queue:
         await drain(queue)
     ((offset, attempts, reason),) = await letters(client)
-    assert (offset, attempts, "lost its lease" in reason) == (2, 3, True)
+    assert (offset, attempts) == (2, 3)
+    # Programs read this text from the record, so it must stay as it was released.
+    assert reason == "the worker ended, or lost its lease, without settling the record"
     assert (await client.group("g").describe()).lag == 0
 
 

@@ -9,8 +9,8 @@ calls:
 2. ``Settle`` accepts, releases, rejects or gives back the records.
 
 Both calls can be repeated. A consumer numbers its ``Receive`` calls with a *sequence*, and the
-table keeps the last one that got records as its *receipt*. A repeated call gets the same records.
-When a lease ends, the leader takes back its records.
+table keeps the last one that got records, or was abandoned, as its *receipt*. A repeated call gets
+the same records. When a lease ends, the leader takes back its records.
 
 A *lane* is one partition that the queue reads. To *redrive* is to deliver dead letters again: their
 topic is then one more lane.
@@ -55,7 +55,9 @@ _log = get_logger(__name__)
 
 T = TypeVar("T")
 
-_LOST: Final = "the queue consumer ended, or lost its lease, without settling the record"
+_LOST: Final = "the worker ended, or lost its lease, without settling the record"
+"""The reason in the dead letter of a record whose queue consumer was lost. It keeps the words of
+release 0.2, because a program has nothing else to tell such a dead letter from a rejected one."""
 _LOST_AT_ONCE: Final = 500
 """The records of lost consumers that one step takes back."""
 _LOAD_WAIT_S: Final = 2.0
@@ -328,7 +330,7 @@ class QueueServer:
         return dead_letter_topic(topic, self._table.removeprefix(QUEUE_TABLE))
 
     def _receipt(self, lease: int) -> int:
-        """The sequence of the last delivery to the consumer with ``lease``; 0 if it had none."""
+        """The last sequence of ``lease`` that got records or was abandoned; 0 if there is none."""
         return keys.number_of(value_of(self._replica.state, f"{keys.RECEIPT}{lease}")) or 0
 
     def _write_receipt(self, changes: Changes, lease: int, sequence: int) -> None:
