@@ -9,7 +9,7 @@ kinds here:
 - ``_NUMBERS`` are settings of ours under another name.
 - ``_FIXED`` have one value here. A request may name them with a value that is true.
 - ``_FLUSH`` and ``_WITHOUT_EFFECT`` are accepted and not stored, because programs set them by
-  habit.
+  habit. ``_FLUSH`` is accepted only for a topic with ``fsync`` always.
 - ``_NATIVE`` are settings of ours that Kafka lacks. They are shown, but cannot be changed.
 
 Any other name is refused, so that no program relies on a setting that does nothing.

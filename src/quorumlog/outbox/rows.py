@@ -48,6 +48,7 @@ class Row(NamedTuple):
 
 class Batch(NamedTuple):
     """The rows that were read for one transaction of the cluster.
+
     Attributes:
         covered: the number of the requested ids that were looked up. Some rows may be gone.
         identity: the outbox's identity after the rows were read. If it has changed, the SQL tables

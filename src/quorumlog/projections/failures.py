@@ -4,7 +4,7 @@ The classes of PEP 249 do not: ``OperationalError`` is also a missing column in 
 violated ``CHECK`` in MySQL. So this uses the codes of the databases, without importing a driver.
 
 A runner needs the difference. After a failure of the database, it connects again and repeats the
-events, for as long as it takes. An error that an event causes counts as one of its few attempts.
+events, which uses up none of their attempts. An error that an event causes counts as an attempt.
 """
 
 import re

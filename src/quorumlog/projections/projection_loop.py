@@ -8,8 +8,9 @@ database to this module. A *session* is one open connection to that database. Th
 2. :meth:`ProjectionLoop.start`, and then :meth:`ProjectionLoop.apply` for each batch of events.
 3. :meth:`ProjectionLoop.take_over` when a new version has caught up, so that readers see it.
 
-If the database fails, these raise :class:`Reopen`, and the runner begins again with step 1, from
-the stored position. If a handler fails, only its event is tried again.
+If the database fails in step 2 or 3, the method raises :class:`Reopen`, and the runner begins again
+with step 1, from the stored position. If a handler fails, its transaction is rolled back. The
+events before the failed one are then applied again, and the failed one is tried alone.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,7 @@
 """Containers for the state of a table.
 
 A table can have millions of keys, and all changes run in the node's event loop. So these containers
-never do work in proportion to their size in a single change.
+limit the work of a single change: none of them sorts or moves all its items.
 """
 
 from bisect import bisect_left, insort

@@ -6,7 +6,8 @@ A table is a log of changes to keys, and each replica has the newest *row* of ea
 The leader's state is ahead of the commit, so that each command sees those before it. Every call
 therefore has the same shape:
 
-1. Make sure that this replica leads. A read also confirms that with the other replicas.
+1. Make sure that this replica leads. A read also confirms that with the other replicas. Only a
+   ``local`` read skips this step.
 2. Read or change the state, without an ``await``.
 3. Wait until all rows that the answer rests on are committed, and only then respond.
 

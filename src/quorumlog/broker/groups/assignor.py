@@ -5,7 +5,7 @@ position and deletes both keys, and the leader writes a key ``owns`` for the nex
 is valid by itself, so a large change can take several batches.
 
 The table is the whole state of the consumer group (``protocol/group_keys.py`` lists its keys).
-Members write only that they have joined, and watch the keys that this module writes.
+Members join, commit and release by writing to it, and watch the keys that this module writes.
 
 A *source* is one partition of a topic. It is assigned to a *seat*: the name of a static member, or
 else the member's *token*, which is the id of its lease. When a static member ends, its seat keeps

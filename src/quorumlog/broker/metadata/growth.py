@@ -1,8 +1,9 @@
 """How many replicas a topic should have, and gets as nodes join; pure (docs/decisions/0039).
 
-A topic that is created in a cluster of one node has one replica, but should have three once there
-are three nodes. That wanted number is its *target*. ``Topic.replicas`` is the number that it has
-reached. The state machine and ``reconcilers/placement/growth.py`` use these rules.
+A topic that is created with the default in a cluster of one node has one replica, but should have
+three once there are three nodes. That wanted number is its *target*. ``Topic.replicas`` is the
+number that it has reached. The state machine and ``reconcilers/placement/growth.py`` use these
+rules.
 
 An *implicit* topic is one that no user has asked for: an internal table, such as that of a consumer
 group, or a dead-letter topic.

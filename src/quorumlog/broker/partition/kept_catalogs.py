@@ -33,6 +33,7 @@ _INDEX_BITS: Final = 40
 @dataclass(frozen=True, slots=True)
 class KeptCatalog:
     """The catalog that one closed replica had when its topic was deleted.
+
     Attributes:
         catalog: None if the partition has never uploaded.
         version: larger for the replica that was further. One that was behind may list objects that
@@ -47,6 +48,7 @@ class KeptCatalog:
 
 class KeptCatalogs:
     """This node's cache of the catalogs of kept topics.
+
     Attributes:
         loaded: by Raft group, for the replicas on this node.
     """

@@ -51,6 +51,7 @@ AppendRecords = Callable[
 @dataclass(frozen=True, slots=True)
 class KeyedRecordHandler:
     """The part of the broker that serves the calls by key, for all partitions of a node.
+
     Attributes:
         lead: finds a partition that this node leads.
         indexes: the key indexes of the partitions on this node, by their Raft groups.

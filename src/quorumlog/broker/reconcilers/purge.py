@@ -7,7 +7,8 @@ are two reasons:
 - The time is over. The metadata's leader purges the topic.
 - A disk is full. That node purges the deleted topic that takes most of its disk, if purges can end
   the shortage. It never purges a topic with records in the bucket, because those would be lost
-  although they take none of its disk.
+  although they take none of its disk. A topic that a restore is still filling goes first, and
+  without these two conditions, because it can be downloaded again.
 
 A deleted topic is identified by the Raft group of its first partition, its ``first_group``, because
 its name may be in use again.

@@ -175,8 +175,8 @@ def _body(
             at += 2
         else:
             delta, at = read_varint(data, at)
-        # The key.
 
+        # The key.
         number = data[at]
         if number < 0x80:
             at += 1
@@ -188,8 +188,8 @@ def _body(
             key_bytes, signs = number >> 1, size | number
             key = _FIRST[key_bytes] + data[at : at + key_bytes]
             at += key_bytes
-        # The value.
 
+        # The value.
         number = data[at]
         if number < 0x80:
             at += 1

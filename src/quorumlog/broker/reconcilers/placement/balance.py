@@ -74,13 +74,14 @@ class BalanceReconciler:
         calm_s: float,
         bucket_access: Callable[[], BucketAccess] = BucketAccess,
     ) -> None:
-        """Args:
-        usage: asks nodes for the sizes of their replicas and disks.
-        replica: returns the replica of the metadata.
-        is_unreachable: tells whether other nodes, and so clients, cannot reach a node.
-        led_groups: asks nodes for the Raft groups that they lead.
-        propose: applies a command at the leader, which must be this node.
-        calm_s: the time for which the same nodes have to be up, and between two plans.
+        """
+        Args:
+            usage: asks nodes for the sizes of their replicas and disks.
+            replica: returns the replica of the metadata.
+            is_unreachable: tells whether other nodes, and so clients, cannot reach a node.
+            led_groups: asks nodes for the Raft groups that they lead.
+            propose: applies a command at the leader, which must be this node.
+            calm_s: the time for which the same nodes have to be up, and between two plans.
         """
         self._node_id = node_id
         self._metadata = metadata

@@ -31,12 +31,13 @@ class NewReplicas:
         bucket: BucketAccess = ALL_NODES,
         pick: PickNode = pick_first,
     ) -> None:
-        """Args:
-        topics: all topics, for the present load of the nodes.
-        eligible: the nodes that may get replicas.
-        limits: the file descriptors that nodes have for partitions.
-        bucket: tells which nodes can read the objects of a topic.
-        pick: chooses one of several nodes, for example by the room on their disks.
+        """
+        Args:
+            topics: all topics, for the present load of the nodes.
+            eligible: the nodes that may get replicas.
+            limits: the file descriptors that nodes have for partitions.
+            bucket: tells which nodes can read the objects of a topic.
+            pick: chooses one of several nodes, for example by the room on their disks.
         """
         self.bucket = bucket
         self._eligible = sorted(eligible)
