@@ -1,7 +1,10 @@
 """Writes the test data of a release, with the code of that release.
 
     git worktree add ../release a40b4d6c
-    PYTHONPATH=$PWD/../release/src:tests python -m upgrade.make_data tests/upgrade/data-0.3.tar.xz
+    PYTHONPATH=$PWD/../release/src:$PWD/../release:tests \\
+        python -P -m upgrade.make_data tests/upgrade/data-0.3.tar.xz
+
+With ``-P``, the examples are those of the release too. The present ones need the present package.
 
 The tests ``test_released_*.py`` open the archive with the present code.
 Existing archives are never written again. A new release gets another one.
