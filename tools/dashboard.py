@@ -71,7 +71,7 @@ ROWS = {
         total(GROUP, "Lag in records", "short", "quorumlog_group_lag_records"),
         total(GROUP, "Lag in seconds", "s", "quorumlog_group_lag_seconds", "max"),
         total(GROUP, "Members", "short", "quorumlog_group_members"),
-        total(GROUP, "Jobs at workers", "short", "quorumlog_queue_delivered_records"),
+        total(GROUP, "Jobs at consumers", "short", "quorumlog_queue_delivered_records"),
         total(GROUP, "Jobs that wait", "short", "quorumlog_queue_waiting_records"),
         total(GROUP, "Dead letters", "short", "quorumlog_queue_dead_letters"),
     ],

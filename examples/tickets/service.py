@@ -1,4 +1,4 @@
-"""The HTTP service. Its workers share nothing but the address in ``QUORUMLOG_SERVER``."""
+"""The HTTP service. uvicorn's workers share nothing but the address in ``QUORUMLOG_SERVER``."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -2,8 +2,8 @@
 
 A table is a topic with one partition, whose leader serves its keys. Tables, locks and consumer
 groups (``quorumlog.coordination``) reach it through a ``ClusterTable``. A table is created by its
-first write or watch. Until then, reads return nothing. A *local* read may come from any replica,
-and so may be outdated.
+first write, watch or wait for a lock. Until then, reads return nothing. A *local* read may come
+from any replica, and so may be outdated.
 """
 
 import asyncio

@@ -69,7 +69,7 @@ export function deadLettersTab(page, topics) {
     if (first || further) return emptyPage(Boolean(further));
     return empty(
       "No dead letters",
-      "A record appears here when a worker rejects it, or after its last attempt.",
+      "A record appears here when a queue consumer rejects it, or after its last attempt.",
     );
   });
   return [h("div", { class: "bar" }, field("Topic", choice), pager), outcome, list.element];
