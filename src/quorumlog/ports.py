@@ -248,7 +248,11 @@ class Bucket(Protocol):
         ...
 
     async def list(self, folder: str) -> Sequence[StoredObject]:
-        """Return all objects whose names begin with ``folder/``, sorted. ``""`` means all."""
+        """Return all objects whose names begin with ``folder/``, sorted. ``""`` means all.
+
+        A folder also lists the temporary files of writes, which may still be running, as
+        ``NAME.RANDOM.partial``. Deleting one makes its write fail.
+        """
         ...
 
     async def delete(self, name: str) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from quorumlog.backups.cluster.stored.archive import Archive
 from quorumlog.backups.cluster.stored.manifest import Manifest, time_of
-from quorumlog.broker.tiering.catalog import is_of_a_catalog
+from quorumlog.broker.tiering.catalog import Catalog, is_of_a_catalog
 from quorumlog.broker.tiering.registry import Registry
 from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig
 from quorumlog.errors import ConfigError, Unavailable
@@ -139,6 +139,18 @@ async def test_a_purge_and_an_erasure_find_what_a_killed_upload_has_left(
     assert [is_of_a_catalog(name) for name in await storage.names_in("cluster/1")] == [True]
     await Registry(storage, "cluster").empty_partition(1)
     assert list(tmp_path.iterdir()) == []
+
+
+async def test_retention_removes_the_drafts_of_only_deleted_objects_and_pages(
+    opened, tmp_path, monkeypatch
+):
+    bucket = opened(tmp_path)
+    for name in ("0000000003-30-40-0badcafe", "catalog"):
+        await leave_a_draft(bucket, f"cluster/1/00000000/{name}", monkeypatch)
+    drafts = [stored.name for stored in await bucket.list("cluster/1")]
+    for first_number, is_deleted in ((3, False), (4, True)):
+        catalog = Catalog.before_first(0, page_objects=4)._replace(first_number=first_number)
+        assert [catalog.is_removable(name, page=0) for name in drafts] == [is_deleted] * 2
 
 
 async def test_dropping_old_backups_removes_what_a_killed_one_has_left(

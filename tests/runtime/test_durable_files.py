@@ -64,3 +64,12 @@ def test_a_private_file_is_only_for_its_owner_unless_it_gets_permissions(tmp_pat
     replace_private_file(tmp_path / "certificate", b"public", permissions=0o644)
     modes = {file.name: stat.S_IMODE(file.stat().st_mode) for file in tmp_path.iterdir()}
     assert modes == {"key": 0o600, "certificate": 0o644}
+
+
+def test_a_private_file_can_be_written_where_permissions_cannot_be_changed(tmp_path, monkeypatch):
+    def refuse(path, permissions):
+        raise PermissionError(errno.EPERM, "not permitted")
+
+    monkeypatch.setattr(os, "chmod", refuse)
+    replace_private_file(tmp_path / "key", b"secret")
+    assert (tmp_path / "key").read_bytes() == b"secret"

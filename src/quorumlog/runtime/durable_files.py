@@ -82,7 +82,9 @@ def replace_private_file(
         with file:
             file.write(contents)
             file.flush()
-            os.chmod(draft, permissions)
+            # Only if necessary, because some file systems, such as SMB mounts, can refuse chmod.
+            if permissions != _OWNER_ONLY:
+                os.chmod(draft, permissions)
             sync_descriptor(file.fileno())
         os.replace(draft, path)
     except BaseException:

@@ -319,9 +319,9 @@ class Catalog(NamedTuple):
 
     def is_removable(self, name: str, page: int) -> bool:
         """Whether an object in the folder of ``page`` concerns only deleted records. That includes
-        uploads that were never committed."""
+        uploads that were never committed, and the temporary files of a bucket that is a folder."""
         number = name.rpartition("/")[2].partition("-")[0]
-        if number == _PAGE:
+        if number.partition(".")[0] == _PAGE:
             return (page + 1) * self.page_objects <= self.first_number
         return number.isascii() and number.isdigit() and int(number) < self.first_number
 
