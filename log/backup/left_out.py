@@ -8,7 +8,7 @@ class LeftOut:
     """The records ``[start_offset, end_offset)`` of a partition, which a result does not have.
 
     Attributes:
-        partition: ``TOPIC/NUMBER``. If that is not known, its group or its directory.
+        partition: ``TOPIC/NUMBER``. If that is not known, its Raft group or its directory.
         reason: continues a sentence that begins with the offsets.
     """
 

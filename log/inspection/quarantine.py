@@ -1,9 +1,9 @@
 """The quarantine of a repair: a directory for data that the repair removes or overwrites.
 
 The directory ``removed-<UTC time>`` is next to the segments. Its ``manifest.jsonl`` has one JSON
-object per line: ``file`` is the name in the directory, ``from``, ``byte_position`` and
-``size_bytes`` say where the bytes were, and ``why`` is the reason. All of it is on stable storage
-before the repair changes anything.
+object per line: ``file`` is the name in the directory, ``from``, ``position`` and ``size_bytes``
+say where the bytes were, and ``why`` is the reason. All of it is on stable storage before the
+repair changes anything.
 """
 
 import json

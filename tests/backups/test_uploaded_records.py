@@ -128,7 +128,7 @@ def test_a_backup_without_the_keys_does_not_take_uploaded_records_for_deleted_on
     site = encrypted
     remove_states(site["node/groups/1"])
     (unknown,) = back_up_node(site["node"], site["new"]).left_out
-    assert str(unknown).startswith(f"group 1: offsets [0, {UPLOADED}) may be only in object")
+    assert str(unknown).startswith(f"Raft group 1: offsets [0, {UPLOADED}) may be only in object")
     with pytest.raises(UnusableDirectory, match="may be only in object storage"):
         restore_partition(site["new"], "1", site["log"])
     with_keys = back_up_node(site["node"], site["new"], keys=site["keys.toml"])

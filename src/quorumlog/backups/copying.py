@@ -281,8 +281,9 @@ class _Copies:
             if group == METADATA_GROUP or not (copied.start_offset or self._had_bucket):
                 continue
             uploads = find_uploads(self._disk, f"{self._target}/{group}", keys, copied.last_index)
-            name, log_start = f"group {group}", copied.start_offset
-            by_group[group] = uploads.left_out(name, log_start, had_bucket=self._had_bucket)
+            by_group[group] = uploads.left_out(
+                f"Raft group {group}", copied.start_offset, had_bucket=self._had_bucket
+            )
         if not any(by_group.values()):
             return []
         _, target = self._directories
