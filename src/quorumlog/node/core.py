@@ -258,7 +258,7 @@ def core_config(
 def open_node_bucket(
     stack: AsyncExitStack, config: NodeConfig, disk: Disk, *, is_read_only: bool = False
 ) -> Bucket | None:
-    """Return the bucket to which the node moves old records, or None if it has no object storage."""
+    """Return the bucket to which the node moves old records, or None without object storage."""
     if not config.object_storage:
         return None
     from quorumlog.net.buckets.locations import open_bucket
