@@ -12,6 +12,13 @@ cost one read for each commit, and then only a message each:
 3. A member whose client does not keep up is separated into a reading of its own, so that it does
    not hold up the others. It joins them again when it has caught up.
 
+For example, the calls A and B follow a partition that ends at offset 90, and C subscribes at 40::
+
+    reading 1   members A, B   waits at 90 ------------------+--> members A, B, C   waits at 90
+    reading 2   member C       reads 40..69, reads 70..89 ---+    (reading 2 has ended)
+
+Readings join only at equal offsets, so no member misses a record or gets one twice.
+
 While quotas are set, only the subscriptions of one call share a reading, because the reads of each
 caller count against its own rates. Sets of ids are dictionaries without values, which keep their
 order.
@@ -63,6 +70,7 @@ class Call(Protocol):
     """A Tail call, as its readings see it."""
 
     subscriptions: "dict[int, Reading]"
+    """The reading that serves each subscription now, by its id. The readings keep this current."""
     is_sending: bool
 
     @property
@@ -86,8 +94,9 @@ class Reading:
 
     request: pb.ConsumeRequest
     members: dict[Call, dict[int, None]]
+    """For each call, the ids of its subscriptions that this reading serves."""
     place: Hashable = None
-    """Its key in ``TailReadings._by_place``."""
+    """Its key in ``TailReadings._by_place``. None: no other reading can join it now."""
     task: "asyncio.Task[None]" = field(init=False)
 
 
@@ -159,24 +168,29 @@ class TailReadings:
         offset = 0
         async with aclosing(first.consume(request)) as messages:
             async for message in messages:
+                # A reading that joined at the old offset from now on would miss this response.
                 self._leave_place(reading)
                 if self._rates.are_set and list(members) != [first]:
-                    # Each caller's reads count against its own quotas.
+                    # Quotas were set after the members had joined, and `first` must not pay for
+                    # the others. The response is dropped, and each member reads it again.
                     for member in list(members):
                         self._separate(reading, member, offset)
                     return
-                full = self._deliver(reading, message, offset)
+                full_calls = self._deliver(reading, message, offset)
                 offset = message.next_offset
-                if full and len(members) == 1:
-                    await full[0].wait_for_room()
+                # A slow call that is alone holds up no other, so it keeps its reading.
+                if full_calls and len(members) == 1:
+                    await full_calls[0].wait_for_room()
                     continue
-                for member in full:
+                for member in full_calls:
                     self._separate(reading, member, offset)
                 is_at_end = offset >= message.high_watermark
                 if len(members) >= PACED_CALLS and is_at_end:
                     self._pause(source, list(members))
+                # With quotas, the place includes the call, so that different calls never meet.
                 payer = first if self._rates.are_set else None
                 place = source, offset, payer
+                # The reading ends if all members were separated, or have joined another one.
                 if not members or (can_share and self._join(reading, place)):
                     return
                 if not is_at_end:

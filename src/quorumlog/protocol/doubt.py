@@ -194,12 +194,27 @@ class KnownEpochs:
 
 def _stamp(attempt: Any, caller: int, known: _Epoch | None, doubt: Doubt) -> tuple[int, bool]:
     """Fill in the message ``Attempt``. Returns the epoch in which the leader carries it out, and
-    whether the earlier attempts are invalid then."""
+    whether the earlier attempts are invalid then.
+
+    Suppose that the newest epoch that the caller knows is 7. The attempt always names that one, and
+    ``doubt.epoch`` tells in which epoch an earlier attempt might still be carried out::
+
+        doubt.epoch   situation                              this attempt          result
+        below 7       no doubt, or that epoch has ended      runs in 7             7, True
+        7             an earlier attempt may still arrive    ends 7, runs in 8     8, True
+        8             an earlier attempt has tried to end 7  ends 7, runs in 8     8, True
+        above 8       the known epoch is out of date         runs in 7             7, False
+
+    In the third row both attempts name 7, so the one that arrives second is refused as stale.
+    Without a known epoch, the attempt names 0 and fences nothing.
+    """
     attempt.Clear()
     attempt.caller = caller
     named = 0 if known is None else known.number
     attempt.epoch = named
     if doubt.exists and known is not None:
+        # The leader must remember the ids of all writes from this offset on. Otherwise it could not
+        # tell whether an earlier attempt is in its log.
         if doubt.since is not None:
             attempt.since = doubt.since
         # The second case is an earlier attempt to end this epoch. Only one of them can succeed.

@@ -361,6 +361,7 @@ class TopicReader:
                 slot.end is not None and (slot.start is None or place.offset >= slot.end)
             ):
                 slot = self._slot = self._join(self._selectors)
+                # Joining has asked a question, which is new enough for this call.
                 question = slot.feed.asked
             else:
                 question = slot.feed.asked + 1
@@ -379,6 +380,16 @@ class TopicReader:
 
         Returns no records if the slot has ended, or if the deadline has passed. In the second case,
         the feed must first have answered ``question``: only that proves that no record was missed.
+
+        The slot has records only from the moment at which the node learned its selectors. The
+        reader fetches the earlier ones itself::
+
+            place.offset ............ slot.start ............ feed.offset, or slot.end
+                fetched with `_page`            collected in the slot
+
+        ``slot.start`` is None until that moment, and the reader only waits. A *question* is a
+        number that the feed sends to the node. The node returns it after all records that were
+        committed before it arrived. So a timeout takes one more round trip.
         """
         feed = slot.feed
         now_s = asyncio.get_running_loop().time
@@ -386,12 +397,15 @@ class TopicReader:
             if slot.start is not None and place.offset < slot.start:
                 records, next_place = await self._page(place, 0.0)
                 if next_place == place:
-                    # The reader's follower is behind that of the feed.
+                    # These records exist, but this reader's follower is behind that of the feed.
+                    # Wait for them, or this loop would repeat the fetch without a pause.
                     records, next_place = await self._page(place, _WAIT_S)
                 place = next_place
                 if records := selected(self._selectors, records):
                     return records, place
-                self._place = place  # a program that cancels every wait has to get on too
+                # The page had no selected record, so passing it loses nothing. Store the place now,
+                # or a program that cancels each read early would begin at the same page for ever.
+                self._place = place
                 continue
             if slot.start is not None:
                 records, offset = slot.read(place.offset)
@@ -403,6 +417,7 @@ class TopicReader:
                 return (), place
             if is_late:
                 feed.ask(slot, question)
+            # After the deadline, only the answer or the end of the slot is still awaited.
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(None if is_late or deadline_s == inf else deadline_s):
                     await slot.wakeup.wait()
