@@ -18,6 +18,16 @@ Outputs of groups, ids for deduplication and the marker of an outbox are transac
 A transaction is committed in a table. That table, the *sender*, then delivers a *part* of it to
 each other partition that it writes to, a *target*. A *revision* is an offset in a table. A
 ``group`` in the code is the number of a Raft group.
+
+Two times (:class:`Moment`) divide each log into three ranges::
+
+    ------------------- oldest_ms ------------------------ point_ms ------------------->
+    never cut off; only the last     cut off only if a          other copies may lack the causes
+    reference of each key counts     reference dangles          of these batches
+
+The log should end before the third range, and ``Outline.wanted`` proposes the places for that. But
+some batches must stay whatever their time, above all those that compaction has changed.
+``Outline.fixed_index`` and ``fixed_offset`` mark them.
 """
 
 from collections import deque
@@ -151,11 +161,14 @@ class History:
             (GROUP_TABLE, QUEUE_TABLE)
         )
         self._machine = PartitionMachine()
+        """Applies the commands of the log, which gives the checkpoints and the catalog."""
         self._positions: dict[bytes, tuple[Source, int]] = {}
+        """For each key with a position: the partition, and the offset in it."""
         self._old: dict[tuple[bytes, int], Reference] = {}
         """Of the references before ``oldest_ms``, only the last one of each key matters."""
         self._starts: deque[Place] = deque()
-        """The commands that repeat the client state, and that the log can end with."""
+        """The places of the start commands that the log can still end with. Such a command deletes
+        or compacts records, and repeats the client state that the removed commands had built."""
         self._point: Place | None = None
         """Where the log should end by time: before its first batch after ``Moment.point_ms`` that
         the backup's last pass has copied."""
@@ -178,9 +191,11 @@ class History:
     def positions(self) -> dict[Source, int]:
         """For a consumer group or a queue: the highest offset that a key names in
         each partition."""
+        # Sorting puts the highest offset of a partition last, where it replaces the others.
         return dict(sorted(self._positions.values()))
 
     def _read(self, log: Log) -> None:
+        """Go through all batches, and fill in the outline and the other attributes."""
         outline = self.outline
         moment = self._moment
         follows_command = False
@@ -203,10 +218,12 @@ class History:
             if follows_command or header.kind is Kind.COMMAND:
                 self._machine.apply(batch)
                 follows_command = header.kind is Kind.COMMAND
-        # The commands that were removed from the log exist only in the next one of these.
+        # If commands were removed from the log, only a later start command still has their effect.
+        # So the cut has to keep at least one start command.
         if self._starts and (self.compacted is not None or log.start_index > 1):
             outline.fixed_index = max(outline.fixed_index, self._starts[0].index)
         outline.fixed_offset = max(outline.fixed_offset, log.start_offset)
+        # The old references go to the front, because the list is in the order of the log.
         outline.references[:0] = sorted(self._old.values())
         outline.wanted = [each for each in (self._point, self._rewound) if each is not None]
         for name, revision in self.client_state.checkpoints.items():
@@ -221,7 +238,11 @@ class History:
             self._rewound = _before(header)
 
     def _is_ahead(self, header: BatchHeader) -> bool:
-        """Whether the batch is newer than the backup of another node."""
+        """Whether the batch is newer than the backup of another node.
+
+        ``Moment.point_ms`` is the time of the earliest backup. So this is true if that time is
+        known, and both this log's backup and the batch are later.
+        """
         return 0 < self._moment.point_ms < min(self._copy.point_ms, header.timestamp_ms)
 
     def _refer(self, header: BatchHeader, key: bytes, group: int | None, end: int) -> None:
@@ -309,11 +330,14 @@ class History:
                     self._refer(header, PARTS, UNKNOWN, 0)
 
     def _read_position(self, header: BatchHeader, key: bytes, offset: int | None) -> None:
+        """Read a change of a key with a position. ``offset`` is None if the key was deleted."""
         source = Source.parse(key.decode().partition("/")[2])
         if source is None:
             return
         if self._positions.pop(key, None) is None:
-            self._rewound = None  # without a position, a group may begin at the end
+            # This batch creates the position. If the log ended before it, the consumer group would
+            # have none, and might begin at the end of the partition and so skip records.
+            self._rewound = None
         if offset is not None:
             self._positions[key] = source, offset
         self._refer(

@@ -235,17 +235,34 @@ class BucketReader:
         self, catalog: Catalog, field: Field, value: int
     ) -> tuple[int, Sequence[Extent]]:
         """The first object whose ``field`` is above ``value``: its number, and the extents from it
-        to the end of its page. They are empty if there is no such object."""
-        size = catalog.page_objects
+        to the end of its page. They are empty if there is no such object.
+
+        The search begins with the newest page, which is in the catalog and needs no download. With
+        two objects in a page, a search by offset for 250 goes like this::
+
+            page            0          1          2          3 (recent)
+            next_offset     100 200    300 400    500 600    700
+            step            -          2          -          1
+
+        Page 3 begins after 250, so the middle one of the pages 0 to 2 is read. That page begins at
+        200, so no earlier one can have the offset. The result is object 2, with the extents that
+        end at 300 and 400.
+
+        A page that is missing or damaged is *lost*. It must not make the records of other pages
+        unreadable, so its error is raised only if the object may be in it, or if too many are lost.
+        """
+        page_objects = catalog.page_objects
         # The earliest page seen so far that may have the object, and its extents.
         page, extents = catalog.recent_page, catalog.recent
-        # The half-open ranges of pages that are left to search.
-        ranges = [(catalog.first_number // size, page)]
+        # The half-open ranges of pages that are left to search. The latest pages are on top.
+        ranges = [(catalog.first_number // page_objects, page)]
         lost: dict[int, Exception] = {}
 
         def is_found() -> bool:
             """Whether no earlier page can have the object."""
             first = extents[0]
+            # Only offsets tell where an object begins. With another field, it is certain only if
+            # the page's first object is itself too early.
             return (first.base_offset if field is BY_OFFSET else field(first)) <= value
 
         # A binary search, which continues on both sides of a page that it cannot read.
@@ -255,23 +272,27 @@ class BucketReader:
                 continue
             middle = (low + high) // 2
             try:
-                other = await self._page(catalog, middle)
+                middle_extents = await self._page(catalog, middle)
             except (FileNotFoundError, StorageError) as error:
                 if len(lost) == _MAX_LOST_PAGES:
                     raise
                 lost[middle] = error
                 ranges += (low, middle), (middle + 1, high)
                 continue
-            if field(other[-1]) > value:
-                page, extents = middle, tuple(other)
+            if field(middle_extents[-1]) > value:
+                page, extents = middle, tuple(middle_extents)
                 ranges.append((low, middle))
             else:
+                # The object is after this page, so the waiting ranges, all earlier, are dropped.
                 ranges = [(middle + 1, high)]
         # The object may be in the lost page, and the reader must not skip its records.
         if page - 1 in lost and not is_found():
             raise lost[page - 1]
-        at = max(bisect_right(extents, value, key=field), catalog.first_number - page * size)
-        return page * size + at, extents[at:]
+        # The oldest page may still describe removed objects, those before `first_number`.
+        skipped = max(
+            bisect_right(extents, value, key=field), catalog.first_number - page * page_objects
+        )
+        return page * page_objects + skipped, extents[skipped:]
 
     async def _page(self, catalog: Catalog, page: int) -> Sequence[Extent]:
         name, size_bytes = catalog.page_name(page), catalog.page_objects * EXTENT_BYTES

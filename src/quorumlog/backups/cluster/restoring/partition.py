@@ -245,6 +245,15 @@ class PartitionAtPoint:
     ) -> None:
         """Set the start of the local log, the pieces before it, and the holes.
 
+        The backups may have more of the log than the node had on its disk at the point, because the
+        node went on uploading. The local log then begins at the last origin, if pieces can replace
+        all that is left out::
+
+            offsets      0         100       200       300
+            the log                [=============================]   begins at 100, origin at 200
+            pieces       [========][========]                        it can begin at 200
+            pieces       [========]                                  it must begin at 100
+
         Args:
             uploads: the pieces before each copy of the log.
             rewritten: the copies whose pieces an erasure has rewritten after the point. They may
@@ -252,12 +261,12 @@ class PartitionAtPoint:
             origins: the places at which the local log could begin instead, in their order.
         """
         log = self.log
-        first_offset = self.first_offset
+        first_at_point = self.first_offset
         if log.base is not None and log.base in uploads:
             # Retention may have deleted objects while the backup was running.
-            self.first_offset = max(first_offset, uploads[log.base].offsets.start)
-            if log.is_base_later and first_offset < self.first_offset:
-                deleted = Offsets(first_offset, self.first_offset)
+            self.first_offset = max(first_at_point, uploads[log.base].offsets.start)
+            if log.is_base_later and first_at_point < self.first_offset:
+                deleted = Offsets(first_at_point, self.first_offset)
                 self.shortfalls.append(
                     f"{self.name}: left out the offsets {deleted}, which were deleted during the "
                     "next backup"
@@ -270,17 +279,20 @@ class PartitionAtPoint:
         offered = _pieces_in(uploads.values())
         self.holes = self._holes_before(log.start, offered)
         # The local log should begin as late as it can. But records that only the chunks of a backup
-        # have must stay in it, so the later start must not add a hole.
+        # have must stay in it, so the later start must not add a hole. Rewritten pieces do not
+        # count for this, because they may lack records that the log still has.
         exact = _pieces_in(part for entry, part in uploads.items() if entry not in rewritten)
         exact_holes = self._holes_before(log.start, exact)
         if origins and self._holes_before(origins[-1], exact) == exact_holes:
             log.begin_at(origins[-1])
-        self.has_uploads = first_offset < log.start.next_offset
+        # `log.start` is final from here on.
+        self.has_uploads = first_at_point < log.start.next_offset
         self.pieces = _covering(offered, self.first_offset, log.start)
         lacking = sorted([*self.holes, *self._lost_commands(uploads)])
         if lacking:
             self.lacking.append(lacking_text(self.name, lacking))
         if self.pieces:
+            # A hole before the first piece needs no gap: the partition just begins after it.
             self.first_offset = max(self.first_offset, self.pieces[0].base_offset)
 
     def _lost_commands(self, entries: Iterable[LogEntry]) -> set[Offsets]:

@@ -17,6 +17,17 @@ slowly:
 The evidence is a node's *announcement*, a small object with the *token* of its process. Gossip has
 that token too, and it changes with each start. The nodes of a cluster without object storage ask
 nothing.
+
+A node begins without a verdict. A failed request to the bucket changes no verdict::
+
+    not known --> right    evidence shows that the bucket is the cluster's
+    not known --> wrong    evidence shows that it is another one
+    wrong     --> right    only evidence ends a fault, so "wrong" never becomes "not known"
+    right --> not known    the node's announcement has disappeared, or a confirmed node's is missing
+
+The results have two uses. Each upload or deletion first passes ``_check_may_change``, which needs
+this node to be confirmed and without a fault. The placement of replicas asks
+:meth:`BucketIdentity.access` about all nodes.
 """
 
 import asyncio
@@ -109,6 +120,8 @@ class BucketIdentity:
         self._recognition = Recognition(host.node_id, metadata, storage)
         self._verdict = Verdict(reason="it has just started")
         self._undecided_since_s: float | None = None
+        """Since when this node has been trying to confirm its bucket. ``_PATIENCE_S`` counts from
+        here."""
         self._others: dict[NodeId, BucketReport] = {}
         """The last reports of the other running nodes."""
         self._older: set[NodeId] = set()
@@ -117,14 +130,16 @@ class BucketIdentity:
         """For each other process that has announced itself: whether this node has found that in its
         own bucket. The others need this for their verdicts."""
         self._surveys = 0
+        """The number of finished surveys, by which :meth:`settled_access` notices a new one."""
         self._verified_s = 0.0
         """When this node has last found its own announcement, by the monotonic clock."""
         self._access = BucketAccess()
         self._tokens: dict[NodeId, str | None] = {}
-        """The running nodes at the last survey, with their tags."""
+        """The running nodes at the last survey, with their tokens. None: it has no bucket."""
         self._is_needed = False
         """Whether a topic needs the bucket."""
         self._due_s = 0.0
+        """When the next survey is due, by the monotonic clock."""
         self._backoff = Backoff(_FIRST_RETRY_S, _SETTLED_S)
         self._own = self._own_fault()
         """The fault of this node as of the last update."""
@@ -236,7 +251,12 @@ class BucketIdentity:
             raise Unavailable(f"this node {self.reason}")
 
     async def _check_may_change(self) -> None:
-        """Implements ``ObjectStorage.check_may_change``."""
+        """Return when this node may upload or delete. ``ObjectStorage`` calls this before it does.
+
+        Raises:
+            ConfigError: the node has a fault, which an operator has to correct.
+            Unavailable: there is no verdict after ``_PATIENCE_S``.
+        """
         if self._storage.config.bucket is None:
             raise ConfigError(NOT_CONFIGURED)
         await self._verify(max_age_s=_VERIFIED_S)
@@ -329,6 +349,7 @@ class BucketIdentity:
         return {group for group, each in catalogs.items() if each is not None and each.has_records}
 
     def _has_all_verdicts(self) -> bool:
+        """Whether each node that runs now is either confirmed or unfit."""
         if not self._is_caught_up() or self._running_tokens() != self._tokens:
             return False
         return self._access.unconfirmed.keys().isdisjoint((self._node_id, *self._tokens))
@@ -364,6 +385,7 @@ class BucketIdentity:
                 self._verdict = Verdict(reason=str(failure))
 
     async def _judge(self) -> None:
+        """Step 2. A confirmed node checks that its verdict still holds. Any other seeks one."""
         await self._verify(max_age_s=_SETTLED_S)
         if self.is_confirmed:
             await self._look_for_others()
@@ -375,6 +397,7 @@ class BucketIdentity:
             # A fault ends only with proof, so that the problem does not come and go.
             if verdict.is_right or verdict.is_wrong or not self._verdict.is_wrong:
                 self._verdict = verdict
+            # The node has announced itself just now, so the next survey may bring new evidence.
             if self._recognition.is_announced and not own.is_announced:
                 self.hurry()
             if self.is_confirmed:
@@ -407,7 +430,11 @@ class BucketIdentity:
         self._found_processes = is_found_by_process
 
     def _awaited(self, own: BucketReport) -> set[NodeId]:
-        """The nodes from which evidence may come in a moment."""
+        """The nodes from which evidence may come in a moment.
+
+        A verdict without them could confirm a wrong bucket, only because this node was the first to
+        start. After ``_PATIENCE_S`` none is awaited, so that a node that is down blocks no other.
+        """
         now_s = self._host.clock.monotonic_s()
         if self._undecided_since_s is None:
             self._undecided_since_s = now_s
