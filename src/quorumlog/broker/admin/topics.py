@@ -96,13 +96,26 @@ class TopicAdmin:
         *,
         force: bool = False,
     ) -> Topic:
-        """Change a topic. ``partitions`` and ``replicas`` may be 0 for no change."""
+        """Change a topic. ``partitions`` and ``replicas`` may be 0 for no change.
+
+        The metadata chooses the nodes of new replicas when it applies the command, among the
+        command's candidates. Most of this method narrows the nodes down to these::
+
+            alive        the nodes that are up
+            usable       those of them that have the bucket, if the topic needs it
+            candidates   those of them that clients can reach, unless too few would remain; for a
+                         new number of replicas, also without the nodes that may get none
+
+        A change of only the settings places no replicas, so its candidates are all live nodes.
+        """
         from quorumlog.broker.admin.cluster import eligible_nodes
 
         config = _config_of(self._broker, settings)
         if not force:
+            # The checks hold only for the topic that has the name now, so the command names its id.
             topic_id = await self._guard.identify(name, topic_id)
             await self._guard.check_alteration(name, partitions, config, topic_id)
+        # This check also applies with `force`: a table cannot load records that are not rows.
         if config.table:
             topic_id = await self._guard.check_becomes_table(name, topic_id)
         alive = candidates = self._broker.alive_nodes()
@@ -117,8 +130,11 @@ class TopicAdmin:
             led = await self._broker.led_groups([partition.group for _, partition, _ in moves])
             check_reassignments(metadata, moves, alive, led)
         elif partitions:
-            present = self._broker.metadata.topic(name).replicas
-            candidates = within_reach(usable, self._broker.cluster_status().unreachable, present)
+            # Only partitions are added, and each gets the topic's present number of replicas.
+            replica_count = self._broker.metadata.topic(name).replicas
+            candidates = within_reach(
+                usable, self._broker.cluster_status().unreachable, replica_count
+            )
         command = metadata_pb2.AlterTopic(
             name=name,
             partitions=partitions,

@@ -20,6 +20,23 @@ A record passes through these stages::
 
 In an ordered queue, a record also waits until the earlier ones with its key are finished. The
 *content* of a record is only cached here, and is read again from the topic if necessary.
+
+Each partition has a :class:`Lane`. Its *position* divides the offsets::
+
+    offset   10     11        12         13      | 14      15
+             held   delayed   accepted   ready   | fresh   fresh
+             state  state     -          state   ^ position
+
+So a record before the position is finished exactly if it has no state. A held or ready record is a
+``Pending`` object in ``Lane.chunks``. Delayed ones can be millions, so their states stay encoded in
+``Lane.delayed`` until they are due.
+
+A record becomes a *suspect* if its consumer was lost, and only one attempt is left. It may be what
+has crashed the consumer, or may only have been held together with such a record. A consumer holds
+one suspect at a time, so that a further crash makes a dead letter of only that suspect.
+
+All this runs in the event loop. So the methods that could meet many records count *steps*, and stop
+or yield after ``_STEPS``.
 """
 
 import heapq
@@ -157,12 +174,13 @@ class QueueState:
         self._turns: deque[Lane] = deque()
         """The lanes in the order in which they deliver next."""
         self._times: Times = 0, 0
+        """The arguments of the last :meth:`pass_time`."""
         self._suspects: deque[Pending] = deque()
-        """Records whose consumer was lost, before their last attempt. One of them may be what kills
-        consumers. So a consumer gets one at a time, and the others do not become dead letters."""
+        """The suspects that wait for a consumer. They are not in ``Lane.ready``."""
         self._suspect_of: dict[int, Pending] = {}
         """The suspect that each consumer holds, by its token."""
         self._cached_bytes = 0
+        """About the memory of the cached contents, without those of fresh records."""
         # What `write` has to store: changed chunks, lanes with a new position, and dead letters.
         self._changed_chunks: dict[tuple[Lane, int], None] = {}
         self._moved: dict[Lane, None] = {}
@@ -215,8 +233,9 @@ class QueueState:
                     lane.order.add(state[KEY_HASH], first + state[PLACE])
         delayed = [state for state in states if state[DUE_MS] and not state[HOLDER]]
         if delayed:
-            is_all = len(delayed) * STATE_BYTES == len(value)
-            lane.delayed.add(chunk, delayed, value if is_all else encode_states(delayed))
+            # If the key has only delayed states, its value is used without encoding it again.
+            are_all_delayed = len(delayed) * STATE_BYTES == len(value)
+            lane.delayed.add(chunk, delayed, value if are_all_delayed else encode_states(delayed))
         if len(delayed) < len(states):
             for state in sorted(states):
                 if state[HOLDER] or not state[DUE_MS]:
@@ -269,6 +288,8 @@ class QueueState:
             while lane.ready:
                 offset = heapq.heappop(lane.ready)
                 yield lane.chunks[offset // CHUNK][offset]
+            # A fresh record moves the position even if it cannot be delivered now: it may be
+            # scheduled, wait for its key, or only mark removed offsets.
             for _ in range(min(len(lane.fresh), lane.room(self.max_unfinished), steps)):
                 steps -= 1
                 record = lane.fresh.popleft()
@@ -366,8 +387,10 @@ class QueueState:
         self._remove(lane, record)
         record.content = None
         if lane.order is not None and record.key_hash:
+            # `offset` is that of the next unfinished record with the same key.
             if (offset := lane.order.remove(record.key_hash, record.offset)) is None:
                 return
+            # An unfinished record that is not in `chunks` is delayed.
             if (following := lane.find(offset)) is None:
                 lane.delayed.unblock(offset)
             elif not following.holder:

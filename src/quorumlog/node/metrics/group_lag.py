@@ -9,6 +9,13 @@ measurement has three steps:
    and how old its next record is.
 3. Sum the answers for each consumer group and topic.
 
+For example, a consumer group is at position 70 in a partition that ends at 100. Its lag is 30
+records, and its lag in seconds is the age of record 70. A queue with that position may also have 5
+unfinished records before it. Its lag is then 35, and the age is that of the oldest of these.
+
+A queue moves the records that it gives up to a topic of *dead letters*. To *redrive* them is to let
+the queue read that topic up to some offset, ``PartitionProgress.end``.
+
 ``group`` is a consumer group or queue, and ``raft_group`` is the Raft group of a partition or
 table.
 """
@@ -76,9 +83,11 @@ class _Lag:
             self.seconds = max(self.seconds, backlog.age_ms / 1000)
         self.delivered += progress.delivered
         self.waiting += progress.pending - progress.delivered
+        # A queue at its limit blocks a partition only if that has further records.
         self.blocked += progress.is_blocked and records > progress.pending
 
     def add_dead_letters(self, progress: PartitionProgress, backlog: Backlog) -> None:
+        """Count the dead letters that are neither deleted nor redriven."""
         self.dead_letters = max(backlog.end - max(backlog.start, progress.end or 0), 0)
 
 
@@ -125,8 +134,10 @@ class GroupLagMetrics:
         """When each table was last measured, or else first seen. The oldest comes first."""
 
     async def collect(self, samples: Samples, slices: TimeSlices) -> None:
+        """Measure the tables whose turn it is, and write the latest figures of all tables."""
         now_s = asyncio.get_running_loop().time()
         tables = await self._led_tables(slices)
+        # Forget the tables that this node no longer leads. New ones get the last turns.
         known = {
             raft_group: at_s for raft_group, at_s in self._due_s.items() if raft_group in tables
         }
@@ -143,6 +154,7 @@ class GroupLagMetrics:
             del self._due_s[raft_group]  # so that it is inserted at the end
             self._due_s[raft_group] = now_s
             self._lags[raft_group] = lags
+        # The first entry has the oldest figures. Without any table, the age is 0.
         samples.set(f.LAG_AGE, now_s - next(iter(self._due_s.values()), now_s))
         await self._write(samples, slices)
 
@@ -197,6 +209,7 @@ class GroupLagMetrics:
         for source in progress.partitions:
             if source.partition == 0 and self._metadata.has_topic(source.topic):
                 topic = self._metadata.topic(source.topic)
+                # Otherwise the position is in an earlier topic of the same name.
                 if topic.partitions[0].group == source.number:
                     yield topic
 
@@ -258,6 +271,8 @@ class GroupLagMetrics:
     async def _write(self, samples: Samples, slices: TimeSlices) -> None:
         """Write series for the ``max_names`` greatest lags, and one for all others together."""
         samples.set(f.UNMEASURED, 0)
+        # A heap with the least lag on top, which moves to the series of the others when the heap is
+        # too large. `-number` decides ties, so that two `_Lag` are never compared.
         worst: list[tuple[tuple[float, ...], _Lag]] = []
         lags = (lag for each in self._lags.values() for lag in each)
         for number, lag in enumerate(lags):

@@ -15,7 +15,14 @@ difference between the model and the real placement. :mod:`.balance` carries tha
 A *pinned* partition was placed by an operator. It counts as load, but never moves.
 
 The steps are generators, which yield nothing but the chance for other tasks to run. Their results
-come back through ``yield from``.
+come back through ``yield from``: read ``able = yield from self._find(...)`` as a plain call.
+
+Steps 3 and 4 have the same form. With 9, 6 and 3 replicas on the nodes A, B and C:
+
+- ``_pairs`` proposes a source and a destination, the most unequal first: A to C, A to B, B to C.
+- ``_find`` returns some replicas of the source that *fit*, which means that the move is allowed.
+- The aim (``_by_count``) moves the best of them, which leaves 8, 6 and 4.
+- ``_pursue`` repeats this until no aim finds a move, here at 6, 6 and 6.
 """
 
 import math
@@ -116,8 +123,10 @@ class _Search:
 
     def __init__(self, replicas: Sequence[_Placed]) -> None:
         self._rest = iter(replicas)
+        """The replicas that have not been looked at."""
         self._found: list[_Placed] = []
         self.is_over = False
+        """Whether all replicas were looked at, and none fits any more."""
 
     def find(self, fits: Callable[[_Placed], bool]) -> Generator[None, None, list[_Placed]]:
         """Return up to ``_COMPARED`` replicas that fit: earlier results that still do, and more."""
@@ -170,6 +179,7 @@ class BalancePlanner:
         self._moved: dict[RaftGroupId, tuple[_Placed, Reason]] = {}
         """The partitions that have moved, by Raft group, with the reason for their first move."""
         self._searches: dict[tuple[Reason, NodeId, NodeId], _Search] = {}
+        """The searches so far, by aim, source and destination."""
         self._searched: dict[NodeId, list[_Placed]] = {}
         """The movable replicas of each node, as they were when the searches on that node began."""
 
@@ -240,6 +250,7 @@ class BalancePlanner:
             self._note(placed, source, -1)
             self._note(placed, to, 1)
             self._taken_bytes[self._machines[to]] += placed.size_bytes
+        # `to` takes the place of `source` in the list, and the reverse if both are in it.
         placed.nodes = [{source: to, to: source}.get(node, node) for node in placed.nodes]
         self._leads[placed.nodes[0]] += 1
         self._moved.setdefault(placed.partition.group, (placed, reason))
@@ -305,6 +316,7 @@ class BalancePlanner:
             if number % (_PER_STEP // 20) == 0:
                 yield
             used = [self._racks.get(node) for node in placed.nodes]
+            # Compare the rack with most replicas to that with fewest, which may have none.
             if max(map(used.count, used)) - min(map(used.count, racks)) < _EVENING_GAP:
                 continue
             while not self._is_full:
@@ -358,6 +370,8 @@ class BalancePlanner:
                     are_searches_new = False
                     break
             else:
+                # No aim has found a move. That is final only if the searches have seen the model as
+                # it is now. Otherwise they begin again.
                 if are_searches_new or not self._searches:
                     return
                 are_searches_new = True
@@ -393,6 +407,7 @@ class BalancePlanner:
     def _move_by_count(self, source: NodeId, to: NodeId) -> _Steps:
         # With this size, the bytes become even together with the numbers.
         ideal = (self._bytes[source] - self._bytes[to]) / (self._count[source] - self._count[to])
+        # The move must not make `to` heavy, or `_by_bytes` could undo it.
         room = self._heavy_bytes - self._bytes[to]
 
         def fits(placed: _Placed) -> bool:
@@ -422,6 +437,7 @@ class BalancePlanner:
         excess = self._bytes[source] - self._heavy_bytes
         # A replica of this size would make the two nodes equal.
         half = (self._bytes[source] - self._bytes[to]) / 2
+        # `to` may become heavy too, but then no heavier than `source` remains.
         room = max(half, self._heavy_bytes - self._bytes[to])
 
         def fits(placed: _Placed) -> bool:
@@ -442,6 +458,7 @@ class BalancePlanner:
         for source, to in self._pairs(self._leads, _EVENING_GAP):
             fits = partial(self._can_hand_over, source, to)
             if able := (yield from self._find(Reason.LEADER, source, to, fits)):
+                # Take the topic with most such partitions, so that its leaders are spread too.
                 in_topic = Counter(placed.topic.name for placed in able)
                 chosen = max(able, key=lambda placed: in_topic[placed.topic.name])
                 self._move(chosen, source, to, Reason.LEADER)

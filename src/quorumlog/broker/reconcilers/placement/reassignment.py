@@ -183,6 +183,14 @@ class ReassignmentReconciler:
         """Propose the next configuration of one Raft group, if that is possible now.
 
         Without ``may_begin``, a move that has no learners yet does not get any.
+
+        A move from node C to node D takes many calls. ``step`` is the configuration to propose::
+
+            committed members          step                       what this call does
+            voters A B C               voters A B C, learner D    begins the copy, if D has room
+            learner D is behind        None                       stops the copy if room runs out
+            learner D has caught up    voters A B D               proposes the *switch*
+            voters A B D               None                       returns the completion to report
         """
         core = replica.core
         leadership = core.leadership
@@ -201,8 +209,10 @@ class ReassignmentReconciler:
             is_alive=lambda node: self._is_up(node) and self._takes_part(replica, node),
         )
         new_voters = [node for node in target if node not in members.voters]
+        # No step can also mean that the move has to wait, so the voters are compared too.
         if step is None and not new_voters and set(members.voters) == set(target):
             return self._completed(replica, partition)
+        # With old metadata, a new leader could undo a move that its predecessor has made.
         if not self._is_confirmed(replica.group, core.term):
             return _MoveState(is_complete=False)
         # The switch makes voters of the learners. They have their copies, and need no more room.
@@ -210,6 +220,8 @@ class ReassignmentReconciler:
         if new_voters and not is_switch:
             verdict = self._verdict_on(partition)
             is_copying = set(new_voters) <= set(members.learners)
+            # An obstacle stops every copy. While the room is only unknown, a copy may continue, but
+            # none may begin.
             if verdict.obstacle or not (verdict.may_begin or is_copying):
                 self._wait_for_room(replica, partition, verdict)
                 return _MoveState(is_complete=False)
@@ -219,8 +231,9 @@ class ReassignmentReconciler:
             self._is_up(node) and (node not in members.learners or self._takes_part(replica, node))
             for node in new_voters
         )
-        begins = step is not None and step.voters == members.voters and not members.learners
-        if step is not None and (may_begin or not begins):
+        # `may_begin` holds back only the step that adds the first learners.
+        is_first_step = step is not None and step.voters == members.voters and not members.learners
+        if step is not None and (may_begin or not is_first_step):
             if not self._may_join(replica, step):
                 return _MoveState(is_complete=False)
             _change_members(replica, step)
