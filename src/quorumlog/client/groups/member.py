@@ -16,6 +16,19 @@ member that was paused cannot overwrite the positions of its successor.
 
 The consumers for asyncio and for threads are thin layers on this. They call :meth:`Member.step`
 between two records, and only then does the program see an assignment change.
+
+The member keeps three positions for each partition. Here the program is working on record 14::
+
+    offsets   10  11 | 12  13 | 14 | 15  16
+                     |        |    position = 15
+                     |        processed = 14
+                     committed = 12
+
+An automatic commit stores ``processed``, so a crash repeats record 14 and does not lose it. A call
+of ``commit`` stores ``position``, because the program thereby says that it has finished.
+
+Background tasks do the rest: ``_follow`` watches the seat and makes the automatic commits, each
+owned partition has a reader, and each commit runs in ``_try``. They wake a waiting ``step``.
 """
 
 import asyncio
@@ -290,7 +303,11 @@ class Member(Generic[V]):
                 self._fail(error)
 
     async def _apply(self, lease: AsyncLease, changes: Sequence[Change[bytes]]) -> None:
-        """Act on changes of the seat's keys, which assign partitions or ask for them back."""
+        """Act on changes of the seat's keys, which assign partitions or ask for them back.
+
+        A key ``OWNS`` assigns a partition to the lease that it names. A key ``GIVES`` asks for the
+        partition back. The member releases a partition by deleting both keys (``_try``).
+        """
         assigned: dict[Source, Change[bytes]] = {}
         recalled: list[TopicPartition] = []
         for change in changes:
@@ -330,6 +347,8 @@ class Member(Generic[V]):
         layout = self._layouts.get(source.topic)
         position = missing_positions.position_in(entries, source)
         if layout is not None:
+            # A topic's number is its first Raft group, so a topic that was created again under the
+            # same name has a higher one.
             if source.number < first_group_of(layout.id):
                 return  # the group's leader does not know yet that this topic was deleted
             try:
@@ -344,6 +363,7 @@ class Member(Generic[V]):
                 if not self._finder.drops(source.topic, error):
                     raise
                 self._unsubscribe(source.topic)
+        # The subscription may have changed during the calls above.
         is_read = layout is not None and self._layouts.get(source.topic) is layout
         if position is None or not is_read or source.topic in self._unsubscribed:
             self._declined[change.key] = change.revision
@@ -515,6 +535,7 @@ class Member(Generic[V]):
         for owned in turns:
             self._owned[owned.place] = owned
             self._read(owned)
+        # Otherwise the partition whose first fetch returns first would win, whatever the order.
         if turns[0].served < turns[-1].served and turns[0].reader is not None:
             self._wakeup.head_start.offer(turns[0].reader, turns[0].served)
         return Rebalance("assigned", sorted(offered))
@@ -551,6 +572,8 @@ class Member(Generic[V]):
         """Stop reading these partitions, remove them from the assignment, and return them."""
         self._note_position()
         dropped = [self._owned.pop(place) for place in places]
+        # The next owner reads the uncommitted records again, so their outputs must not be committed
+        # here.
         self.generation += any(map(_is_uncommitted, dropped))
         for owned in dropped:
             self._stop_reading(owned)
@@ -735,8 +758,12 @@ class Member(Generic[V]):
         released: Sequence[_Owned] = (),
         outputs: AsyncTransaction[bytes] | None = None,
     ) -> dict[TopicPartition, int]:
-        """Commits reach the table in the order of the calls, even if a caller is cancelled. After
-        an error, this member has left the group."""
+        """Commit ``positions`` and ``outputs``, and give up the partitions ``released``. Returns
+        the positions that have moved.
+
+        Commits reach the table in the order of the calls, even if a caller is cancelled. After an
+        error, this member has left the group.
+        """
         lease = self._lease
         if lease is None or not (positions or released or outputs):
             return {}

@@ -12,6 +12,20 @@ are added from then on (decision 0067).
 A commit through Kafka's protocol also writes a *note* with its time (``protocol/commit_notes.py``).
 A position and a note with the same revision are from one commit.
 
+For example, a Kafka consumer last commits at 12:00, and never in partition 3. A native member with
+``start="latest"`` takes over at 12:05. It begins partition 3 at the first record from 12:00 on: it
+skips the old records, but not those of the five minutes without a consumer.
+
+The newest note of the topic decides which rule applies::
+
+    newest note                                    the partition begins at
+    none: only native members have committed       its first record
+    from a tool, after a native member's commit    its first record, unless the tool deleted its
+                                                   position: then the next row applies
+    any other with a time                          ``start`` or that time, whichever is earlier
+    without a time (release 0.3)                   ``start``; or its first record, if a native
+                                                   member has committed since
+
 The position is stored at once, so that a later member of either kind continues there.
 """
 
@@ -97,7 +111,8 @@ class MissingPositions:
             if position is not None:
                 return position
             if position_key(first) not in entries:
-                # Another member is still storing its start, and a position would stop it.
+                # Partition 0 has no position, so another member is still storing the starts of the
+                # whole topic. A position that is stored here would stop it.
                 return await self._offset(source, ["earliest"])
             with suppress(ComparisonFailed):  # another member has stored some of them
                 await self._store(source, entries)
@@ -116,8 +131,9 @@ class MissingPositions:
         note = decode_note(newest.value)
         if note is None or note.time_ms is None:
             # Without a time, an added partition can be told only by a native member's later commit.
-            # This position will look like one, so those of the other members are stored with it.
-            # The layout may be older than the partition.
+            # The position that is stored now will look like such a commit, and the other partitions
+            # without a position would then count as added. So all of them get theirs now. `source`
+            # is named too, because the layout may be older than that partition.
             sources = sorted({source, *sources_of(source.topic, self._layout)})
             missing = [each for each in sources if position_in(entries, each) is None]
             has_later_native = any(each > newest.revision for each in native_revisions)

@@ -143,19 +143,30 @@ class Positions:
     async def delete(
         self, sources: Iterable[Source], begin: Callable[[], AsyncTransaction[bytes]]
     ) -> None:
-        """Delete the positions of ``sources``. Takes ``begin`` and raises as :meth:`write` does."""
+        """Delete the positions of ``sources``. Takes ``begin`` and raises as :meth:`write` does.
+
+        Partition 0 must have a position as long as another partition of its topic has one. For a
+        topic with commits in the partitions 0 and 1::
+
+            deleted       partition 0             partition 1
+            0             becomes a placeholder   stays
+            1             stays                   goes, but leaves a note "no commit"
+            0 and 1       goes, with its note     goes, with its note
+            0, later 1    the placeholder goes    goes, with its note
+        """
         deleted = set(sources)
         existing = await self.sources()
         # Partition 0 keeps a placeholder while other partitions of its topic have positions.
-        needed = {
+        needed_firsts = {
             _first(source) for source in existing if source.partition and source not in deleted
         }
         # A placeholder goes with the last position of its topic.
-        for first in sorted({_first(source) for source in deleted} - needed - deleted):
+        for first in sorted({_first(source) for source in deleted} - needed_firsts - deleted):
             if (await self.read([first])).get(first) == Commit():
                 deleted.add(first)
-        await self.write(dict.fromkeys(deleted & needed, Commit()), begin)
-        removed = deleted.intersection(existing) - needed
+        # Each partition 0 that has to stay gets a placeholder instead of its commit.
+        await self.write(dict.fromkeys(deleted & needed_firsts, Commit()), begin)
+        removed = deleted.intersection(existing) - needed_firsts
         # In reverse, so that partition 0 is the last one to go.
         for some in _chunks(sorted(removed, reverse=True)):
             transaction = begin()
