@@ -9,6 +9,14 @@ aliases, it writes computed fields that it may forbid as input, and it writes th
 ``Json`` field but reads text. Data that already has the aliases, from other programs or from
 upgrades, stays as it is.
 
+The converter is a tree of functions with the shape of the class. For a model ``Order`` with the
+field ``items: list[Book | Pen]``, it is::
+
+    _Object (Order) -> _items (the list) -> _Union -> _Object (Book), _Object (Pen)
+
+Each function takes *plain* data, the dicts and lists of decoded JSON. It returns data of an
+unexpected type unchanged, so that pydantic reports the error. Only ``_Object`` renames keys.
+
 The functions are put together once, from the core schema of the class. The argument ``by_name`` of
 ``model_validate`` cannot replace them: it is missing before pydantic 2.11, does not reach a model
 with its own ``__init__``, and prefers an alias to another field of the same name.
@@ -73,6 +81,7 @@ class _Object:
         self._read = {path[0] for each in fields for path in each.paths}
         """The keys that pydantic looks for."""
         self._aliases = self._read - self._stored
+        """The keys that pydantic reads but never writes. Data with one was not written by it."""
         renames = not all(map(self._is_found, fields))
         self.changes_keys = renames or bool(dropped)
         if not renames:
@@ -100,6 +109,13 @@ class _Object:
         return has_literals, -min(len(plain.keys() ^ keys) for keys in (self._stored, self._read))
 
     def __call__(self, plain: Any) -> Any:
+        """Return ``plain`` with each value converted, and at the place where pydantic reads it.
+
+        With the alias ``userId`` for ``user_id``, and ``AliasPath("address", 0)`` for ``city``::
+
+            {"user_id": 7, "city": "Oslo"}   ->  {"userId": 7, "address": ["Oslo"]}
+            {"userId": 7, "city": "Oslo"}    ->  the same: `userId` stays, and `city` moves
+        """
         if type(plain) is not dict:
             return plain
         if plain.keys() == self._stored and not self._has_paths:
@@ -115,13 +131,15 @@ class _Object:
         }
         moved = []
         for field in self._fields:
-            key = next((path[0] for path in field.paths if path[0] in plain), None)
-            stays = has_aliases and (key is not None or field.stored in self._read)
+            # The first key of the data at which pydantic would look for this field, if any.
+            input_key = next((path[0] for path in field.paths if path[0] in plain), None)
+            stays = has_aliases and (input_key is not None or field.stored in self._read)
             if field.stored in plain and not stays:
                 moved.append(field)
                 result.pop(field.stored, None)
-            elif [key] in field.paths:
-                result[key] = field.convert(plain[key])
+            elif [input_key] in field.paths:
+                # The value is directly under a key that pydantic reads, so it is converted there.
+                result[input_key] = field.convert(plain[input_key])
         # Only now, so that a moved value cannot be removed as the old key of another field.
         for field in moved:
             result = _put(result, field.paths[0], field.convert(plain[field.stored]))
@@ -200,7 +218,9 @@ class _Builder:
         return self.build(inner, config) if inner else _same
 
     def _reference(self, name: str, config: _Schema) -> Convert:
+        """Return the converter for the definition ``name``, which is built only once."""
         if name not in self._built:
+            # Register it first, which ends the recursion for a class that contains itself.
             self._built[name] = _Reference()
             self._built[name].target = self.build(self._definitions[name], config)
         return self._built[name]
@@ -305,7 +325,8 @@ class _Union:
         objects = [each for each in self.members if isinstance(each, _Object)]
         if objects and type(plain) is dict:
             best = max(objects, key=lambda each: each.fit(plain))
-            # Data with other keys may belong to a member that is a dict.
+            # If a member is no model, it may be a dict that the data belongs to. Then only a
+            # perfect fit counts: all literals match, and no key is missing or unknown.
             if len(objects) == len(self.members) or best.fit(plain) == (True, 0):
                 return best(plain)
         # The first of the other members that changes the value is taken to be the right one.

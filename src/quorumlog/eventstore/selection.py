@@ -11,7 +11,16 @@ A record is a protobuf message. In the *usual encoding*, it has these bytes::
     _ID_HEAD  id        the first header: 18 constant bytes, and the 16 of the event's id
     rest                the other headers, which many events have in common
 
-Each different rest is parsed only once for a page of records, and gives a ``_Kind``.
+Each different rest is parsed only once for a page of records, and gives a ``_Kind``. A record in
+any other encoding is decoded in the ordinary way.
+
+For the stream ``a-1`` and the data ``{}``, the variables of ``plain_events`` are::
+
+    byte    0   1   2  3  4   5   6   7  8   9 ... 26   27 ... 42   43 ...
+            0A  03  a  -  1   12  02  {  }   _ID_HEAD   the id      rest
+                              |       |      value_end = 9
+                              |       value_begin = 7
+                              key_end = 5
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -28,7 +37,8 @@ from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.types import VersionedRecord
 
 _ID_HEAD: Final = b"\x1a\x20\x0a\x0c" + RECORD_ID.encode() + b"\x12\x10"
-"""The header with the id of an event, without the 16 bytes of that id."""
+"""The header with the id of an event, without the 16 bytes of that id: a header of 32 bytes
+(``1A 20``), its name of 12 bytes (``0A 0C``), and its value of 16 bytes (``12 10``)."""
 
 _NOT_DECODED: Final = object()
 
@@ -85,23 +95,28 @@ class EventFilter:
             kind = None
             try:
                 key_end = raw[1] + 2
-                size = raw[key_end + 1]  # of the value
-                begin = key_end + 2
-                if size > 0x7F:  # a varint with a second byte
-                    size += (raw[begin] << 7) - 0x80
-                    begin += 1
+                value_size = raw[key_end + 1]
+                value_begin = key_end + 2
+                if value_size > 0x7F:  # a varint with a second byte
+                    value_size += (raw[value_begin] << 7) - 0x80
+                    value_begin += 1
             except IndexError:
                 pass  # too short for the usual encoding
             else:
-                end = begin + size
+                value_end = value_begin + value_size
                 is_usual = (
-                    raw[0] == 0x0A and raw[key_end] == 0x12 and raw[end : end + 18] == _ID_HEAD
+                    raw[0] == 0x0A
+                    and raw[key_end] == 0x12
+                    and raw[value_end : value_end + 18] == _ID_HEAD
                 )
-                if is_usual and key_end < 130 and size < 16384:
-                    rest = raw[end + 34 :]  # after _ID_HEAD and the id
+                # A longer size has more bytes than were read above, so the byte positions would be
+                # wrong. 130 is the end of a key of 128 bytes.
+                if is_usual and key_end < 130 and value_size < 16384:
+                    rest = raw[value_end + 34 :]  # after _ID_HEAD and the id
                     if (kind := kinds.get(rest)) is None:
                         kind = kinds[rest] = self._kind_of(rest, shared)
             if kind is None:
+                # The ordinary way. An event with a subject is encrypted.
                 chosen = self.select([decoded(*stored)])
                 if chosen and SUBJECT in chosen[0].headers:
                     return None
@@ -109,7 +124,7 @@ class EventFilter:
             elif kind.is_wanted and (not prefix or raw.startswith(prefix, 2, key_end)):
                 # Without a constructor, whose call would take a fifth of this loop.
                 event = new(_CutEvent)
-                event._stored, event._kind, event._value = stored, kind, raw[begin:end]
+                event._stored, event._kind, event._value = stored, kind, raw[value_begin:value_end]
                 event._data = _NOT_DECODED
                 events.append(event)
         return events

@@ -4,6 +4,14 @@
 end. Otherwise the view is renamed, a new one gets its name and its properties, and each dependent
 view is changed in the same way, so that it reads the new one. All of this is one transaction.
 
+PostgreSQL binds a view to the objects that it reads, and not to their names. So a user's view
+``report`` follows ``orders`` through the renaming, and has to be defined again. An arrow means
+"reads"::
+
+    at first               report -> orders -> table of version 1
+    rename, and create     report -> spare name -> table of version 1;  orders -> table of version 2
+    define report again    report -> orders -> table of version 2;  the spare view is dropped
+
 Each name is SQL here: PostgreSQL has quoted it where that is necessary.
 
 :mod:`.views` calls this when a version of a projection takes over, or is dropped. Readers see a
@@ -80,6 +88,8 @@ def clear(database: Database, name: str) -> None:
         return
     is_shared = any(grant.role != view.owner for grant in _grants(database, view.name))
     if is_shared or not _try(database, f"DROP VIEW {view.name}", _HAS_DEPENDENTS):
+        # A query with the same columns and no rows, such as `SELECT CAST(NULL AS integer) AS id
+        # WHERE false`. It reads no table, so the view no longer keeps one from being dropped.
         columns = database.execute(
             "SELECT 'CAST(NULL AS ' || format_type(atttypid, atttypmod) || ') AS ' || "
             f"quote_ident(attname) FROM {_COLUMNS} ORDER BY attnum",
@@ -108,7 +118,7 @@ def _replace(database: Database, view: _View, query: str) -> None:
     definition = f"{view.kind} {view.name} {view.options} AS {query}"
     if view.kind == "VIEW" and _try(database, f"CREATE OR REPLACE {definition}", _OTHER_COLUMNS):
         return
-    # These texts have to be read while the view has its name.
+    # Read these definitions before the renaming. Afterwards they would have the spare name.
     dependents = _dependents(database, view)
     # The statements that create its indexes, triggers and rules. Rule type 1 is its own query.
     additions = database.execute(
@@ -126,9 +136,10 @@ def _replace(database: Database, view: _View, query: str) -> None:
     database.execute(f"ALTER {view.kind} {view.name} OWNER TO {view.owner}")
     copy_grants(database, earlier, view.name)
     _copy_comments(database, earlier, view)
-    for name, its_query in dependents:
-        _replace(database, _views(database, f"oid = {_OID}", name)[0], its_query)
+    for name, dependent_query in dependents:
+        _replace(database, _views(database, f"oid = {_OID}", name)[0], dependent_query)
     database.execute(f"DROP {view.kind} {earlier}")
+    # Only now, because the indexes of the earlier view had the same names.
     for (statement,) in additions:
         database.execute(statement)
 
@@ -158,6 +169,8 @@ def _views(database: Database, condition: str, value: str) -> list[_View]:
 
 def _dependents(database: Database, view: _View) -> list[tuple[str, str]]:
     """The names and queries of the views that read ``view`` directly."""
+    # The query of a view is a rule of type 1 in `pg_rewrite`, and `pg_depend` lists what each rule
+    # uses. That can include the rule's own view, which is left out.
     rows = database.execute(
         "SELECT DISTINCT CAST(CAST(ev_class AS regclass) AS text), pg_get_viewdef(ev_class) "
         "FROM pg_depend JOIN pg_rewrite ON pg_rewrite.oid = objid "
@@ -170,6 +183,8 @@ def _dependents(database: Database, view: _View) -> list[tuple[str, str]]:
 
 def _grants(database: Database, name: str) -> list[_Grant]:
     """All privileges on the table or view ``name``, and on its columns."""
+    # `aclexplode` makes a row of each privilege in an access list. A table whose list is NULL has
+    # the default privileges of its owner, which `acldefault` returns.
     rows = database.execute(
         f"SELECT {_ROLE}, privilege_type, is_grantable, name FROM ("
         "SELECT coalesce(relacl, acldefault('r', relowner)) AS acl, NULL AS name "
@@ -201,6 +216,7 @@ def _column_names(database: Database, name: str) -> set[str]:
 
 def _try(database: Database, statement: str, refusal: str) -> bool:
     """False: ``statement`` failed with the SQLSTATE ``refusal``. The transaction continues."""
+    # Without a savepoint, PostgreSQL refuses all statements of a transaction after an error.
     database.execute("SAVEPOINT quorumlog")
     try:
         database.execute(statement)

@@ -8,7 +8,18 @@ On a server the row is a lease, which ends by the clock of the database. With SQ
 on one machine, and a lock file shows whether the owner still runs.
 
 Each write to the row also counts up its *turn*. The runner stores its position only if the row
-still has that turn, which shows that no handler has rolled the transaction back in between.
+still has that turn, which shows that no handler has rolled the transaction back in between::
+
+    hold()               the row has turn 8, not committed
+    a handler            writes rows of the read model, and then calls ROLLBACK: the turn is 7 again
+    store the position   requires turn 8 (``condition``), and so changes nothing
+
+A runner that hangs within a transaction keeps the row locked, even after its lease has ended. So
+that transaction has to be ended after ``timeout_s`` of silence. PostgreSQL does that itself
+(``_END_IF_IDLE``). With MySQL, the waiting runner does it (``_end_silent_transaction``).
+
+Release 0.2 used a lock of the database session instead of the row. A runner also waits for that
+lock, so that both releases can run during an upgrade (``_old_runner_works``).
 """
 
 import hashlib
@@ -61,7 +72,11 @@ _END_IF_IDLE: Final = (
     "NOT BETWEEN 0.001 AND timeout_s "
     f"THEN set_config({_IDLE_SETTING}, CAST(ceil(1000 * timeout_s) AS text), true) END"
 )
-"""Lets PostgreSQL end this transaction if the runner falls silent. A stricter setting remains."""
+"""Lets PostgreSQL end this transaction if the runner falls silent. A stricter setting remains.
+
+It is a clause of the ``UPDATE`` in ``hold``, so it needs no statement of its own. The present
+setting is replaced if it is 0, which means no limit, or above ``timeout_s``. The argument ``true``
+limits the change to this transaction, so nothing remains in a pooled connection."""
 
 
 _NO_PRIVILEGE: Final = ("42501", "1142")
@@ -141,6 +156,7 @@ class RunningLock:
         self._database = database
         self._key = name, version
         self._old_key = f"{name}-v{version}"
+        """The name of the lock in release 0.2. The lock file of SQLite still has this name."""
         self._owner = owner
         self._clock = clock
         self._now = _NOW[database.dialect]
@@ -206,12 +222,14 @@ class RunningLock:
             + (_END_IF_IDLE if dialect == "postgresql" else ""),
             *(_LEASE_S + extra_s, self._turn, timeout_s, *self._key, self._owner),
         )
+        # SQLite has no lease to renew, because the lock file shows that the owner runs.
         self._renewed_s = now_s if count and dialect != "sqlite" else None
         if not count:
             raise LockLost
 
     def end_lease(self, timeout_s: float) -> None:
         """Let the next runner begin at once. Raises as :meth:`hold`."""
+        # The negative time puts the end of the lease into the past.
         self.hold(timeout_s, extra_s=-2 * _LEASE_S)
 
     def close(self) -> None:
@@ -262,6 +280,8 @@ class RunningLock:
         # The lease seemed free, but another transaction has locked or just renewed the row.
         if row is not None and database.dialect == "mysql":
             self._end_silent_transaction(row.expires_at)
+        # The row names this runner, so the other transaction is taken to be its own, on a
+        # connection that it has lost.
         if row is not None and row.owner == owner:
             raise TransactionRemains(
                 "the database has not ended the transaction of a lost connection"
@@ -293,13 +313,18 @@ class RunningLock:
             f"ON id = session_id WHERE {_ROW} AND command = 'Sleep' AND time > timeout_s",
             *self._key,
         ):
+            # Each `hold` writes a new expiry, so another value is a change that is not committed.
             if expiry != committed_expiry:
                 # It may have ended meanwhile, or belong to another user.
                 with suppress(Exception):
                     database.execute(f"KILL {int(session)}")
 
     def _old_runner_works(self, position: int) -> bool:
-        """Whether a runner of release 0.2 has its lock, which belongs to its session."""
+        """Whether a runner of release 0.2 has its lock, which belongs to its session.
+
+        A lock whose ``position`` has not moved for ``_OLD_LOCK_S`` counts as abandoned. The names
+        of the locks are computed exactly as in that release.
+        """
         database, key = self._database, self._old_key
         if database.dialect == "postgresql":
             [(is_free,)] = database.execute(
