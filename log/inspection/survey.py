@@ -3,6 +3,16 @@
 After a damaged place, the next batch is found by searching for its magic. The data of a record may
 look like a batch. So a found batch counts only if it fits between its neighbours: indexes and
 offsets have no gaps, so a batch that does not belong there contradicts one that does.
+
+A *run* is a series of valid batches, each of which continues the one before. A *hole* is what lies
+between the runs that are kept. A ``Point`` is the index, offset, term and time at which a batch has
+to continue the log. Here batch 3 has a damaged header, and one of its records contains a batch::
+
+    file     [1] [2] [damaged ... [90] ...] [4] [5]
+    runs     1 to 2               90        4 to 5
+    result   1 to 2  a hole                 4 to 5      90 cannot come before 4, so it is dropped
+
+:func:`survey` first collects all runs (``_Walk.run``), and then chooses among them (``_choose``).
 """
 
 from collections.abc import Callable
@@ -80,6 +90,7 @@ class SafeReader:
         self._file = file
         self._progress = progress
         self._told = 0
+        """The byte position up to which progress was reported. A repeated read does not count."""
         self._unreadable: dict[int, str] = {}
         """The error of each unreadable sector, by its byte position."""
 
@@ -188,11 +199,12 @@ class _Walk:
         self._chunk_byte_position = 0
 
     def run(self, begin: Point) -> Survey:
+        """Follow batches and skip damage in turns, up to the end of the range."""
         runs: list[Run] = []
         stops: list[_Stop] = []
         byte_position, point = self._byte_position, begin
-        # A batch that was found by searching may turn out not to belong there, so the next search
-        # does not rely on it.
+        # A batch that was found by searching may turn out not to belong there. So all searches
+        # compare with the point that was reached before the first one.
         trusted: Point | None = None
         while byte_position < self._end and len(stops) < MAX_HOLES:
             run, stop = self.follow(byte_position, point)
@@ -202,6 +214,7 @@ class _Walk:
             if stop is None:
                 break
             stops.append(stop)
+            # If only the body is bad, the header tells where the next batch begins.
             if stop.behind is not None and stop.after is not None:
                 point, byte_position = stop.after, stop.behind
                 continue
@@ -235,6 +248,7 @@ class _Walk:
                 stop = _Stop(byte_position, expected, found)
                 break
             behind = byte_position + HEADER_SIZE + body_length
+            # The last field of the header is the number of indexes that the batch covers.
             after = Point(Index(index + rest[-1]), Offset(offset + count), Term(its_term), its_ms)
             if behind > self._end or not self._is_within(after):
                 stop = _Stop(byte_position, expected, f"a batch that ends at {behind}")
@@ -278,6 +292,7 @@ class _Walk:
                 hit = chunk.find(_MAGIC_BYTES, hit + 1)
             if len(chunk) <= len(_MAGIC_BYTES):
                 break
+            # The chunks overlap, so that a magic across their border is found.
             at += len(chunk) - len(_MAGIC_BYTES) + 1
         return None
 
@@ -329,19 +344,27 @@ class _Walk:
     def _choose(self, runs: list[Run]) -> list[Run]:
         """The consistent runs with the most bytes.
 
-        A run at the beginning or the end of the segment has precedence over all others.
+        A run at the beginning or the end of the segment has precedence over all others: data within
+        a record cannot begin the segment, and is unlikely to end it.
+
+        This finds the heaviest chain in which each run may follow the one before. For each run, it
+        extends the best chain that ends with an earlier run. Then it follows the links back from
+        the best of all chains.
         """
-        sure = self._end
+        # No chain has more bytes than this, so the bonus outweighs any difference in size.
+        edge_bonus = self._end
         best: list[tuple[int, int]] = []
         """For each run: the weight of the best selection that ends with it, and the previous run in
-        it."""
+        it, or -1."""
         for number, run in enumerate(runs):
             weight, before = 0, -1
             for earlier in range(number):
                 if best[earlier][0] > weight and _precedes(runs[earlier].after, run.begin):
                     weight, before = best[earlier][0], earlier
             weight += run.end - run.byte_position
-            weight += sure * ((run.byte_position == self._byte_position) + (run.end == self._end))
+            weight += edge_bonus * (
+                (run.byte_position == self._byte_position) + (run.end == self._end)
+            )
             best.append((weight, before))
         kept: list[Run] = []
         number = max(range(len(runs)), key=lambda each: best[each][0], default=-1)
@@ -354,6 +377,7 @@ class _Walk:
     def _hole(
         self, stops: list[_Stop], byte_position: int, end: int, before: Point, after: Point | None
     ) -> Hole:
+        """Describe a hole, with the reason why a run stopped at its beginning, if one did."""
         if after is not None:
             after = replace(
                 after,
@@ -372,4 +396,5 @@ class _Walk:
 
 
 def _precedes(after: Point, begin: Point) -> bool:
+    """Whether a run that ends at ``after`` can come before one that begins at ``begin``."""
     return after.index <= begin.index and after.offset <= begin.offset

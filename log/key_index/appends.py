@@ -187,6 +187,14 @@ class KeyedAppends:
     ) -> Sequence[Entry] | None:
         """As :meth:`KeyIndex.entries`, including the batches that the index lacks.
 
+        The result is joined from two sources. Suppose that a key has these records::
+
+            version   0  1  2  3 | 4  5 | 6
+                      the index  | recent: 4 and 5 are committed, and 6 is not
+
+        From version 2 with a limit of 3, the index gives 2 and 3, and ``recent`` adds 4. In reverse
+        from version 6, ``recent`` gives 5 and 4, and the index adds 3.
+
         Args:
             offsets: those of the records to find. It ends where the committed records end.
 
@@ -213,6 +221,7 @@ class KeyedAppends:
         begin = bisect_left(recent, max(offsets.start, index.start_offset), key=_OFFSET)
         end = bisect_left(recent, offsets.stop, key=_OFFSET)
         if reverse:
+            # The newest records come first, so the index only fills what is left of the limit.
             end = min(end, bisect_right(recent, version, key=_VERSION))
             found = recent[max(begin, end - limit) : end][::-1]
             if first_version > 0 and len(found) < limit:
@@ -223,6 +232,7 @@ class KeyedAppends:
         found = []
         if version < first_version:
             indexed = index.entries(key, version, limit, min_offset=offsets.start)
+            # By now the index may also have some of `recent`, which must not appear twice.
             found += indexed[: bisect_left(indexed, first_version, key=_VERSION)]
         else:
             begin = max(begin, bisect_left(recent, version, key=_VERSION))

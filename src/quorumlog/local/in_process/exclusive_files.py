@@ -9,6 +9,17 @@ ordinary key indexes. They solve three problems that a node with its own process
 - **Forks.** The child of the program gets neither the lock, nor a file, nor a connection of SQLite.
 - **A directory that is moved or deleted.** Its path is not used again, because another store may be
   there by now. All calls that need the path raise OSError.
+
+The objects belong together like this::
+
+    _Process                 one: counts the descriptors of all holders, and has the fork hooks
+      ExclusiveDisk          one for each open directory
+        _Lock                keeps its descriptor, because closing it would end the lock
+        _File, _Index        the *holders*, which can give their descriptors back
+
+Before a holder opens descriptors, it calls ``_Process.make_room``. If the process is then above its
+budget, the other holders are asked to close theirs, beginning with the one that opened first. A
+holder that is in use declines. So the budget can be exceeded, but no holder waits for it.
 """
 
 import errno
@@ -110,6 +121,8 @@ class _Process:
         self._fork.close()
 
     def after_fork_in_child(self) -> None:
+        """Close the child's copies of files and locks. If the indexes were not disconnected for the
+        fork, note their directories, which this child must then never open."""
         for disk in self.disks:
             disk.disown()
             if disk.indexes and not self._is_prepared:
@@ -335,6 +348,7 @@ class _File:
         """The number of ``with`` blocks that use the descriptor now."""
         self._is_closed = False
         self._changes = 0
+        """The number of changes that have begun. :meth:`give_back` syncs if one is not covered."""
         self._synced_changes = 0
         """The value of ``_changes`` that the last sync has covered."""
         self._sync_error: OSError | None = None
@@ -382,7 +396,8 @@ class _File:
         with self as file:
             if self._sync_error is not None:
                 raise self._sync_error
-            # A write of another thread may still be on its way, and is then not covered.
+            # A change is counted before it is made. So if another thread uses the file, this sync
+            # may miss a counted change, and none is marked as covered.
             covered = self._changes if self._users == 1 else self._synced_changes
             file.sync()
             self._synced_changes = covered
@@ -395,6 +410,8 @@ class _File:
 
     def give_back(self) -> None:
         """Close the descriptor, unless it is in use or could not be opened again."""
+        # The caller may hold the mutex of the file that it is opening. Two such threads would
+        # deadlock if each waited for the other's file.
         if not self._mutex.acquire(blocking=False):
             return
         try:
