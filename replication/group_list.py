@@ -1,4 +1,4 @@
-"""The list of the groups that a node has had: a file beside the directory that holds them.
+"""The list of the Raft groups that a node has had: a file beside the directory that holds them.
 
 If the directory of a group is missing or empty, the group looks new. A replica that starts as if it
 had never voted may vote twice, or for a candidate that lacks batches that the replica acknowledged.
@@ -60,7 +60,7 @@ _log = get_logger(__name__)
 
 
 class GroupList:
-    """The list for one directory of groups. Any thread may call. Every call blocks.
+    """The list for one directory of Raft groups. Any thread may call. Every call blocks.
 
     If the list is damaged, or missing although there are groups, it is created again from the
     existing directories. It then lacks the groups that were lost with it, which ``known_from``
@@ -73,6 +73,7 @@ class GroupList:
         self._groups_directory = groups_directory
         self._path = list_path_of(groups_directory)
         self._writing = Lock()
+        """Held during a write of the file. It is taken before ``_lock``."""
         self._lock = Lock()
         """Held only for short times, also while ``_writing`` is held, so that readers do not wait
         for writes."""
@@ -81,7 +82,9 @@ class GroupList:
         self._loaded = False
         self._known_from = RaftGroupId(0)
         self._bounds: dict[RaftGroupId, Term] = {}
+        """The ``term_bound`` of each group in the list."""
         self._is_saved = True
+        """False while ``_bounds`` comes from the directories, and is not in the file yet."""
 
     def term_bound(self, group: RaftGroupId) -> Term | None:
         """The first term in which this node's replica of ``group`` cannot have voted; None:
@@ -137,6 +140,8 @@ class GroupList:
             with self._lock:
                 if self._covers(group, term):
                     return
+                # This write also carries the bounds of the threads that wait for `_writing`.
+                # They then find their terms covered, and write nothing.
                 waiting, self._waiting = self._waiting, {}
                 bounds = {**self._bounds, **waiting, group: bound}
             self._change(bounds, self._known_from)
@@ -154,7 +159,7 @@ class GroupList:
                 self._waiting.pop(group, None)
                 if group not in self._bounds:
                     return
-                left = {each: bound for each, bound in self._bounds.items() if each != group}
+                left = {other: bound for other, bound in self._bounds.items() if other != group}
             self._change(left, self._known_from)
 
     def set_known_from(self, group: RaftGroupId) -> None:
@@ -209,15 +214,15 @@ class GroupList:
 
         A group with a damaged term and vote is not listed, because its bound is not known.
         """
-        found = {}
+        bounds = {}
         for group in groups_in(self._disk, self._groups_directory):
             path = f"{self._groups_directory}/{group}/{HARD_STATE_NAME}"
             try:
                 state, _ = read_hard_state(self._disk, path)
             except (StorageError, OSError):
                 continue
-            found[group] = Term(state.term + TERMS_AHEAD)
-        return found
+            bounds[group] = Term(state.term + TERMS_AHEAD)
+        return bounds
 
     def _change(self, bounds: dict[RaftGroupId, Term], known_from: RaftGroupId) -> None:
         """Write the list. It is used once it is durable. Requires ``_writing``."""
@@ -249,6 +254,7 @@ def groups_in(disk: Disk, groups_directory: str) -> list[RaftGroupId]:
 
 
 def encode_list(known_from: RaftGroupId, bounds: dict[RaftGroupId, Term]) -> bytes:
+    """Return the contents of the file, in the format that the module's description shows."""
     entries = (_ENTRY.pack(group, bounds[group]) for group in sorted(bounds))
     checked = b"".join((_HEAD.pack(known_from, len(bounds)), *entries))
     return _START.pack(_MAGIC, crc32c(checked)) + checked

@@ -1,7 +1,11 @@
 """Reads a log that another process writes. Locks and writes nothing.
 
-The mark of the last segment tells how far the log is on stable storage. A follower reads only up to
-there. So it never returns a torn tail, or records that the writer may still roll back.
+It serves programs that follow an embedded log, and a node that reads the files of a replica, as
+for a backup. A *follower* here is such a reader, and not a follower of Raft.
+
+The last segment is the *active* one, to which the writer appends. Its *mark* tells how far the
+log is on stable storage. A follower reads only up to there. So it never returns a torn tail (a
+batch that is half written), or records that the writer may still roll back.
 
 The segments are found by listing the directory. It is listed again when a file turns out to be
 missing or replaced (deletion, compaction), and when a new read begins and the modification time of
@@ -126,17 +130,20 @@ class FollowedLog:
             try:
                 self._extend_active()
                 if self._active.is_ended() and not self._is_listed():
+                    # The writer may have continued in a new segment, which only a listing shows.
                     self._relist()
             except OSError as error:
                 raise unreadable(self._active.path, error) from error
             return self._state.layout.next_index != before
 
     def index_of_offset(self, offset: int) -> Index:
-        """See :meth:`quorumlog.log.log.Log.index_of_offset`."""
+        """Return the index of the batch for ``offset``, as
+        :meth:`quorumlog.log.log.Log.index_of_offset` does."""
         return self._retry_if_corrupt(lambda: self._view.index_of_offset(offset))
 
     def stream(self, first_index: int, first_bytes: int = STREAM_BYTES) -> Iterator[list[Batch]]:
-        """See :meth:`quorumlog.log.log.Log.stream`."""
+        """Yield the batches from ``first_index`` on, as :meth:`quorumlog.log.log.Log.stream`
+        does."""
         index = first_index
         failed_at = -1
         while True:
@@ -146,13 +153,16 @@ class FollowedLog:
                     index = batches[-1].header.next_index
                 return
             except Corrupt:
+                # What looks like damage may be a file that the writer has changed. It is real
+                # only if the read fails at the same index after a new listing.
                 if failed_at == index:
                     raise
                 failed_at = index
                 self._refresh_listing(trusts_listing=False)
 
     def batches_before(self, index: int, max_bytes: int) -> list[Batch]:
-        """See :meth:`quorumlog.log.log.Log.batches_before`."""
+        """Return the last batches before ``index``, as
+        :meth:`quorumlog.log.log.Log.batches_before` does."""
         return self._retry_if_corrupt(lambda: self._view.batches_before(index, max_bytes))
 
     def scan(self, start: int, end: int, wanted: ReadFilter) -> "Scanned":
@@ -223,6 +233,7 @@ class FollowedLog:
         if mark == active.mark:
             return
         if mark.index < active.mark.index:
+            # The writer has truncated the log, so the headers that were read here are outdated.
             self._relist(is_changed=True, is_cut=True)
             return
         added = active.headers_until(mark)
@@ -262,7 +273,7 @@ class FollowedLog:
         The writer may change files in the meantime, so a missing file counts only if it is missing
         twice.
         """
-        before = ""
+        previous_error = ""
         for _ in range(_MAX_ATTEMPTS):
             # The list first, because its contents must already be in the files that are read after
             # it.
@@ -279,9 +290,9 @@ class FollowedLog:
                 listing.active.file.close()
             except IncompleteLog as error:
                 listing.active.file.close()
-                if str(error) == before:
+                if str(error) == previous_error:
                     raise
-                before = str(error)
+                previous_error = str(error)
             except BaseException:
                 listing.active.file.close()
                 raise
@@ -298,6 +309,8 @@ class FollowedLog:
                 check_reach(self._directory, listed, 0)
 
     def _check_complete(self, listing: "_Listing", listed: Listed) -> None:
+        """Raise IncompleteLog unless the files of ``listing`` fit each other and ``listed``, the
+        list of segments that the writer has stored."""
         disk, directory, mark = self._disk, self._directory, listing.active.mark
         names, last = disk.list_directory(directory), listing.segments[-1]
         check_no_lone_index(disk, directory, names, last.first_index)
@@ -328,6 +341,8 @@ class FollowedLog:
         )
 
     def _list_segments_once(self, active: ActiveSegment | None) -> "_Listing":
+        """List the segments. ``active`` is used again if it is still the last one, so that its
+        headers need not be read again."""
         paths, stamp = self._list_paths()
         *sealed, last = sorted(paths)
         if active is None or active.path != paths[last] or not active.is_current(self._disk):
@@ -364,9 +379,11 @@ class FollowedLog:
         return paths, stamp
 
     def _open_active(self, path: str, first_index: Index) -> ActiveSegment:
+        """Open the last segment."""
         file = self._disk.open_readonly(path)
         try:
             header = decode_segment_header(file.read_at(0, HEADER_BYTES), path)
+            # Only to report a missing or wrong key now, and not at the first read.
             SegmentCipher.open(self._keys, header, path)
             return ActiveSegment(path, file, header, self._interval_bytes)
         except BaseException:
@@ -387,7 +404,8 @@ class _Listing:
 
 
 class _FollowedFiles(SegmentFiles):
-    """Reports files that were removed or replaced."""
+    """The open segment files of a follower. They call ``on_changed`` for a segment whose file
+    was removed or replaced."""
 
     def __init__(
         self,
@@ -435,6 +453,8 @@ def segments_among(
     """
     firsts = first_indexes_of(names)
     paths = dict(zip(firsts, segment_paths(directory, firsts), strict=True))
+    # A compaction may be half way through replacing its segments. If its result is valid, that
+    # file is read instead of all of them.
     for pending in pending_compactions(disk, directory, names):
         if pending.is_valid:
             replaced = range(pending.first_index, pending.next_index)

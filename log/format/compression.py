@@ -2,6 +2,10 @@
 
 A compressed body is exactly one zstd frame. ``body_crc`` and ``body_length`` in the header are
 those of the frame. So batches can be stored and forwarded without decompression.
+
+Producers call :func:`shrink`, and so does the log when it builds a batch from some records of a
+compressed one. A *codec* is the number in the header of a batch that says how its body is
+compressed. A frame may come from any client, so :func:`decompress` limits its memory.
 """
 
 import sys
@@ -19,6 +23,7 @@ CODECS: Final = {"zstd": CODEC_ZSTD}
 
 DEFAULT_LEVEL: Final = 3
 _MAX_EXPANDED_BYTES: Final = 16 * 1024 * 1024
+""":func:`first_batches` stops when the compressed batches have this size after decompression."""
 
 MAX_LEVEL: Final = 22
 """Levels are 1 (fastest) to 22 (smallest, with many times the memory and time)."""
@@ -85,6 +90,7 @@ def decompress(body: Buffer, codec: int, limit_bytes: int = MAX_BODY_BYTES) -> B
     bounds = {zstd.DecompressionParameter.window_log_max: WINDOW_LOG_MAX}
     decompressor = zstd.ZstdDecompressor(options=bounds)
     try:
+        # One byte more tells a body that is too large from one that has exactly the limit.
         plain: bytes = decompressor.decompress(body, limit_bytes + 1)
     except zstd.ZstdError as error:
         raise InvalidBatch(f"the body is not a zstd frame: {error}") from error
@@ -98,8 +104,12 @@ def decompress(body: Buffer, codec: int, limit_bytes: int = MAX_BODY_BYTES) -> B
 
 
 def first_batches(batches: Iterable[Batch]) -> list[Batch]:
-    """The first of ``batches``, for a reader that decodes them all at once. One MiB of compressed
-    batches can have gigabytes of records. Errors as :func:`decompress`."""
+    """Return as many of the first ``batches`` as a reader can decode at once, and at least one
+    if there is any.
+
+    A limit on the stored bytes is not enough, because one MiB of compressed batches can have
+    gigabytes of records. Errors as :func:`decompress`.
+    """
     taken, size_bytes = [], 0
     for batch in batches:
         taken.append(batch)
@@ -111,6 +121,8 @@ def first_batches(batches: Iterable[Batch]) -> list[Batch]:
 
 
 def _plain_size(batch: Batch) -> int:
+    """Return the size of the body after decompression. A frame need not state its size, and is
+    then decompressed to find out."""
     zstd = zstd_library()
     with suppress(zstd.ZstdError):
         if size_bytes := zstd.get_frame_info(batch.body).decompressed_size:
@@ -119,6 +131,7 @@ def _plain_size(batch: Batch) -> int:
 
 
 def zstd_library() -> ModuleType:
+    """Return the module for zstd, which Python has from 3.14 on. Raises CodecUnavailable."""
     try:
         if sys.version_info >= (3, 14):
             from compression import zstd

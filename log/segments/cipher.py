@@ -1,5 +1,10 @@
 """Encrypts the batches of one segment, and authenticates its header.
 
+A log with keys encrypts each batch when it writes it to a segment, and decrypts it when it reads
+it back. The *key ring* has the user's keys by name, and its *active* key is the one for new
+segments. The *key stamp* in the header of a segment has the name of its key, a random salt and a
+tag. The tag reveals a wrong key before any batch is read.
+
 Each segment has its own keys. HKDF-SHA256 (RFC 5869) derives 64 bytes from a key of the ring, the
 salt in the segment header and the text ``quorumlog segment v1``. The first 32 bytes are the key for
 AES-256-GCM (NIST SP 800-38D). The other 32 are the key for the tag of the header, which is the
@@ -57,6 +62,7 @@ _BIG_BODY_BYTES: Final = 128 * 1024
 copy."""
 
 _CRC = struct.Struct("<I")
+# The byte positions of fields in the encoded header of a batch.
 _BODY_CRC_AT: Final = 4
 _BODY_LENGTH_AT: Final = 8
 _FLAGS_AT: Final = 70
@@ -133,6 +139,7 @@ class SegmentCipher:
             )
         import hmac
 
+        # A ring can have several keys of one name. The tag shows which is the right one.
         for key in keys:
             segment_key, tag = _derived(key, header)
             if hmac.compare_digest(tag, stamp.tag):
@@ -199,13 +206,18 @@ class SegmentCipher:
         return Batch(opened, _finished(head, body_crc), memoryview(plain)[_CRC.size :])
 
     def seal(self, plain: Buffer, place: bytes) -> bytes:
-        """Encrypt bytes that are no batch: nonce, ciphertext and tag. The tag also authenticates
-        ``place``, which must not have the length of a header."""
+        """Encrypt bytes that are no batch, such as a block of an object in a bucket.
+
+        Returns nonce, ciphertext and tag. The tag also authenticates ``place``, which says where
+        the bytes belong, so that they cannot be moved unnoticed. ``place`` must not have the
+        length of a header, or the result could pass for the body of a batch.
+        """
         nonce = self._random_bytes(NONCE_BYTES)
         return nonce + self._aead.encrypt(nonce, plain, place)
 
     def unseal(self, sealed: Buffer, place: bytes) -> bytes:
-        """Raises ValueError unless :meth:`seal` has returned ``sealed`` for ``place``."""
+        """Return the plain bytes. Raises ValueError unless :meth:`seal` has returned ``sealed``
+        for ``place``."""
         from cryptography.exceptions import InvalidTag
 
         view = memoryview(sealed)
@@ -219,6 +231,8 @@ class SegmentCipher:
         nonce = self._random_bytes(NONCE_BYTES)
         if len(body) < _BIG_BODY_BYTES:
             return nonce + self._aead.encrypt(nonce, b"".join((body_crc, body)), associated)
+        # A big body is encrypted straight into its final buffer, which saves the two copies
+        # above.
         from cryptography.hazmat.primitives.ciphers import Cipher
         from cryptography.hazmat.primitives.ciphers.modes import GCM
 
@@ -227,8 +241,8 @@ class SegmentCipher:
         view[:NONCE_BYTES] = nonce
         encryptor = Cipher(self._aes, GCM(nonce)).encryptor()
         encryptor.authenticate_additional_data(associated)
-        at = NONCE_BYTES + encryptor.update_into(body_crc, view[NONCE_BYTES:])
-        encryptor.update_into(body, view[at:])
+        body_start = NONCE_BYTES + encryptor.update_into(body_crc, view[NONCE_BYTES:])
+        encryptor.update_into(body, view[body_start:])
         encryptor.finalize()
         view[-TAG_BYTES:] = encryptor.tag
         return encrypted
@@ -308,8 +322,10 @@ def _with(header: BatchHeader, body_crc: int, body_length: int, flags: int) -> B
 
 
 def _associated(head: Buffer) -> bytes:
-    """The part of the stored header that is authenticated with the body: all except the two
-    checksums."""
+    """Return the part of the stored header that is authenticated with the body.
+
+    The two checksums are left out, because they are computed from the result of the encryption.
+    """
     view = memoryview(head)
     return b"".join((view[:_BODY_CRC_AT], view[_BODY_LENGTH_AT:_HEADER_CRC_AT]))
 

@@ -1,7 +1,15 @@
 """Turns the batches of a read into Arrow record batches of one schema, in bounded memory.
 
-The records are collected in chunks. Each chunk is decoded into the columns of records, with the
-values as bytes. For JSON, a second stage replaces the values with their fields.
+The reads into Arrow of a consumer and of an embedded log, and the export to Parquet, each use
+one :class:`Frames`. A *batch* is a batch of the log, and a *record batch* is Arrow's table of
+rows. The records pass through these stages::
+
+    parts of batches ──> _Chunk ──> rows, with the values as bytes ──> the caller
+                                     └─ for JSON: _JsonStage ──> rows with fields ──> the caller
+
+A *chunk* collects about ``CHUNK_BYTES`` of records, so that numpy decodes many of them in one
+call. For JSON, a chunk is divided into *pieces* whose columns are small enough. The *sample* is
+the first ``SAMPLE_BYTES`` of the read, from which the names and types of the fields are learned.
 """
 
 import asyncio
@@ -43,6 +51,7 @@ _MAX_THREADS: Final = 4
 
 _TIME: Final = pa.timestamp("ms", "UTC")
 _PLACES: Final = {"topic": pa.string(), "partition": pa.int32()}
+"""The optional columns that say where a record comes from."""
 _COLUMNS: Final = {
     "offset": pa.int64(),
     "append_time": _TIME,
@@ -66,10 +75,10 @@ class Part(Protocol):
 
 
 class _Chunk:
-    """Collects records, and decodes them together.
+    """The records of several parts, which are decoded together.
 
-    Each list has one entry for each part that was added. A part may want only some of the records
-    in the body of its batch.
+    Each list has one entry for each part that was added. A part may want only some of the
+    records in the body of its batch.
     """
 
     def __init__(self) -> None:
@@ -88,6 +97,7 @@ class _Chunk:
     def add(self, part: Part) -> None:
         header = part.batch.header
         base = header.base_offset
+        # `deltas` has the offset of each record in the body, counted from `base`.
         deltas, body = plain_body(header, part.batch.body)
         first = bisect_left(deltas, part.start - base)
         end = bisect_left(deltas, part.next_offset - base)
@@ -129,6 +139,7 @@ class _Chunk:
         return pa.RecordBatch.from_arrays(columns, schema=schema)
 
     def _take_records(self) -> Messages:
+        """Return the bounds of the wanted records, and release the bodies."""
         records = find_records(self._bodies, self._body_counts)
         self._bodies = []
         if self._counts == self._body_counts:
@@ -145,7 +156,11 @@ class _Chunk:
         fields = {name: rows[name][misfit.row].as_py() for name in ("offset", "key", "value")}
         record = SimpleNamespace(
             **fields,
-            **{name: each[part] for name, each in self._places.items() if each[part] is not None},
+            **{
+                name: places[part]
+                for name, places in self._places.items()
+                if places[part] is not None
+            },
             headers=dict(rows["headers"][misfit.row].as_py()),
             timestamp_ms=self._times_ms[part],
         )
@@ -194,7 +209,7 @@ class _JsonStage:
         self._sample_bytes = 0
 
     def add(self, chunk: _Chunk, rows: pa.RecordBatch, is_last: bool) -> Iterator[pa.RecordBatch]:
-        """The record batches that are complete with this chunk."""
+        """Queue the ``rows`` of ``chunk``, and yield the record batches that are complete."""
         self._queue.append(_Piece(chunk, rows, 0, len(rows)))
         if self._is_sampling:
             self._sample_bytes += chunk.size_bytes
@@ -255,6 +270,7 @@ class _JsonStage:
                 if kept_bytes > _KEPT_BYTES:
                     piece.parsing = None
             if self._columns.schema is not schema:
+                # The schema has changed, so all that was parsed with the old one is parsed again.
                 for outdated in chain(checked, self._queue):
                     outdated.parsing = None
                 kept_bytes = 0
@@ -263,12 +279,15 @@ class _JsonStage:
         self._columns.freeze()
 
     def _learn(self, piece: _Piece) -> None:
+        """Extend the schema by the values of ``piece``, in Python. Raises UndecodableValue."""
         try:
             self._columns.learn(piece.rows["value"], piece.start)
         except MisfitRow as misfit:
             raise piece.chunk.error(piece.chunk_rows, misfit) from None
 
     def _record_batches(self, piece: _Piece) -> Iterator[pa.RecordBatch]:
+        """Yield the rows of ``piece`` with their fields. Python parses them if pyarrow could
+        not."""
         rows, parsed = piece.rows, piece.parsed()
         if parsed is not None:
             yield with_fields(rows, parsed)
@@ -326,6 +345,7 @@ class Frames:
         batches = self._all_batches(parts, on_end)
         if self._json is None:
             return OnePassReader(self._schema, batches)
+        # With JSON, only the first record batch tells the schema.
         first = next(batches)
         return OnePassReader(first.schema, chain([first], batches))
 

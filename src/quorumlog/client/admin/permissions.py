@@ -1,4 +1,10 @@
-"""Manages the tokens and rules of a cluster."""
+"""``client.permissions``: manages the tokens and rules of a cluster.
+
+A *principal* is the name under which a caller acts. A caller proves it with a *token*, which is
+a secret, or with a certificate, whose subject the *subject rules* turn into a principal. A
+*rule* allows or denies a principal an operation on a resource. The nodes store and enforce all
+of these, and this module only makes the calls of their Permissions service.
+"""
 
 from collections.abc import Iterable
 from dataclasses import asdict
@@ -41,24 +47,26 @@ class Permissions:
     async def describe(self) -> PermissionsInfo:
         """Return whether permissions are on, and all rules and tokens, without secrets."""
         rules: list[Rule] = []
+        # The rules come in pages. Each request names the last rule of the page before.
         after = pb.Rule()
         while True:
-            found = await self._call("Describe", pb.DescribeRequest(after=after), pb.Description)
+            response = await self._call("Describe", pb.DescribeRequest(after=after), pb.Description)
             rules += (
-                Rule(one.principal, one.operation, one.resource, one.effect) for one in found.rules
+                Rule(entry.principal, entry.operation, entry.resource, entry.effect)
+                for entry in response.rules
             )
-            if not found.has_more:
+            if not response.has_more:
                 break
-            after = found.rules[-1]
+            after = response.rules[-1]
         tokens = (
-            Token(one.name, one.principal, one.created_ms, one.expires_ms or None)
-            for one in found.tokens
+            Token(entry.name, entry.principal, entry.created_ms, entry.expires_ms or None)
+            for entry in response.tokens
         )
         return PermissionsInfo(
-            found.enabled,
+            response.enabled,
             tuple(sorted(rules)),
             tuple(sorted(tokens, key=lambda token: token.name)),
-            tuple(SubjectRule(one.pattern, one.principal) for one in found.subject_rules),
+            tuple(SubjectRule(entry.pattern, entry.principal) for entry in response.subject_rules),
         )
 
     async def decide(
@@ -74,10 +82,12 @@ class Permissions:
         for operation, resource in questions:
             check_question(operation, resource)
             request.questions.add(operation=operation, resource=resource)
-        found = await self._call("Decide", request, pb.DecideResponse)
+        response = await self._call("Decide", request, pb.DecideResponse)
         return [
-            Decision(found.principal, asked.operation, asked.resource, one.allowed, one.reason)
-            for asked, one in zip(request.questions, found.answers, strict=True)
+            Decision(
+                response.principal, asked.operation, asked.resource, answer.allowed, answer.reason
+            )
+            for asked, answer in zip(request.questions, response.answers, strict=True)
         ]
 
     async def create_token(
@@ -136,6 +146,11 @@ class Permissions:
         await self._change("SetEnabled", pb.SetEnabledRequest(enabled=False))
 
     async def _change(self, method: str, request: Message) -> None:
+        """Make a call that changes something, and note the nodes that have not confirmed it.
+
+        The call may be repeated after an attempt that got no response. ``doubt`` records that,
+        because such an attempt may have taken effect.
+        """
         with Doubt() as doubt:
             try:
                 changed = await self._call(method, request, pb.Changed, doubt)
@@ -156,20 +171,23 @@ class Permissions:
 
 
 async def whoami(nodes: Nodes, timeout_s: float) -> Identity:
-    found = await nodes.call(
+    """Return the identity under which a node sees this client."""
+    response = await nodes.call(
         PERMISSIONS_SERVICE + "WhoAmI", pb.WhoAmIRequest(), pb.Identity, timeout_s
     )
     return Identity(
-        found.principal,
-        found.method,
-        found.token or None,
-        found.subject or None,
-        found.expires_ms or None,
-        found.permissions,
+        response.principal,
+        response.method,
+        response.token or None,
+        response.subject or None,
+        response.expires_ms or None,
+        response.permissions,
     )
 
 
 def _fields(rules: Iterable[Any], kind: type) -> list[dict[str, Any]]:
+    """Return the fields of each rule, for a request. Raises InvalidArgument unless all rules are
+    of the class ``kind``."""
     for rule in rules:
         if not isinstance(rule, kind):
             raise InvalidArgument(

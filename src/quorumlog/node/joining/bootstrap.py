@@ -1,5 +1,10 @@
 """Joins a node to an existing cluster, or forms a new cluster of N nodes exactly once.
 
+A starting node calls :meth:`Bootstrap.run`, which repeats a *round* until the node is in a
+cluster. Nodes see each other by gossip, whose *tags* give the id, the address, the cluster and
+the expected number of each. *Seeds* are the addresses of ``--join``. A *seat* is the id, name
+and address of one first member, and a *proposal* is a new cluster id with N seats.
+
 A cluster is formed by a two-phase commit with one coordinator (docs/decisions/0001). It begins when
 N nodes that expect N, and are not in a cluster, see each other. The one with the smallest id is the
 coordinator.
@@ -46,6 +51,7 @@ _ABORT_ROUNDS = 15
 """The coordinator aborts if a node has not accepted in this number of rounds: it may never
 return."""
 _LOG_ROUNDS = 25
+"""A waiting node logs what it waits for once in this number of rounds."""
 _ROUNDS_WITHOUT_PROPOSAL = 10
 """A node that sees all others asks the coordinator for the proposal if it has not received one in
 this number of rounds."""
@@ -86,7 +92,8 @@ class NoSeeds:
 
 
 class Bootstrap:
-    """Runs until the node is in a cluster. After that, it still responds to other nodes."""
+    """One node's part in joining or forming a cluster. It runs until the node is in a cluster.
+    After that, it still responds to other nodes."""
 
     def __init__(
         self,
@@ -110,8 +117,8 @@ class Bootstrap:
         """
         # In a directory that `NewCluster` has written, the seat of this node has no address yet.
         voters = (
-            seat if (each.node_id, each.address) == (seat.node_id, "") else each
-            for each in identity.voters
+            seat if (voter.node_id, voter.address) == (seat.node_id, "") else voter
+            for voter in identity.voters
         )
         self.identity = replace(identity, voters=tuple(voters))
         self._seat = seat
@@ -123,10 +130,13 @@ class Bootstrap:
         self._new_id = new_id
         self._level = level
         self._lock = asyncio.Lock()
+        """Held from a check of ``identity`` until its change is stored, because rounds and the
+        requests of other nodes both change it."""
         self._attempts = 0
         self._accepted_by: set[str] = set()
         """The nodes that have reported by themselves that they accept this node's proposal."""
         self._rounds_without_proposal = 0
+        """The rounds in which this node has waited for another one to propose."""
         self._problem = ""
         """The last error of another node since the last log line."""
 
@@ -155,6 +165,8 @@ class Bootstrap:
     # -- one round -----------------------------------------------------------------------------
 
     async def _round(self) -> None:
+        """Take the next step. An accepted proposal comes first: until its outcome is known, the
+        node must neither join nor form another cluster."""
         proposal = self.identity.accepted
         if proposal is not None:
             if proposal.coordinator == self.identity.node_id:
@@ -169,6 +181,7 @@ class Bootstrap:
             await self._propose()
 
     def _clusters(self) -> set[str]:
+        """Return the ids of the clusters that gossip shows."""
         return {member.tags["cluster"] for member in self._in_clusters()}
 
     def _may_form(self) -> bool:
@@ -216,6 +229,8 @@ class Bootstrap:
             raise failure
 
     async def _propose(self) -> None:
+        """Propose a cluster of the N nodes with the smallest ids, if this node is the first of
+        them. If it is a later one, wait for the proposal, and ask for it after some rounds."""
         # Other nodes that expect 1 have a cluster to join.
         alive = self._alive() if self._expect > 1 else []
         seen = Counter(member.tags["id"] for member in alive)
@@ -247,7 +262,7 @@ class Bootstrap:
     def _level_for(self, seats: Iterable[Seat], members: Iterable[Member]) -> Level:
         """Return the highest feature level that all nodes of ``seats`` allow."""
         ids = {seat.node_id for seat in seats}
-        tags = (each.tags.get(LEVEL_TAG, "") for each in members if each.tags["id"] in ids)
+        tags = (member.tags.get(LEVEL_TAG, "") for member in members if member.tags["id"] in ids)
         return _explicit(min([self._level, *map(release_of, tags)]))
 
     async def _ask_for_proposal(self, coordinator: Seat) -> None:
@@ -259,6 +274,8 @@ class Bootstrap:
             await self.prepare(reply.proposal)
 
     async def _coordinate(self, proposal: Proposal) -> None:
+        """Send the proposal of this node once more. Then decide, abort, or leave it to the next
+        round."""
         states = await self._send_to_members(proposal, "BootstrapPrepare")
         sees_cluster = bool(self._in_clusters())
         if not sees_cluster and all(state == Accepted for state in states):
@@ -289,6 +306,9 @@ class Bootstrap:
         return [seat for seat in proposal.seats if seat.node_id != self.identity.node_id]
 
     async def _call_all(self, seats: Iterable[Seat], method: str, message: Any) -> list[int]:
+        """Call the nodes of ``seats`` concurrently, and return their states in the same order.
+        The state is 0 if a node does not respond, or another node responds at its address."""
+
         async def call(seat: Seat) -> int:
             try:
                 reply = await self._calls.call(seat.address, method, message, 2.0)
@@ -323,8 +343,8 @@ class Bootstrap:
         states = await self._call_all(coordinator, "BootstrapStatus", query)
         if not any(states):
             rest = [seat for seat in others if seat.node_id != proposal.coordinator]
-            found = await self._call_all(rest, "BootstrapStatus", query)
-            states = [state for state in found if state == Decided]
+            their_states = await self._call_all(rest, "BootstrapStatus", query)
+            states = [state for state in their_states if state == Decided]
         async with self._lock:
             if self.identity.accepted != proposal:
                 return
@@ -336,7 +356,12 @@ class Bootstrap:
     async def _enter(
         self, cluster_id: str, voters: tuple[Seat, ...], level: Level = LEVEL_0_1
     ) -> None:
-        """``level`` is the feature level of a cluster that this node joins."""
+        """Store that this node belongs to the cluster, unless it is in one already. The caller
+        holds the lock.
+
+        ``level`` is the feature level of a cluster that this node joins. A node that forms a
+        cluster takes the level from its accepted proposal.
+        """
         if not self.identity.cluster_id:
             first = self.identity.accepted.level if self.identity.accepted else LEVEL_0_1
             entered = replace(self.identity, cluster_id=cluster_id, voters=voters, accepted=None)
