@@ -98,6 +98,7 @@ def complete(root: click.Command, shell: str) -> NoReturn:
     thread.start()
     with suppress(KeyboardInterrupt):
         thread.join(_TIMEOUT_S)
+    # Not sys.exit, so that nothing that the thread has started can delay the shell.
     os._exit(0)
 
 
@@ -179,3 +180,4 @@ _NAMES: Final[dict[str, Callable[[CliContext], Iterable[str]]]] = {
     "TOPIC": _topics,
     "TABLE": lambda context: _topics(context, only_tables=True),
 }
+"""By the name that the help shows for a value: the function that lists its choices."""

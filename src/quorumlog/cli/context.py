@@ -85,8 +85,11 @@ def _addresses(servers: tuple[str, ...]) -> list[str]:
 
 
 def _check_files(access: Access) -> None:
-    """Check the files now, which also keeps a secret that was passed instead of its path out of the
-    contexts."""
+    """Raise unless the files that ``access`` names can be used.
+
+    A user may pass a secret instead of its path by mistake. This check keeps it from being
+    stored.
+    """
     tls_in(access)
     if access.token_file is not None:
         token_in(access.token_file, "--token-file")
@@ -133,6 +136,7 @@ def list_contexts(context: CliContext) -> None:
 def use(context: CliContext, name: str | None, none: bool) -> None:
     """Make CONTEXT current: all commands of this user that name no server connect to it."""
     if none == (name is not None):
+        # Both were given, or neither.
         raise click.UsageError("give either a CONTEXT or --none")
     with changing_contexts() as contexts:
         if name is not None:

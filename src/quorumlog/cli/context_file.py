@@ -68,7 +68,10 @@ def check_context_name(name: str) -> None:
 
 
 def load_contexts() -> Contexts:
-    """Raises ConfigError with the path and the cause, if the file exists and cannot be used."""
+    """Return the contexts of this user, or none if there is no file.
+
+    Raises ConfigError with the path and the cause, if the file exists and cannot be used.
+    """
     path = contexts_path()
     # Also false if the home directory is closed to this user, as it is for many services.
     if not os.path.lexists(path):

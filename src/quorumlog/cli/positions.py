@@ -49,6 +49,7 @@ def parse_position(
     if value is None or not value.startswith("-"):
         return parse_start(context, parameter, value)
     if _COUNT.fullmatch(value):
+        # -0 means the end, and must not become the offset 0.
         return int(value) or "latest"
     if _AGE.fullmatch(value):
         return _age(value)
@@ -102,7 +103,11 @@ async def resolve(
 async def event_time_hint(
     client: "AsyncClient", topic: str, partitions: Sequence[int], time: datetime
 ) -> str | None:
-    """Return a hint if ``time`` precedes the appends of a topic that begins with older events."""
+    """Return a hint if the user has probably meant an event time with ``--from`` or ``--until``.
+
+    That is so if ``time`` precedes the appends of a topic that begins with older events, as
+    after an import. Only the first batch that is found is examined.
+    """
     for partition in partitions:
         for batch in await client.fetch(topic, partition, max_bytes=1):
             appended_ms = batch.timestamp_ms

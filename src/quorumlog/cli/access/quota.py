@@ -25,6 +25,7 @@ _UNITS: Final = {"": 1} | {
     for power, letter in enumerate("kmgt", 1)
     for suffix, base in (("b", 1000), ("ib", 1024))
 }
+"""The bytes of each unit of a size, in lower case: ``kb`` is 1000, and ``kib`` 1024."""
 
 _HELP: Final = {
     quotas.STORED_BYTES: "Refuse writes to its topics and tables when they store this size, "
@@ -85,6 +86,7 @@ def set_quota(context: CliContext, /, subject: str, **limits: int | None) -> Non
     20MB or 1.5GiB. The value none means no limit.
     """
 
+    # Returns whether the quota has an effect. That of a principal needs permissions to be on.
     async def work(client: "AsyncClient") -> bool:
         await client.set_quota(subject, **limits)
         return subject.startswith(quotas.PREFIX) or (await client.whoami()).permissions
@@ -104,10 +106,10 @@ def set_quota(context: CliContext, /, subject: str, **limits: int | None) -> Non
 @pass_context
 def list_quotas(context: CliContext) -> None:
     """Show each limit and its use. Rates and connections are those of the node that has most."""
-    found = with_client(context, lambda client: client.list_quotas())
+    infos = with_client(context, lambda client: client.list_quotas())
     if context.json:
-        print_json([dataclasses.asdict(info) for info in found])
-    elif not found:
+        print_json([dataclasses.asdict(info) for info in infos])
+    elif not infos:
         print("no quotas: `quorumlog quota set` sets one")
     else:
         rows = [
@@ -117,7 +119,7 @@ def list_quotas(context: CliContext) -> None:
                 _shown(name, info.used.get(name)),
                 _shown(name, limit),
             ]
-            for info in found
+            for info in infos
             for name, limit in info.limits.items()
         ]
         print_table(["SUBJECT", "QUOTA", "USED", "LIMIT"], rows)

@@ -70,6 +70,7 @@ _MAX_DURATION_S: Final = 3650 * 86_400
 _DEFAULT_MAX_AGE_S: Final = 26 * 3600
 """For a daily backup that another program starts."""
 _RETRY_S: Final = 60.0
+"""With ``--every``, a failed backup is repeated after at most this time."""
 _THREADS: Final = 4
 
 
@@ -128,7 +129,8 @@ def _object_storage_option(text: str) -> "Callable[[Callable[..., Any]], Callabl
 
 @contextmanager
 def _buckets() -> "Iterator[Callable[[str], Bucket]]":
-    """A function that opens the bucket of nodes at a location, once."""
+    """Yield a function that opens the bucket of nodes at a location. It opens each location only
+    once."""
     from quorumlog.net.buckets.locations import open_bucket
     from quorumlog.runtime.system import SystemDisk, ThreadExecutor
 
@@ -140,6 +142,8 @@ def _buckets() -> "Iterator[Callable[[str], Bucket]]":
 
 @contextmanager
 def _given_bucket(location: str | None, timeout_s: float) -> "Iterator[Bucket | None]":
+    """Yield the bucket of ``--object-storage``, which repeats failed calls, or None without that
+    option."""
     from quorumlog.backups.cluster.stored.repeating import RepeatingBucket
 
     with _buckets() as open_bucket:
@@ -414,6 +418,7 @@ async def _examine(
 
 
 def _row(backup: dict[str, Any], is_verified: bool) -> list[object]:
+    """Return the row of the table for one document of :func:`_examine`."""
     state = "verified" if is_verified else "complete"
     if backup["damage"]:
         state = "damaged"
@@ -475,10 +480,10 @@ def cluster_restore(
 
     if planned is not None and (nodes or time_ms or backup_id):
         raise click.UsageError("--plan excludes --nodes, --at and --backup, because it has them")
-    given = None if planned is None else Plan.parse(planned)
-    if given is not None:
-        backup_id = given.backup
-        time_ms = given.time_ms or None
+    given_plan = None if planned is None else Plan.parse(planned)
+    if given_plan is not None:
+        backup_id = given_plan.backup
+        time_ms = given_plan.time_ms or None
     disk = SystemDisk()
     path = real_path("DIR", target)
     ring = key_files(keys)
@@ -497,8 +502,9 @@ def cluster_restore(
             )
             now_ms = SystemClock().wall_ms()
             rng = random.SystemRandom()
-            plan = given or Plan.new(point.last.id, time_ms or 0, now_ms, int(nodes or 1), rng)
-            others = [] if given else plan.of_all_nodes[1:]
+            plan = given_plan or Plan.new(point.last.id, time_ms or 0, now_ms, int(nodes or 1), rng)
+            # Only the first command prints plans. A command with --plan is one of the others.
+            others = [] if given_plan else plan.of_all_nodes[1:]
 
             def on_start(lines: Sequence[str], has_objects: bool) -> None:
                 _print_start(context, command, plan, others, has_objects)

@@ -116,6 +116,7 @@ def _print_outcome(
     not use."""
     identity, plan, is_done = outcome
     if context.json:
+        # The fields of the plan's result go to the top level of the document.
         details = {} if plan is None else asdict(plan) | {"complete": has_everything(plan.result)}
         print_json(
             details.pop("result", {})

@@ -49,6 +49,7 @@ _PARALLEL_GROUPS: Final = 16
 _GRACE_S: Final = 0.5
 """After its own time limit, the client raises an error that has the cause."""
 _KEY_FILES: Final = ("gossip_keys", "keys", "tls_key")
+"""The settings of a node that name files with secrets."""
 
 
 class Bundle:
@@ -153,6 +154,8 @@ class _Survey:
         self._group_slots = asyncio.Semaphore(_PARALLEL_GROUPS)
 
     async def run(self, http: Sequence[str], token: str) -> None:
+        """Ask both rounds. ``http`` has the addresses of ``--http``, which replace the HTTP
+        ports that the nodes announce."""
         parts: dict[str, Awaitable[Any]] = {
             "status.json": self._status(),
             "topics.json": self._topics(),
@@ -160,6 +163,7 @@ class _Survey:
         }
         for address in http:
             plain = address.removeprefix("http://")
+            # An address that the user wrote with http:// is asked without TLS.
             metrics = _get_metrics(plain, self._tls if plain == address else None, token)
             parts[f"metrics/{_file_name(plain)}.txt"] = metrics
         # Without a majority, the status asks the other nodes after the first one, and one may hang.
@@ -178,6 +182,9 @@ class _Survey:
             self._bundle.missing["metrics"] = "no node is known: name the HTTP ports with --http"
 
     async def _collect(self, parts: Mapping[str, Awaitable[Any]], limit_s: float) -> None:
+        """Await all ``parts`` concurrently, and add each to the bundle under its name. A part
+        that fails or is late is listed as missing."""
+
         async def add(name: str, part: Awaitable[Any]) -> None:
             with self._bundle.attempt(name):
                 async with asyncio.timeout(limit_s + _GRACE_S):
@@ -269,6 +276,8 @@ def _file_name(text: str) -> str:
 def add_node(
     bundle: Bundle, config: str | None, data_dir: str | None, logs: Sequence[str], log_lines: int
 ) -> None:
+    """Add what the files of a node on this machine tell: its settings, its identity, the names
+    of its files, and the end of each log output."""
     if config is not None or data_dir is not None:
         with bundle.attempt("node/settings.json"):
             settings = bundle.parts["node/settings.json"] = _settings(bundle, config, data_dir)
@@ -289,6 +298,8 @@ def add_node(
 
 
 def _settings(bundle: Bundle, config: str | None, data_dir: str | None) -> dict[str, Any]:
+    """Return the node's settings, and tell the bundle's redaction about the secrets that they
+    name."""
     try:
         settings = asdict(load_config({"data_dir": data_dir}, os.environ, config))
     except ConfigError as error:
@@ -317,12 +328,14 @@ def _listing(bundle: Bundle, top: str) -> str:
                 note(OSError(f"the directory has more than {MAX_LISTED_FILES} files"))
                 return "".join(lines)
             try:
-                found = os.lstat(path)
+                status = os.lstat(path)
             except OSError as error:  # for example, the node has deleted the file
                 note(error)
                 continue
-            changed = datetime.fromtimestamp(found.st_mtime, UTC).isoformat(timespec="seconds")
-            about = f"{stat.filemode(found.st_mode)} {found.st_uid} {found.st_size:>12} {changed}"
+            changed = datetime.fromtimestamp(status.st_mtime, UTC).isoformat(timespec="seconds")
+            about = (
+                f"{stat.filemode(status.st_mode)} {status.st_uid} {status.st_size:>12} {changed}"
+            )
             lines.append(f"{about} {os.path.relpath(path, top)}\n")
     return "".join(lines)
 

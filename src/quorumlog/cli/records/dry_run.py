@@ -46,8 +46,8 @@ def print_dry_run(request: Request, format: str, steps: Sequence[Step]) -> None:
     bad_rows = sum(step.file.bad_rows for step in steps)
     if as_json:
         totals = {"records": count, "skipped": skipped, "rejected": bad_rows}
-        found = {"format": format, "columns": columns, "first_records": first_records}
-        print_json({"topic": request.topic, "dry_run": True, **totals, **found})
+        findings = {"format": format, "columns": columns, "first_records": first_records}
+        print_json({"topic": request.topic, "dry_run": True, **totals, **findings})
         return
     for table in filter(None, [columns, first_records]):
         headers = [name.upper().replace("_", " ") for name in table[0]]
@@ -61,7 +61,8 @@ def print_dry_run(request: Request, format: str, steps: Sequence[Step]) -> None:
 
 
 def _records(step: Step, start: int) -> Iterator[RecordData]:
-    records = (each for block in step.file.blocks() for each in block.decoded().records)
+    """Yield the records of the file of ``step``, without the first ``start`` of them."""
+    records = (record for block in step.file.blocks() for record in block.decoded().records)
     return map(record_data, islice(records, start, None))
 
 
@@ -82,7 +83,7 @@ def _columns(steps: Sequence[Step]) -> list[dict[str, Any]]:
     return [
         {
             "column": name,
-            "type": " or ".join(_TYPE_NAMES[each] for each in types) or "null",
+            "type": " or ".join(_TYPE_NAMES[kind] for kind in types) or "null",
             "nulls": rows - types.total(),
         }
         for name, types in types_of.items()

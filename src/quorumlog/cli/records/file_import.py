@@ -1,6 +1,11 @@
 """Appends checked files so that a repeated command continues (docs/decisions/0046).
 
-Each transaction appends some records of one file, and stores the progress of that file.
+This is the last step of an import (``import_run.py``). The *progress* of a file is the number of
+its records that are imported, and a digest of them. Each transaction appends some records of one
+file, and stores that progress in a table. Both happen or neither does, so a command that is
+killed at any moment loses no record, and its repetition appends none twice.
+
+A ``Step`` is one file, with the number of its records that an earlier command has appended.
 """
 
 import hashlib
@@ -35,7 +40,8 @@ class _Batch(NamedTuple):
 
 
 class FileImport:
-    """Carries out the steps of one command."""
+    """The appends of one command. ``history`` makes their transactions, and ``tally`` counts
+    their records for the report."""
 
     def __init__(self, history: History, topic: str, tally: ImportTally) -> None:
         self._history = history
@@ -63,9 +69,12 @@ class FileImport:
             await self._commit(entries, [], has_times=False, is_last=True)
 
     async def _append(self, step: Step, finishes: bool) -> Progress:
-        """Append the rest of one file, and return its progress."""
+        """Append the rest of one file, and return its progress. With ``finishes``, the last
+        transaction marks the file as finished."""
         file = step.file
         about_file = details_entry(step.id, step.details)
+        # With these entries, a later command finds the import by the content or the path of its
+        # file.
         for key in (file.content_key, file.path_key):
             if key is not None:
                 about_file[key] = step.id
@@ -83,8 +92,15 @@ class FileImport:
         has_times: bool,
         is_last: bool,
     ) -> None:
+        """Append ``records`` and store ``entries``, in one transaction.
+
+        The records reach their partitions after the commit. With ``is_last``, or if some are
+        still on their way, this waits for them.
+        """
         transaction = self._history.transaction(entries)
         transaction._append_encoded(self._topic, records, has_times)
+        # If the command is interrupted during the commit, its report must say that the outcome
+        # is unknown.
         self._tally.is_in_doubt = True
         try:
             result = await transaction._decide()
@@ -118,6 +134,7 @@ def _batches(step: Step) -> Iterator[_Batch]:
                     records, size_bytes = [], 0
                 records.append((partition, key, data))
                 size_bytes += len(data)
+            # The skipped records count too, because the progress covers the file from its start.
             digest.update(hashed(data, partition))
             count += 1
     yield _Batch(records, Progress(count, digest.hexdigest()))

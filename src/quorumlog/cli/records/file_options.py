@@ -60,16 +60,19 @@ def given_arguments(format: str) -> list[str]:
         if name == "encoding" or format not in _FORMATS_OF.get(name, ()):
             continue
         value = context.meta.get(_WRITTEN + name, context.params[name])
-        for each in value if isinstance(value, tuple) else [value]:
-            if each is True:
+        for item in value if isinstance(value, tuple) else [value]:
+            if item is True:
                 arguments.append(option.opts[0])
-            elif each is not None and each is not False:
-                arguments += [option.opts[0], str(each)]
+            elif item is not None and item is not False:
+                arguments += [option.opts[0], str(item)]
     return arguments
 
 
 def _parsed(parse: Callable[[Any], object]) -> Callable[[click.Context, Any, Any], object]:
-    """Return the callback of an option that ``parse`` checks and converts."""
+    """Return the callback of an option that ``parse`` checks and converts.
+
+    The callback also keeps the value as the user wrote it, for :func:`given_arguments`.
+    """
 
     def callback(context: click.Context, option: Any, value: Any) -> object:
         context.meta[_WRITTEN + option.name] = value
@@ -92,6 +95,7 @@ def _time_format(text: str) -> str:
     if "%Z" in text:
         # strptime accepts the name of a zone, and then drops it.
         raise click.BadParameter("%Z is not supported: write the name itself, and pass --time-zone")
+    # The letter of each directive, without flags such as the minus of %-d.
     directives = set(re.findall("%[-_0^#EO]?(.)", text))
     if "%" in text and directives.isdisjoint("YyGcxDF"):
         raise click.BadParameter(
@@ -237,6 +241,7 @@ _OPTIONS: Final = (
 
 def file_options(command: Command) -> Command:
     """Add an option for each field of ``ReadOptions``."""
+    # Decorators apply from the bottom up, so this keeps the order in the help.
     for option in reversed(_OPTIONS):
         command = option(command)
     return command

@@ -7,6 +7,10 @@
 
 Only step 4 changes the cluster, so an import that is refused leaves nothing there.
 ``--dry-run`` ends after step 2.
+
+A *bad row* is one that cannot become a record. To *set it aside* is to add it to the file of
+``--store-rejects``. The *history* has the stored progress of the earlier imports into the topic,
+and a ``Step`` says for one file how many of its records are skipped.
 """
 
 import sys
@@ -111,10 +115,14 @@ class ImportRun:
             self._history = History(client, topic, layout)
             await self._history.load()
             imports = self._history.imports.values()
-            self._finished_at_start = {each.id for each in imports if each.progress.is_finished}
+            self._finished_at_start = {
+                earlier.id for earlier in imports if earlier.progress.is_finished
+            }
         return layout.partitions
 
     async def _checked(self, input: InputFile, check: Check, spool: IO[bytes]) -> CheckedFile:
+        """Open and check one file, and keep its records in the temporary file ``spool``. With
+        several files, errors begin with the name of theirs."""
         is_alone = len(self._files) == 1 and input.directory is None
         file = CheckedFile(input, "" if is_alone else f"{input.name}: ", spool)
         try:
@@ -172,10 +180,10 @@ class ImportRun:
         for earlier in {each.id: each for each in candidates if each is not None}.values():
             if self._request.again and earlier.progress.is_finished:
                 continue
-            found = reinterpret(file, source, options, self._request.partition, earlier.progress)
-            if found is not None:
-                file.reinterpreted[earlier.id] = found.covered
-                self._note(file, found.change)
+            reading = reinterpret(file, source, options, self._request.partition, earlier.progress)
+            if reading is not None:
+                file.reinterpreted[earlier.id] = reading.covered
+                self._note(file, reading.change)
 
     def _last_line_of(self, file: CheckedFile, source: Source) -> LastLine | None:
         """Return None unless a repeated command could import the rest of a growing file."""
@@ -198,6 +206,7 @@ class ImportRun:
             self._notify(file.label + note)
 
     def _plan(self, files: Sequence[CheckedFile]) -> list[Step]:
+        """Step 2: decide for each file how many of its records the topic has already."""
         if self._history is None:  # nothing is known about earlier imports, so nothing is skipped
             return [Step(file, id="") for file in files]
         planner = Planner(files, self._history, self._request.topic, self._notify)
@@ -219,6 +228,8 @@ class ImportRun:
             raise refusal(InvalidArgument(f"found {count}: {reason}"))
 
     async def _append(self, client: "AsyncClient", steps: Sequence[Step]) -> None:
+        """Step 4. If another command imports the same file at the same time, load the history
+        again and make a new plan, so that no record is appended twice."""
         if isinstance(self._tally, Tally):
             blocks = (block.decoded() for step in steps for block in step.file.blocks())
             await send(client, self._request, blocks, False, self._tally)

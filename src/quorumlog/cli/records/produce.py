@@ -87,8 +87,9 @@ def produce(context: CliContext, /, paths: tuple[str, ...], **given: Any) -> int
     Each record is stored exactly once, even if nodes fail meanwhile. When the command fails or is
     interrupted, it prints how many were acknowledged. Repeat it to continue an import.
     """
+    # The options that say how to read a file become `ReadOptions`, and the others the `Request`.
     reading = {
-        each.name: given.pop(each.name) for each in fields(ReadOptions) if each.name in given
+        field.name: given.pop(field.name) for field in fields(ReadOptions) if field.name in given
     }
     command = _Command(Request(context, ReadOptions(**reading), **given))
     try:
@@ -107,12 +108,14 @@ def produce(context: CliContext, /, paths: tuple[str, ...], **given: Any) -> int
 
 
 class _Command:
-    """Chooses how the files are appended, and reports the result."""
+    """One run of ``quorumlog produce``. It chooses how the files are appended, and reports the
+    result."""
 
     def __init__(self, request: Request) -> None:
         self._request = request
         self._format = "lines"
         self._tally: Tally | ImportTally = Tally()
+        """Counts the acknowledged records, so that a failure can report them too."""
 
     def run(self, paths: tuple[str, ...], cleanup: ExitStack) -> None:
         # Imported here, because every other command would start more slowly.
@@ -150,6 +153,7 @@ class _Command:
         self._request = request
 
     def _stream(self, source: "Source") -> None:
+        """Append the records while they are read, without a check in advance or stored progress."""
         from quorumlog.cli.records.sending import send
         from quorumlog.files.formats import read
 
@@ -165,6 +169,8 @@ class _Command:
         self._report_success(rejected=0, waiting=[])
 
     def _import(self, files: "list[InputFile]", first: "Source", resumes: bool) -> None:
+        """Check all files, and then append them. With ``resumes``, the progress is stored, so
+        that a repeated command continues."""
         from quorumlog.cli.records.import_run import ImportRun
 
         self._tally = ImportTally(len(files)) if resumes else self._new_tally()

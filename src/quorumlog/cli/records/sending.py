@@ -1,4 +1,10 @@
-"""Appends records with a producer, for a ``quorumlog produce`` that stores no progress."""
+"""Appends records with a producer, for a ``quorumlog produce`` that stores no progress.
+
+The records come in *blocks*, which are read ahead while earlier ones are sent. A ``Tally``
+counts the records that are acknowledged. Without stored progress, that count is all that tells
+the user where to continue. So after a bad line or Ctrl-C, the command first waits for the
+records that it has queued (``Tally.settle``).
+"""
 
 import asyncio
 from collections.abc import Iterator
@@ -82,7 +88,7 @@ async def _submit(producer: "Producer", block: Block, partition: int | None, tal
     """Queue the records of ``block``, with one call for consecutive records of a partition."""
     runs = [(partition, len(block.records))]
     if block.partitions is not None:
-        runs = [(each, len(list(run))) for each, run in groupby(block.partitions)]
+        runs = [(number, len(list(run))) for number, run in groupby(block.partitions)]
     start = 0
     for target, count in runs:
         tally.begin(count)
@@ -98,6 +104,6 @@ def _with_line(error: RecordTooLarge, block: Block) -> RecordTooLarge:
     for index, record in enumerate(block.records):
         try:
             encode_record(record_data(record), error.limit_bytes)
-        except RecordTooLarge as own:
-            return too_large(block.place(index), own.size_bytes, own.limit_bytes)
+        except RecordTooLarge as record_error:
+            return too_large(block.place(index), record_error.size_bytes, record_error.limit_bytes)
     return error
