@@ -2,6 +2,11 @@
 
 This is the exact and slow conversion, and it defines which values a type takes. It works column by
 column: the values of a nested type are sorted into those of its children, down to scalars.
+
+For example, the rows ``[1, 2]``, ``null`` and ``[3]`` of a list become the child ``1, 2, 3``,
+the *offsets* ``0, 2, 2, 3`` at which the rows begin and end in that child, and a bitmap in which
+the second row is null. ``kind`` is always the type of Arrow, and ``path`` the names that lead to
+a field.
 """
 
 from collections.abc import Callable, Iterable
@@ -28,7 +33,9 @@ class Cells(NamedTuple):
 
     @classmethod
     def of(cls, values: list[Any]) -> "Cells":
-        return cls(len(values), {row: each for row, each in enumerate(values) if each is not None})
+        return cls(
+            len(values), {row: value for row, value in enumerate(values) if value is not None}
+        )
 
 
 def is_any_list(kind: pa.DataType) -> bool:
@@ -103,12 +110,13 @@ class ArrayBuilder:
 
     def _list(self, cells: Cells, kind: pa.DataType, path: Path) -> pa.Array:
         offsets = _offsets(cells, list)
-        items = Cells.of([item for each in cells.present.values() for item in each])
+        items = Cells.of([item for values in cells.present.values() for item in values])
         child = self._child(items, kind.value_field, (*path, ITEMS), items.length)
         if not (types.is_large_list(kind) or types.is_large_list_view(kind)):
             offsets = offsets.astype(np.int32)
         if types.is_list(kind) or types.is_large_list(kind):
             return _nested(cells, kind, [child], [offsets])
+        # A list view stores the start and the length of each row.
         return _nested(cells, kind, [child], [offsets[:-1], np.diff(offsets)])
 
     def _fixed_size_list(self, cells: Cells, kind: pa.DataType, path: Path) -> pa.Array:
@@ -127,8 +135,8 @@ class ArrayBuilder:
     def _map(self, cells: Cells, kind: pa.DataType, path: Path) -> pa.Array:
         offsets = _offsets(cells, dict).astype(np.int32)
         objects = cells.present.values()
-        keys = Cells.of([_key(name, kind.key_type) for each in objects for name in each])
-        items = Cells.of([item for each in objects for item in each.values()])
+        keys = Cells.of([_key(name, kind.key_type) for document in objects for name in document])
+        items = Cells.of([item for document in objects for item in document.values()])
         children = [
             self._child(keys, kind.key_field, path, keys.length),
             self._child(items, kind.item_field, (*path, ITEMS), items.length),
@@ -202,5 +210,5 @@ def _nested(
     is_valid = np.zeros(cells.length, bool)
     is_valid[list(cells.present)] = True
     bitmap = np.packbits(is_valid, bitorder="little")
-    buffers = [pa.py_buffer(each) for each in (bitmap, *positions)]
+    buffers = [pa.py_buffer(array) for array in (bitmap, *positions)]
     return pa.Array.from_buffers(kind, cells.length, buffers, children=children)

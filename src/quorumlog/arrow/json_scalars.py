@@ -3,6 +3,10 @@
 The spellings are those that the import of Parquet files writes: times in ISO 8601, and durations in
 seconds. pyarrow's own conversions are not used, because they round numbers, cut digits off times
 and ignore time zones.
+
+``json_arrays.py`` gets one function for each column from :func:`converter_of`, and applies it to
+the values. ``kind`` is always the type of Arrow. A ``Number`` is a number of JSON that was kept
+as its text, so that no digit is lost before the type is known.
 """
 
 import base64
@@ -22,6 +26,7 @@ from quorumlog.arrow.json_values import KIND_NAMES, Number, dump
 
 _SECONDS_PER_DAY: Final = 86_400
 _UNIT_DIGITS: Final = {"s": 0, "ms": 3, "us": 6, "ns": 9}
+"""For each unit of time: its number of decimal digits after the seconds."""
 
 # A year outside 0 to 9999 has a sign, and more digits.
 _DATE: Final = r"(?P<date>(?:\d{4}|[+-]\d{4,12})-\d\d-\d\d)"
@@ -142,10 +147,10 @@ def _duration(kind: pa.DataType, value: Any) -> int:
 
 
 def _interval(kind: pa.DataType, value: Any) -> pa.MonthDayNano:
-    found = _match(_INTERVAL_PATTERN, value, "P14M3DT0.500S")
-    months = _within(_count(found["months"], 0), 32)
-    days = _within(_count(found["days"], 0), 32)
-    nanoseconds = _within(_count(found["seconds"], _UNIT_DIGITS["ns"]), 64)
+    match = _match(_INTERVAL_PATTERN, value, "P14M3DT0.500S")
+    months = _within(_count(match["months"], 0), 32)
+    days = _within(_count(match["days"], 0), 32)
+    nanoseconds = _within(_count(match["seconds"], _UNIT_DIGITS["ns"]), 64)
     return pa.MonthDayNano([months, days, nanoseconds])
 
 
@@ -174,17 +179,17 @@ def _time_of_day(kind: pa.DataType, value: Any) -> int:
 
 
 def _timestamp(kind: pa.DataType, value: Any) -> int:
-    found = _match(_TIMESTAMP_PATTERN, value, "2013-07-01T10:00:00")
-    if found["zone"] is None and kind.tz is not None:
+    match = _match(_TIMESTAMP_PATTERN, value, "2013-07-01T10:00:00")
+    if match["zone"] is None and kind.tz is not None:
         raise Unfit("a time without a zone, and needs a type without one")
-    if found["zone"] is not None and kind.tz is None:
+    if match["zone"] is not None and kind.tz is None:
         raise Unfit("a time with a zone, and needs a type with one")
-    offset_s = _seconds(found["hours"], found["minutes"], found["seconds"])
-    if found["sign"] == "-":
+    offset_s = _seconds(match["hours"], match["minutes"], match["seconds"])
+    if match["sign"] == "-":
         offset_s = -offset_s
     digits = _UNIT_DIGITS[kind.unit]
-    midnight_s = _days(found) * _SECONDS_PER_DAY - offset_s
-    return _within(midnight_s * 10**digits + _since_midnight(found, digits), 64)
+    midnight_s = _days(match) * _SECONDS_PER_DAY - offset_s
+    return _within(midnight_s * 10**digits + _since_midnight(match, digits), 64)
 
 
 def _utf8(kind: pa.DataType, value: Any) -> bytes:
@@ -230,6 +235,7 @@ def _count(text: str, digits: int) -> int:
 
 
 def _within(number: int, bits: int, *, is_signed: bool = True) -> int:
+    """Return ``number`` if an integer of ``bits`` bits can hold it. Raises Unfit otherwise."""
     lowest = -(2 ** (bits - 1)) if is_signed else 0
     if not lowest <= number < lowest + 2**bits:
         raise Unfit("out of range")
@@ -238,10 +244,10 @@ def _within(number: int, bits: int, *, is_signed: bool = True) -> int:
 
 def _match(pattern: re.Pattern[str], value: Any, example: str) -> re.Match[str]:
     require(value, str)
-    found = pattern.fullmatch(value)
-    if found is None:
+    match = pattern.fullmatch(value)
+    if match is None:
         raise Unfit(f"a string that is not written like {example}")
-    return found
+    return match
 
 
 def _days(found: re.Match[str]) -> int:

@@ -1,4 +1,10 @@
-"""Chooses the reader for a file."""
+"""Chooses the reader for a file of ``quorumlog produce``.
+
+:func:`format_of` decides from the options, the name and the *head* of the file, which is its
+first bytes. :func:`read` then starts the reader of that format. ``lines`` makes a record of each
+line as it is. ``csv``, ``jsonl`` and ``parquet`` have *rows*, whose fields become a JSON object.
+``json`` has whole records, as ``consume --output json`` prints them.
+"""
 
 import re
 from collections.abc import Iterator
@@ -45,6 +51,7 @@ def format_of(source: Source, options: ReadOptions, hint: Notify | None) -> str:
     encoding = encoding_of(source.head, options.encoding)
     text = source.head.decode(encoding, "replace").lstrip("\ufeff \t\r\n")
     if options.key_sep is None and not is_binary(text.encode(errors="replace")):
+        # The format that the first line or the name of the file suggests, if any.
         evident = "json" if _RECORD.match(text) else _SUFFIXES.get(source.suffix)
         has_options = options != ReadOptions()
         is_plain = source.compression is None and encoding == "utf-8"

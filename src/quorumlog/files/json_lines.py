@@ -1,4 +1,15 @@
-"""Reads JSON lines: any objects as rows, or the records that ``consume --output json`` prints."""
+"""Reads JSON lines: any objects as rows, or the records that ``consume --output json`` prints.
+
+These are two formats of ``quorumlog produce --input``:
+
+- ``jsonl``: each line is any object, and becomes the value of a record. Options name the
+  fields that give its key and its event time.
+- ``json``: each line describes a whole record, such as ``{"key": "a", "value": "b"}``.
+
+Both readers yield *blocks*, each with the records of some consecutive lines. A line that cannot
+be imported does not end the reading. It becomes a *bad row* of its block, and the caller decides
+what follows.
+"""
 
 import base64
 import json
@@ -81,17 +92,18 @@ def _block(
             numbers.append(number)
         except (InvalidArgument, ValueError, RecursionError) as error:
             bad_rows.append(BadRow(number, _reason(number, error), line, is_cut_off(line)))
-    partitions = [each.partition for each in parsed]
+    partitions = [entry.partition for entry in parsed]
     return Block(
         numbers,
-        [each.record for each in parsed],
-        partitions if any(each is not None for each in partitions) else None,
+        [entry.record for entry in parsed],
+        partitions if any(entry is not None for entry in partitions) else None,
         bad_rows=bad_rows,
         text_of=lambda position: lines[numbers[position] - first],
     )
 
 
 def _reason(number: int, error: Exception) -> str:
+    """Return what the user is told about line ``number``, whose parser has raised ``error``."""
     if isinstance(error, json.JSONDecodeError):
         return (
             f"line {number} is not JSON ({error.msg}: column {error.colno}): {_ONE_A_LINE}, so "
@@ -149,7 +161,12 @@ class _RowParser:
         return _Parsed(RecordData(line.encode(), key, timestamp=time_ms))
 
     def _time_cells(self) -> Iterator[TimeCell]:
-        """Yield the times of all lines, in the middle of the pass that parses them."""
+        """Yield the times of all lines, in a second pass over the file.
+
+        When the clocks go back, a local time occurs twice, and only the order of the rows shows
+        which is meant. ``EventTimes`` calls this in the middle of the first pass. A pipe cannot
+        be read twice, so it yields nothing.
+        """
         if self._source.is_pipe:
             return
         options = self._options
@@ -194,7 +211,7 @@ def _integer(members: dict[str, Any], name: str) -> int | None:
 
 def _optional_bytes(members: dict[str, Any], name: str) -> bytes | None:
     """Return the member ``name`` or its form in Base64. None if both are absent or null."""
-    given = [each for each in (name, name + _BASE64) if members.get(each) is not None]
+    given = [form for form in (name, name + _BASE64) if members.get(form) is not None]
     if len(given) > 1:
         raise InvalidArgument(f"a record must have {name!r} or {name + _BASE64!r}, not both")
     return _bytes(given[0], members[given[0]]) if given else None

@@ -1,4 +1,16 @@
-"""Reads dates and times as people and programs spell them, and refuses ambiguous ones."""
+"""Reads dates and times as people and programs spell them, and refuses ambiguous ones.
+
+An import uses :func:`parse_time` for event times, and for the columns of CSV that hold times. A
+text is read in the first of these ways that applies:
+
+1. By the pattern of ``--time-format``, if that has a ``%``.
+2. As a number since 1970, whose unit ``--time-format`` must name.
+3. As one of ``_SPELLINGS``, such as ``Jul 1, 2013 10:00 pm``.
+4. As any other form of ISO 8601.
+
+Nothing is guessed. ``01/07/2013`` can begin with the day or the month, and a local time occurs
+twice when the clocks go back. The error then names the option that decides.
+"""
 
 import re
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
@@ -10,7 +22,9 @@ from quorumlog.files.rows import shown
 from quorumlog.scalars import parse_iso
 
 NANOSECONDS: Final = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
+"""The length of each unit, in nanoseconds."""
 ORDERS: Final = ("dmy", "mdy")
+"""The orders of a date in digits: day first, or month first."""
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
@@ -28,6 +42,8 @@ _CLOCK: Final = (
     r"(?::(?P<second>\d\d)(?:[.,](?P<fraction>\d+))?)?(?: ?(?P<half>[ap])m)?"
     r" ?(?P<utc>Z|UTC|GMT)?(?:(?P<sign>[+-])(?P<hours>\d\d)(?::?(?P<minutes>[0-5]\d))?)?)?"
 )
+"""The optional time of day after a date. ``half`` is the a or p of AM and PM. ``sign``,
+``hours`` and ``minutes`` are the offset of its zone."""
 _SPELLINGS: Final = [
     re.compile(_WEEKDAY + date + _CLOCK, re.ASCII | re.IGNORECASE)
     for date in (
@@ -51,6 +67,7 @@ class Time(NamedTuple):
     def iso(self) -> str:
         """Return ISO 8601, with the digits of the fraction in groups of three."""
         text = self.moment.isoformat(timespec="seconds")
+        # `text` has the date in its first 10 characters, and the zone after the first 19.
         if self.is_date:
             return text[:10]
         digits = self.fraction.rstrip("0")
@@ -86,12 +103,12 @@ def time_of_count(count_ns: int, zone: tzinfo | None = UTC) -> Time:
 
 def order_shown_by(text: str) -> str | None:
     """Return ``dmy`` or ``mdy`` if ``text`` is a date in only this order."""
-    found = _DAY_OR_MONTH_FIRST.fullmatch(" ".join(text.split()))
-    if found is None:
+    match = _DAY_OR_MONTH_FIRST.fullmatch(" ".join(text.split()))
+    if match is None:
         return None
-    if int(found["one"]) > 12:
+    if int(match["one"]) > 12:
         return "dmy"
-    return "mdy" if int(found["other"]) > 12 else None
+    return "mdy" if int(match["other"]) > 12 else None
 
 
 def parse_time(text: str, form: str | None, zone: tzinfo | None, fold: int | None = None) -> Time:
@@ -135,8 +152,8 @@ def _parse(text: str, form: str | None) -> Time:
             return time_of_count(int(text) * NANOSECONDS[form])
         return _time_of_seconds(Fraction(text) * NANOSECONDS[form] / 10**9)
     for spelling in _SPELLINGS:
-        if found := spelling.fullmatch(text):
-            return _time_of(found, form)
+        if match := spelling.fullmatch(text):
+            return _time_of(match, form)
     # The other forms of ISO 8601, such as 20130701T100000Z. A datetime has only six digits.
     fraction = _FRACTION.search(text)
     return Time(parse_iso(text), fraction[1] if fraction else "")
@@ -189,6 +206,8 @@ def _time_of(found: re.Match[str], form: str | None) -> Time:
 
 
 def _month_and_day(found: re.Match[str], form: str | None) -> tuple[int, int]:
+    """Return the month and the day of a match of ``_SPELLINGS``. The name of a month may be
+    abbreviated."""
     if found.re is not _DAY_OR_MONTH_FIRST:
         month = found["month"].lower()
         if month.isdigit():
@@ -214,6 +233,8 @@ def clock_change_at(local: datetime, zone: tzinfo) -> timedelta:
 
 
 def _in_zone(time: Time, zone: tzinfo, fold: int | None) -> datetime:
+    """Give a local time its ``zone``. Raises InvalidArgument if the clocks skip that time, and
+    RepeatedTime if they repeat it and ``fold`` is None. A date alone is always accepted."""
     moment = time.moment.replace(tzinfo=zone)
     change = clock_change_at(time.moment, zone)
     if time.is_date or not change:

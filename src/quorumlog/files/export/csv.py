@@ -2,6 +2,9 @@
 
 Text is always quoted, and numbers and booleans never are. So an empty cell is null, and ``""`` is
 empty text. Numbers keep the digits that they were written with.
+
+``quorumlog consume`` uses :class:`CsvOutput`, or :class:`CsvFieldsOutput` with ``--fields``. A
+*cell* is the text between two commas. A *tombstone* is a record without a value.
 """
 
 import base64
@@ -41,6 +44,8 @@ _FORMULA_START: Final = re.compile(
     # It skips spaces and quotes before the sign, and also accepts the signs of full width.
     r'(?=(?:[^\S\t\r\n]|")*+[-=+@\uff0d\uff1d\uff0b\uff20])'
 )
+"""Matches the empty place before text that a spreadsheet would run as a formula. Any producer
+can write such text, so an apostrophe is put there."""
 _JSON_IS_EXACT: Final = "--output json keeps it"
 
 
@@ -133,7 +138,9 @@ class CsvOutput(Output):
 
     def add(self, records: "Iterable[ConsumedRecord]") -> None:
         cells = self._cells
-        rows = [f"{cells.of_record(each)},{cells.of_bytes(each.value)}\r\n" for each in records]
+        rows = [
+            f"{cells.of_record(record)},{cells.of_bytes(record.value)}\r\n" for record in records
+        ]
         self._write("".join(rows).encode())
 
     def failure_mark(self) -> bytes:
@@ -164,6 +171,8 @@ class CsvFieldsOutput(Output):
             self._spool.write(json.dumps([row, len(self._positions)]).encode() + b"\n")
 
     def rest(self) -> Iterator[bytes]:
+        """Yield the whole file in pieces, after the last record: the header, then the rows of
+        the spool."""
         names = column_names(_FIXED_COLUMNS, self._positions)
         note_renamed(self._positions, names, self._notify)
         piece = bytearray(self._cells.header(names))

@@ -1,5 +1,9 @@
 """Reads the types of ``quorumlog consume --type``, which have DuckDB's names. Needs pyarrow.
 
+An export to Parquet needs a type of Arrow for each field of the JSON values, and users can name
+it: ``tags=VARCHAR[]`` makes the field ``tags`` a list of strings. The text is split into tokens,
+and parsed by this grammar, in which ``{ [] }`` means any number of ``[]``:
+
 type  = ( NAME | DECIMAL(digits, scale) | MAP(type, type) | STRUCT(field type, ...) ) { [] }
 field = a word, or any text in double quotes
 """
@@ -14,11 +18,16 @@ from quorumlog.errors import InvalidArgument
 
 _MAX_DEPTH: Final = 32
 _MAX_DUCKDB_DIGITS: Final = 38
+"""The most digits of a decimal in DuckDB, and in Arrow's decimal128."""
 _MAX_DIGITS: Final = 76
+"""The most digits of Arrow's decimal256."""
 _TOKEN: Final = re.compile(r'"(?:[^"]|"")*"|\w+|\S')
+"""A name in double quotes, in which a quote is doubled; a word; or any other character except a
+space."""
 
 
 def _plain_types() -> dict[str, pa.DataType]:
+    """Return the types that have no parameters, by their names in upper case."""
     types = {
         **dict.fromkeys(("BOOLEAN", "BOOL"), pa.bool_()),
         "TINYINT": pa.int8(),
@@ -53,10 +62,10 @@ _PLAIN_TYPES: Final = _plain_types()
 def parse_setting(text: str) -> tuple[str, pa.DataType]:
     """Return the field and the type of ``COLUMN=TYPE``. Raises InvalidArgument."""
     # The name of the field can contain "=" too. In a type, it is valid only between quotes.
-    found = re.fullmatch(r'(.*)=((?:[^"=]|"[^"]*")*)', text, re.DOTALL)
-    if found is None:
+    match = re.fullmatch(r'(.*)=((?:[^"=]|"[^"]*")*)', text, re.DOTALL)
+    if match is None:
         raise InvalidArgument(f"{text!r} is not COLUMN=TYPE, such as price=DOUBLE")
-    return found[1], _parse_type(found[2])
+    return match[1], _parse_type(match[2])
 
 
 def _parse_type(text: str) -> pa.DataType:
@@ -73,7 +82,8 @@ def _parse_type(text: str) -> pa.DataType:
 
 
 class _Parser:
-    """Each method consumes the tokens of one part of the grammar, or raises ValueError."""
+    """A recursive parser for one type. Each method consumes the tokens of one part of the
+    grammar, or raises ValueError with a text that can follow "because"."""
 
     def __init__(self, text: str) -> None:
         self._tokens: deque[str] = deque(_TOKEN.findall(text))

@@ -2,6 +2,14 @@
 
 A cell is the JSON text of one value. Each value keeps all its digits. Where JSON has no such value
 or type, the user gets a note that says what it becomes.
+
+The import of a Parquet file calls :func:`columns_of` once, and gets a function for each column
+that converts many values at a time. Three descriptions of a field decide what that function
+does:
+
+- ``kind`` is the type of Arrow in which pyarrow reads the field.
+- ``original`` is the type that the field had before it was written, if the file tells it.
+- ``leaf`` is Parquet's own description. Only fields without children have one.
 """
 
 import base64
@@ -169,6 +177,7 @@ class _Builder:
 
         def cells(values: Values) -> list[str]:
             (items,) = values.children()
+            # Arrow has the items of all lists in one array. Each list takes its share in turn.
             rest = iter(item.cells(items))
             return [f"[{','.join(islice(rest, length))}]" for length in values.lengths()]
 
@@ -259,6 +268,11 @@ class _Builder:
         return Column(_each(counts, lambda count: self._time_cell(text_of(count))))
 
     def _int96(self, arrow_unit: str | None, suffix: str) -> Column:
+        """Return a column of timestamps in Parquet's old type INT96.
+
+        Its range exceeds 64 bits of nanoseconds. So each value is read twice, in nanoseconds and
+        in milliseconds, and ``int96_ns`` combines the two.
+        """
         # Without the unit, `int96_ns` cannot recognize each mistake of an old pyarrow.
         is_in_doubt = self._is_by_arrow and arrow_unit is None
 
