@@ -67,6 +67,7 @@ class QuotasService:
         _, reports = await asyncio.gather(
             broker.storage.measure(broker.usage), self._ask_others("NodeUse", request)
         )
+        # `used` has the present use by subject and name of the limit.
         used = self._tenants.use_in_cluster(broker.storage.used) | self._tenants.use_here()
         for report in reports.values():
             for quota in report.quotas:

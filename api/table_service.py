@@ -171,6 +171,8 @@ class TableService:
         return _failed(outcome)
 
     def _check_sizes(self, part: pb.Part) -> None:
+        """Raise RecordTooLarge if a record of ``part`` exceeds this node's limit. No record is
+        larger than its part, so a small part needs no further check."""
         if part.ByteSize() <= self._limits.max_record_bytes:
             return
         for record in part.records:
@@ -205,6 +207,7 @@ class TableService:
         this."""
         revisions = request.revisions
         is_complete = 0 < len(revisions) == len(request.parts)
+        # The revisions must increase, and lie between these two bounds.
         with_bounds = [0, *revisions, limits.MAX_TOKEN]
         if not is_complete or any(before >= after for before, after in pairwise(with_bounds)):
             raise InvalidArgument("each part must have a revision, and those must increase")

@@ -23,6 +23,7 @@ from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.net.tcp_streams.switching import SwitchingStream
 
 _FIRST_REQUEST_S: Final = 0.5
+"""How long the refusal of a stream waits for the caller's first message."""
 
 
 class GrpcHandlers:
@@ -44,6 +45,8 @@ class GrpcHandlers:
         self._gate = table.gate
 
     def service(self, details: grpc.HandlerCallDetails) -> Any:
+        """Return the handler for a call, or None for an unknown method. gRPC calls this at the
+        start of each call."""
         CALL_DETAILS.set(details)
         handler = self._handlers.get(details.method)
         if handler is not None or self._replication is None:
@@ -97,6 +100,7 @@ async def _serve_duplex(method: Method, context: Any, listener: StreamListener) 
     caller = GrpcCaller(context, method.path)
     is_admitted = False
 
+    # The method calls this only after it has admitted the caller.
     async def connect() -> tuple[Receive, Send]:
         nonlocal is_admitted
         is_admitted = True

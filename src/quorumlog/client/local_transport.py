@@ -49,6 +49,8 @@ class ClientLink(Link):
         self.is_leaving = False
         self.has_sent = asyncio.Event()
         self._unsent: dict[int, bytes] = {}
+        """The frames that wait for the connection, by call. A call that is cancelled before then
+        is never sent."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -69,6 +71,7 @@ class ClientLink(Link):
             self._unsent[call] = self._unsent.get(call, b"") + calls.frame(kind, call, payload)
 
     def arrived(self, kind: int, call: int, payload: bytes) -> None:
+        """Pass a frame of the node to its call. A frame for a call that has ended is dropped."""
         if kind == calls.ERROR:
             self._fail(call, calls.decode_error(payload))
         elif (response := self.responses.pop(call, None)) is not None:
@@ -210,6 +213,7 @@ class LocalConnector(AddressedConnector):
             await asyncio.wait(self._tasks)
 
     async def _leave(self, link: ClientLink) -> None:
+        """Tell the node that this client leaves, and wait until the node ends the connection."""
         if link.transport is None:
             return
         link.is_leaving = True

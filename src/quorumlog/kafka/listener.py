@@ -112,6 +112,7 @@ class Listener:
             self._free.release()
 
     async def _run_session(self, accepted: socket.socket, origin: str, port: int) -> None:
+        """Set up one connection, with TLS if it applies, and serve its requests until it ends."""
         reader = _Reader(_BUFFER_BYTES)
         protocol = asyncio.StreamReaderProtocol(reader)
         try:

@@ -40,6 +40,7 @@ _PLACEHOLDERS: Final = {
     "pyformat": "%({name})s",
     "numeric_dollar": "${number}",
 }
+"""The form of a placeholder, by ``paramstyle``."""
 
 
 class _Types(NamedTuple):
@@ -135,6 +136,8 @@ class CursorStatements:
             )
 
     def retry(self, ids: Sequence[int] | None) -> None:
+        """Clear the error of the refused rows, so that the relay tries them again. ``ids``
+        limits this to some rows."""
         with self._driver() as driver:
             table = self._table(driver)
             if driver.dialect == "mysql":
@@ -143,6 +146,7 @@ class CursorStatements:
             self._change(driver, update, "is_refused", ids)
 
     def discard(self, ids: Sequence[int]) -> None:
+        """Delete the rows among ``ids`` that have an error."""
         with self._driver() as driver:
             table = self._table(driver)
             if driver.dialect == "mysql":
@@ -190,6 +194,7 @@ class _Driver:
             raise unsupported(self._cursor)
 
     def select(self, columns: Sequence[str], source: str) -> list[Sequence[Any]]:
+        """Return the rows as sequences, even if the cursor of the program returns mappings."""
         self.execute(f"SELECT {', '.join(columns)} FROM {source}")
         return [
             [row[name] for name in columns] if isinstance(row, Mapping) else row

@@ -98,6 +98,7 @@ class SqlAlchemyDatabase:
             return result.rowcount
 
     def _run(self, sql: str, values: Sequence[object]) -> CursorResult[Any]:
+        """Run a statement that has a ``?`` for each of ``values``."""
         if not values:
             # `text` would read :NAME as a placeholder, and the driver %.
             return self._connection.exec_driver_sql(sql, execution_options={"no_parameters": True})

@@ -352,6 +352,8 @@ class MetadataState:
     def _dispatch(
         self, command: metadata_pb2.Command, result: metadata_pb2.Result, index: int
     ) -> list[Change]:
+        """Carry out a checked command, and return the changes for the observers. A command that
+        has an answer writes it into ``result``."""
         racks = {NodeId(each.node): each.rack for each in command.racks}
         match command.WhichOneof("command"):
             case "register_node":
@@ -437,6 +439,8 @@ class MetadataState:
     def _drain_node(
         self, message: metadata_pb2.DrainNode, index: int, racks: Racks
     ) -> list[Change]:
+        """Mark a node as draining, so that it leads no Raft group. With ``replicas``, also move
+        its replicas away. With ``undo``, make it active again."""
         node = self._nodes.registered(NodeId(message.node))
         if message.undo:
             machine = self._nodes.get(machine_of(node.id)) or node
@@ -677,6 +681,8 @@ class MetadataState:
     def _undelete_topic(
         self, message: metadata_pb2.UndeleteTopic, index: int, racks: Racks
     ) -> list[Change]:
+        """Bring a deleted topic back under ``message.name``, and move its replicas off the nodes
+        that were removed in the meantime."""
         group = RaftGroupId(message.first_group)
         if self.has_topic(message.name):
             if self.partition(message.name, 0).group == group:

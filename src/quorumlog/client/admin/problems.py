@@ -42,13 +42,13 @@ def status_of(message: pb.ClusterStatus) -> ClusterInfo:
     ]
     # Nodes report each pair of clocks that differ. If a majority of the clocks agree, the wrong one
     # is known, and these reports add nothing.
-    known = {each.name for each in found} & {"ClocksDisagree"}
+    already_explained = {each.name for each in found} & {"ClocksDisagree"}
     found += (
         ProblemInfo(
             each.name, each.severity, each.message, each.action, each.node, each.topic, each.group
         )
         for each in message.problems
-        if each.name not in known
+        if each.name not in already_explained
     )
     problems = sorted(dict.fromkeys(found), key=lambda each: each.severity != "critical")
     return replace(info, problems=tuple(problems))
@@ -84,6 +84,7 @@ def _under_replicated(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_
         ]
         where = f"; replicas on {', '.join(sorted(behind))} are not in sync" if behind else ""
         if not behind and not info.partitions_without_leader:
+            # No replica is known to be behind, so replicas are missing altogether.
             yield _Finding(
                 f"{_partitions_have(count)} too few replicas",
                 "The cluster adds them by itself if three nodes are up and have capacity. The "
@@ -158,10 +159,12 @@ def _unknown(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
 def _replicas_closed(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
     action = "Correct the cause, and restart the node if the replica stays closed."
     named = info.closed[:MAX_CLOSED]
-    for each in named:
-        what = f"{each.topic}/{each.partition}" if each.topic else "the cluster's metadata"
-        message = f"{_name_of(info, each.node)} has closed its replica of {what}: {each.reason}"
-        yield _Finding(message, action, each.node, each.topic)
+    for replica in named:
+        what = f"{replica.topic}/{replica.partition}" if replica.topic else "the cluster's metadata"
+        message = (
+            f"{_name_of(info, replica.node)} has closed its replica of {what}: {replica.reason}"
+        )
+        yield _Finding(message, action, replica.node, replica.topic)
     if more := info.replicas_closed - len(named):
         message = f"{more:,} more replica{'s' * (more != 1)} closed"
         yield _Finding(message, "See `quorumlog topic describe`, or the logs of the nodes.")
@@ -178,11 +181,13 @@ def _clocks_disagree(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_F
 
 
 def _without_report(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[NodeInfo]:
+    """Yield the nodes whose own problems are not in the status, except for removed nodes."""
     reporting = set(status.reporting_nodes)
-    return (each for each in info.nodes if each.id not in reporting and each.standing != "removed")
+    return (node for node in info.nodes if node.id not in reporting and node.standing != "removed")
 
 
 def _is_old(node: NodeInfo) -> bool:
+    """Whether the node runs a release that cannot report its problems."""
     return bool(node.version) and release_of(node.version) < _FIRST_WITH_REPORTS
 
 

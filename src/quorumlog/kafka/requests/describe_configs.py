@@ -50,6 +50,8 @@ def _merged(resources: list[DescribeConfigsResource]) -> list[DescribeConfigsRes
 
 
 def _result(call: Call, asked: DescribeConfigsResource, synonyms: bool) -> DescribeConfigsResult:
+    """Return the wanted settings of one resource, or its error. An error affects no other
+    resource of the request."""
     kind = asked.resource_type
     name = asked.resource_name
     keys = set(asked.configuration_keys or ())

@@ -48,6 +48,8 @@ async def _handle(call: Call, request: DescribeGroupsRequest) -> DescribeGroupsR
 
 
 async def _describe(call: Call, name: str) -> DescribedGroup:
+    """Describe one group: from memory if this node is its coordinator, and otherwise from its
+    table."""
     table = calls.checked_table(call, READ, name)
     groups = call.node.groups
     try:
@@ -63,6 +65,8 @@ async def _describe(call: Call, name: str) -> DescribedGroup:
 
 
 def _described(name: str, group: Group, natives: list[keys.Member]) -> DescribedGroup:
+    """Build the entry of a group. ``group`` has the members that use Kafka's protocol, and
+    ``natives`` are shown only if there are none of those."""
     if natives and not group.members:
         return DescribedGroup(
             group_id=name,
@@ -102,6 +106,7 @@ def _members(group: Group) -> list[DescribedGroupMember]:
 
 
 def _refuse(request: DescribeGroupsRequest, error: QuorumlogError) -> DescribeGroupsResponse:
+    """Return the response to a request that has failed as a whole: each group gets the error."""
     code = group_code(error)
     return DescribeGroupsResponse(
         groups=[

@@ -54,6 +54,8 @@ async def _handle(call: Call, request: JoinGroupRequest) -> JoinGroupResponse:
     led = await groups.find(table)
     if led is None:
         if member.id:
+            # A member with an id has joined before, so its group was deleted. It must join as a new
+            # member.
             raise unknown_member()
         await calls.create_if_missing(call, table)
         led = await groups.find(table)

@@ -117,6 +117,7 @@ class _Listing:
                         raise
                     offset = error.start  # retention has passed the search
                     continue
+                # The fetch has applied the filter, so its first record is the result.
                 for batch in iterate_batches(fetched.data):
                     if batch.header.kind is Kind.RECORDS:
                         for record in decode_records(batch.header, batch.body, offset):

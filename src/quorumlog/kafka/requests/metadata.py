@@ -97,6 +97,7 @@ async def _handle(call: Call, request: MetadataRequest) -> MetadataResponse:
 
 
 def _visible(call: Call) -> list[Topic]:
+    """Return the topics that the caller may describe, without tables."""
     return [
         topic
         for topic in call.node.broker.metadata.topics()
@@ -119,6 +120,7 @@ async def _named(
     for asked in distinct.values():
         await call.node.slices.pause_if_due()
         try:
+            # An id of only zeros means that the request gives no id.
             if asked.name or not any(asked.topic_id):
                 topics.append(await _find(call, asked.name or "", create_by_s))
                 continue
@@ -187,6 +189,8 @@ def _topic(
 def _partition(
     partition: PartitionInfo, leader: Leader, brokers: Container[NodeId]
 ) -> MetadataResponsePartition:
+    """Describe one partition. A leader that is not among ``brokers`` counts as none, because the
+    client would have no address for it."""
     node = leader.node if leader.node in brokers else None
     # During a move, the leader may be a new replica.
     replicas = dict.fromkeys((*partition.replicas, *partition.pending_replicas))

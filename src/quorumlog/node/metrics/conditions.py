@@ -124,6 +124,7 @@ def problems_of(node: NodeFacts) -> list[pb.Problem]:
     """Apply all conditions to ``node``, and return what they find, the critical problems first."""
     problems = []
     for name, (severity, condition) in CONDITIONS.items():
+        # One finding more than is shown tells whether there are further ones.
         findings = list(islice(condition(node), MAX_PER_CONDITION + 1))
         if len(findings) > MAX_PER_CONDITION:
             findings[-1] = Finding(
@@ -232,6 +233,7 @@ def _disk_fills_up(node: NodeFacts) -> Iterator[Finding]:
     size = node.metrics.value(f.DISK_SIZE)
     if free >= _AMPLE_FREE_SHARE * size or node.metrics.value(f.DISK_FULL):
         return
+    # The times are in seconds from now, so earlier ones are negative.
     times_s, free_bytes = zip(*node.metrics.course(f.DISK_FREE), strict=True)
     # The alert waits for 15 minutes too. A shorter course is no trend.
     if times_s[0] > -15 * _MINUTE_S:

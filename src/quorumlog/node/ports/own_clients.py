@@ -118,6 +118,8 @@ class OwnConnection:
         return task
 
     def _ended(self, task: "asyncio.Task[Any]") -> None:
+        """Forget the task of a call. An error that is not a QuorumlogError is a bug, and is
+        logged."""
         self._tasks.discard(task)
         error = None if task.cancelled() else task.exception()
         if error is not None and not isinstance(error, QuorumlogError):
