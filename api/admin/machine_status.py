@@ -3,6 +3,9 @@
 A node may run several processes, its *workers*. Inside the cluster, each worker is a node with its
 own id (``protocol/workers.py``). Operators think of one node on one machine, so the status adds up
 the figures of its workers, and lists them under it.
+
+Worker 0 has the id of the machine. ``admin_service.py`` calls this module on the node that answers
+the request, after that node has collected the figures and the problems of all workers.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -28,7 +31,7 @@ _SHARED_PROBLEMS: Final = frozenset(
 
 def by_machine(nodes: Iterable[pb.Node]) -> list[pb.Node]:
     """Merge ``nodes``, which has an entry for each worker, into one entry for each machine. Workers
-    that were removed from a machine are left out."""
+    that were removed from a machine are left out, except worker 0: a removed machine is shown."""
     machines: dict[NodeId, list[pb.Node]] = {}
     for node in nodes:
         if node.standing != "removed" or node.id == machine_of(node.id):
@@ -57,6 +60,7 @@ def _merged(workers: list[pb.Node]) -> pb.Node:
 
 
 def _sum_of(rates: Sequence[pb.Rates]) -> pb.Rates:
+    """Add up the traffic of the workers. Each series has one number per interval, oldest first."""
     total = pb.Rates(interval_s=rates[0].interval_s)
     for name in _RATES:
         # From the newest on, because a worker that was restarted has fewer.

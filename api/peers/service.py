@@ -4,6 +4,20 @@ The methods here form and join a cluster, identify a node, and pass commands to 
 only unpack the request for a ``PeerPort``, because a node of a cluster and a node of a replicated
 state machine (``quorumlog.replicated``) handle them differently. The methods that ask a node about
 its state are in ``reports.py``. Replication has its own stream (``streams.py``).
+
+In a cluster, the methods have these purposes:
+
+- ``Announce``: a starting node asks the others whether its identity is free.
+- ``Bootstrap...``: the two-phase commit that forms a new cluster. Its coordinator *prepares* a
+  proposal on all members, and then *decides* or *aborts* it. A node that gets no decision asks for
+  the *status*.
+- ``Join``: a new node registers with a cluster that exists.
+- ``RequireLevel``: before the cluster's feature level is raised, each node marks its directory, so
+  that older releases refuse it.
+- ``Propose``: a node forwards a command to the leader of the metadata, and gets the encoded result.
+- ``Identify``: a node asks which node responds at an address.
+
+The handlers ignore ``caller``, because ``serving/methods.py`` has admitted it before they run.
 """
 
 from collections.abc import Awaitable, Callable
@@ -111,6 +125,7 @@ class PeerService:
         try:
             return peer_pb2.ProposeReply(result=await self._port.propose(request.command))
         except TimeoutError:
+            # The command may be in the log already, and may still be committed.
             raise OutcomeUnknown("the command was not committed in time") from None
 
     async def Identify(

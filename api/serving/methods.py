@@ -11,6 +11,10 @@ none can leave out a check. Each call takes these steps:
 6. The handler runs. The outcome is counted, and audited if the rule says so.
 
 A stream repeats steps 3 to 5 for each request.
+
+The *gate* authenticates callers and checks their permissions. The *tenants* hold this node's state
+for quotas: the open connections and the rates. A request *books* its cost in these rates, and its
+*turn* comes when the earlier bookings are paid off (``broker/quotas/rates.py``).
 """
 
 import asyncio
@@ -99,6 +103,8 @@ class Method:
             request = call.check(self._decode(encoded))
             if self._rates.are_set:
                 read_from = await self._take_turn(call, caller, request, len(encoded))
+            # A call that can wait for data runs in `call.run`, which ends it if the caller loses a
+            # permission meanwhile.
             if rule.waits:
                 response = await call.run(self.handler(request, caller))
             elif rule.is_audited:
@@ -130,7 +136,8 @@ class Method:
     async def stream_on(
         self, connect: Callable[[], Awaitable[tuple[Receive, Send]]], caller: Caller
     ) -> None:
-        """Like :meth:`stream`. ``connect`` is called only if the caller is admitted."""
+        """Like :meth:`stream`. ``connect`` is called only if the caller is admitted. gRPC uses
+        it to offer the caller a TCP connection for the messages of the stream."""
         count = self._requests.open_streams[self.path]
         count.value += 1
         peer = None
@@ -188,6 +195,11 @@ class Method:
         connect: Callable[[], Awaitable[tuple[Receive, Send]]],
         caller: Caller,
     ) -> None:
+        """Run the handler of a stream, and send its responses.
+
+        If the rule says ``checks_itself``, the handler of a duplex stream checks each request, so
+        that a refusal does not end the stream. ``read_from`` is the result of :meth:`_take_turn`.
+        """
         receive, send = await connect()
         decode, checks_itself, rates = self._decode, self._rule.checks_itself, self._rates
         read_from: str | None = None
@@ -271,6 +283,7 @@ class MethodTable:
 
     def _checked_decoder(self, method: str, decode: _Decode) -> _Decode:
         """Wrap ``decode``, so that it also refuses unknown fields and raises only our errors."""
+        # These two kinds of methods admit callers without credentials.
         is_for_anyone = rule_of(method).callers in (Callers.ALL, Callers.IDENTIFIED)
         # Others define the messages of the health service, of reflection and of `log.v1`.
         is_ours = method.startswith("/quorumlog.")

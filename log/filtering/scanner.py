@@ -11,6 +11,10 @@ The *time index* of a segment has the smallest and the largest event time of ran
 (:mod:`quorumlog.log.filtering.time_index`). A step that has parsed the times of a batch adds them
 to the index, so the next read is faster. The index is only a cache: a failure to save it is
 ignored.
+
+An *offset* numbers a record. The *index* of a batch, as in ``first_index``, is its number in the
+log, and has nothing to do with a time index. The *bounds* of some records are their smallest and
+largest event time. The methods run in the thread of their caller.
 """
 
 from collections.abc import Iterator, Sequence
@@ -146,7 +150,8 @@ class Scanner:
             return Scanned(self._matching(read, wanted), next_end)
 
     def index(self, first_index: int, last_index: int) -> None:
-        """Add these batches to the indexes, as far as they can be read."""
+        """Add these batches to the time indexes, as far as they can be read. ``indexer.py`` calls
+        this while old events are loaded, so that even their first read is fast."""
         with _optional():
             while first_index <= last_index:
                 read = self._view.committed_slice(first_index, _STEP_BYTES)
@@ -257,6 +262,7 @@ class Scanner:
             if opened is None:
                 return
             with opened:
+                # The mark in the segment file says through which batch the file is synced.
                 mark = MarkPages().load(opened.file)
             synced_index = min(mark.index, layout.written_index) if mark else 0
             ranges = [part for part in index.ranges if part.last_index <= synced_index]

@@ -12,6 +12,9 @@ module in two ways:
 Both leave each record as bytes until it is needed, because parsing is the expensive step. After
 compaction a batch is SPARSE: it lists the *deltas* (offset minus base offset) of the records that
 it still has.
+
+An *entry* of the key index leads from one version of a key to the offset of its record. A *draft*
+is the batch of an append before the log has *stamped* it with its index, offset and time.
 """
 
 from bisect import bisect_left
@@ -153,7 +156,8 @@ def earlier_versions(batch: Batch, offset: Offset, draft: Draft) -> tuple[int, .
     otherwise None. Records that compaction has removed have the version -1.
 
     The writer calls this when a record id of ``draft`` is already in the log, to tell a repeated
-    append from one that reuses the id for other records.
+    append from one that reuses the id for other records. It acknowledges the first with these
+    versions, one for each record that has a key. After None, it raises RecordIdReused.
     """
     if offset + draft.record_count > batch.header.next_offset:
         return None
@@ -195,7 +199,10 @@ def read_page(
     find: Callable[[int], Batch], entries: Sequence["Entry"]
 ) -> tuple[list[EncodedRecord], int]:
     """As :func:`read_entries`, for one response: the records of the first entries, and the number
-    of those entries. ``find`` returns the batch with an offset."""
+    of those entries. ``find`` returns the batch with an offset.
+
+    The number includes the entries whose records compaction has removed. So a page can be empty,
+    and the caller continues after that number of entries."""
     records: list[EncodedRecord] = []
     size_bytes = count = 0
     for record, parsed_bytes in _stored(find, entries):

@@ -6,6 +6,9 @@ same holds for each item of an array of objects.
 
 Only this room is estimated. The rest, such as the content of strings, is at most a small multiple
 of the text, which the caller has limited already.
+
+``json_columns.py`` uses the estimate to parse values in pieces of limited memory. ``values`` is
+always an array with the JSON text of each record.
 """
 
 from collections.abc import Iterator
@@ -38,10 +41,13 @@ class DecodedSize:
         self._item_bytes = max(map(_width_bytes, _item_types(row)), default=0)
         self._item_pattern = _WIDE_ITEM
         if any(types.is_map(each) for each in _all_types(row)):
+            # The entries of a map are items too, and their values follow a colon.
             self._item_pattern += r"|:\s*null"
 
     def is_sparse(self, values: pa.Array) -> bool:
-        """Whether the rows are far larger than the text, because most fields are missing."""
+        """Whether the rows are far larger than the text, because most fields are missing.
+
+        While the caller infers a schema, it then checks the values in Python, not with pyarrow."""
         return bool(len(values) * self._row_bytes > _SPARSE_RATIO * values.total_values_length)
 
     def row_counts(self, values: pa.Array, limit_bytes: int) -> list[int]:

@@ -2,6 +2,7 @@
 
 pyarrow's own reader is simply empty then. A second query finds no rows, and a query that scans the
 stream twice, such as a join with itself, gives a wrong answer in DuckDB 1.4.
+``to_arrow`` therefore returns a :class:`OnePassReader` (``frames.py`` creates it).
 
 Libraries reach the record batches in two ways:
 
@@ -139,6 +140,7 @@ class _IpcFile(io.RawIOBase):
         self._written.seek(0)
         self._written.truncate()
         if not self._has_begun:
+            # The writer has put the schema first, but the reader has read that already.
             self._unread = self._unread[self._schema_bytes :]
             self._has_begun = True
 

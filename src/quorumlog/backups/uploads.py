@@ -11,6 +11,9 @@ command and the snapshots of the state have the *catalog*, which lists the objec
 
 The last range is empty unless a command cannot be read, because it is damaged or its key is
 missing.
+
+The results are ``LeftOut`` values: a range of offsets that a copy lacks, with the reason for the
+user. ``ONLY_UPLOADED`` and ``MAYBE_UPLOADED`` are these reasons.
 """
 
 from collections.abc import Sequence
@@ -106,11 +109,14 @@ def find_uploads(
             continue
         explained_to = max(explained_to, command.start_offset)
         if command.catalog is not None:
+            # A later command may have an outdated catalog, so it cannot simply replace this one.
             catalog = command.catalog.merged(catalog)
     return Uploads(catalog, explained_to)
 
 
 def _start_command_in(batch: DumpedBatch) -> StartCommand | None:
+    """Return the command in ``batch`` that moves the start of the log. None: it has no such
+    command, or cannot be read."""
     if batch.plain is None or batch.plain.header.kind is not Kind.COMMAND:
         return None
     try:

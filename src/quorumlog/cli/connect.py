@@ -7,6 +7,10 @@ passes that object to :func:`with_client`. The cluster is the first of these tha
 2. ``QUORUMLOG_SERVER``.
 3. ``QUORUMLOG_CONTEXT``, or else the current context.
 4. ``DEFAULT_SERVER``.
+
+The word *context* has three meanings here. A *named context* (``context_file.py``) is a stored set
+of servers and credentials, and one of them can be the current one. A ``CliContext`` holds the
+options of this run. A ``click.Context`` is click's own object, which carries the ``CliContext``.
 """
 
 import asyncio
@@ -50,6 +54,7 @@ class CliContext:
     Attributes:
         servers, tls_ca, tls_cert, tls_key, token_file, context_name: only from flags.
             :func:`chosen_access` adds the environment and the named contexts.
+        connector: a transport that replaces the network. Only tests set it.
         environment: that of the user, without the variables that this process sets for itself.
         exit_timeout_s: after the command, the process waits no longer than this for its threads.
         creates_directory: the command stores something even if there is no data yet. For all other
@@ -219,7 +224,10 @@ def _client_arguments(context: CliContext) -> tuple[list[str], dict[str, Any]]:
 
 
 def destination(context: CliContext) -> "tuple[list[str] | Connector, Tls | None, str | None]":
-    """Return the servers or a transport, the TLS files, and the token as a client takes it."""
+    """Return the servers or a transport, the TLS files, and the token as a client takes it.
+
+    The token None lets the client read ``QUORUMLOG_TOKEN``. With an empty one, it sends no token.
+    """
     from quorumlog.errors import InvalidArgument
     from quorumlog.local.connect import one_address, place_at
     from quorumlog.protocol.directory_address import DirectoryAddress

@@ -1,7 +1,8 @@
 """The client's interface to the network: connections to nodes, calls and streams of messages.
 
-``quorumlog.client.grpc_transport.GrpcConnector`` implements it. The rest of the client uses only
-asyncio, so a simulator can run it with its own event loop and :class:`Connector`.
+``GrpcConnector`` (``grpc_transport.py``) implements it for ``host:port``, and ``LocalConnector``
+(``local_transport.py``) for ``file:`` and ``memory:``. The rest of the client uses only asyncio, so
+a simulator can run it with its own event loop and :class:`Connector`.
 
 All errors are those of ``quorumlog.errors``. ``Unavailable`` itself, not a subclass, means that the
 connection failed: the node may have received the request.
@@ -90,7 +91,11 @@ BackUp = Callable[[Any, "PathArgument", "PathArgument | None"], Awaitable[None]]
 
 
 class AddressedConnector:
-    """The base of connectors that lead to one node, whose ``address`` is not ``host:port``."""
+    """The base of connectors that lead to one node, whose ``address`` is not ``host:port``.
+
+    ``LocalConnector`` derives from it. The code that creates one for ``file:`` or ``memory:`` sets
+    the attributes that apply, and the client reads them.
+    """
 
     address: str
     messages: str = "the log of this program"

@@ -9,6 +9,9 @@ An event can name a *subject*, the person whose data it has. Such an event is en
 of that subject, and deleting the key erases the data. The keys are in a database whose calls block,
 so these calls run in a thread.
 
+The *aggregates* (``aggregates/``) fold the events of a stream into a state, and keep *snapshots* of
+that state: in ``_cache``, and in ``_snapshots`` if the code that opens the store has set it.
+
 `make pages` translates these methods into those of ``EventStore`` (``store.py``).
 """
 

@@ -50,6 +50,7 @@ def format_of(source: Source, options: ReadOptions, hint: Notify | None) -> str:
         return "parquet"
     encoding = encoding_of(source.head, options.encoding)
     text = source.head.decode(encoding, "replace").lstrip("\ufeff \t\r\n")
+    # A separator of keys applies only to lines, so with one the input is never taken for rows.
     if options.key_sep is None and not is_binary(text.encode(errors="replace")):
         # The format that the first line or the name of the file suggests, if any.
         evident = "json" if _RECORD.match(text) else _SUFFIXES.get(source.suffix)
@@ -71,7 +72,8 @@ def format_of(source: Source, options: ReadOptions, hint: Notify | None) -> str:
 
 
 def read(source: Source, format: str, options: ReadOptions, notify: Notify) -> Iterator[Block]:
-    """Return the records of ``source`` from its start. CSV and Parquet need a stored source."""
+    """Return the records of ``source`` from its start. CSV and Parquet need a stored source: a
+    file, or a pipe that ``Source.store`` has copied to one."""
     if format == "lines":
         return read_lines(source.chunks(), options.key_sep)
     if format == "json":

@@ -6,6 +6,7 @@ ends the connection, and the client asks another node (decision 0065).
 
 Metadata, DescribeCluster and FindCoordinator take their answers from :meth:`Cluster.view`. A
 *broker* is a running node with a Kafka port, whose address the others learn by gossip.
+The class ``Broker`` is something else: this node's own access to the metadata and its replicas.
 """
 
 import asyncio
@@ -86,7 +87,8 @@ class Cluster:
         await self._until_known([self._broker.node_id])
         if not self._has_started:
             # The node has applied its own log, but may lack the topics that were created while it
-            # was down. It asks only once, because it also has to answer without that leader.
+            # was down. A command without effect makes it catch up with the metadata's leader. It
+            # tries that only once, because it also has to answer while there is no such leader.
             with suppress(QuorumlogError, TimeoutError):
                 async with asyncio.timeout(_CATCH_UP_WAIT_S):
                     await apply_command(self._broker, BARRIER)
@@ -94,7 +96,7 @@ class Cluster:
 
     async def check_can_serve(self) -> None:
         """Raise CannotVouch if this node is cut off, and leads nothing for which a client could
-        need it."""
+        need it. ApiVersions calls this for clients that try another address only if that fails."""
         if not self._broker.leads_or_follows():
             await self.view()
 
@@ -182,7 +184,8 @@ class Cluster:
         return all(metadata.node(node) is not None and node in claims for node in nodes)
 
     def _brokers(self, *, with_failed: bool = False) -> dict[NodeId, KafkaBroker]:
-        """The running nodes that have a Kafka port."""
+        """The running nodes that have a Kafka port. ``with_failed``: also those that gossip takes
+        for failed."""
         brokers = {}
         claims = self._gossip.claims()
         stopped = self.leaders.stopped_nodes()

@@ -6,6 +6,8 @@ for an election before it says that there is no leader.
 
 A *survey* is one round of asking all nodes for the states of their replicas. Requests that come at
 the same time share one. Partitions are known by the id of their Raft group here.
+
+Each node with a Kafka port has one :class:`Leaders`, from which ``cluster.py`` builds its answers.
 """
 
 import asyncio
@@ -190,6 +192,7 @@ class Leaders:
         term = states.term(group)
         node = view.leader if view else None
         own = self._broker.partition_status(group)
+        # The replica knows better if its term is later, or if the survey names this very node.
         if own.term and (own.term > term or node == self._broker.node_id):
             node = own.leader
             term = own.term
@@ -201,7 +204,10 @@ class Leaders:
     # -- new topics ----------------------------------------------------------------------------
 
     def is_being_created(self, topic: Topic, leaders: Sequence[Leader]) -> bool:
-        """Whether ``topic`` is new, and has not had a leader in all partitions yet."""
+        """Whether ``topic`` is new, and has not had a leader in all partitions yet.
+
+        Metadata then reports an error for the whole topic, after which clients ask again.
+        """
         first_group = topic.partitions[0].group
         created_s = self._created_s.get(first_group)
         if created_s is None:

@@ -4,6 +4,13 @@ The client and the node exchange the frames of ``net/local_calls.py``: over a Un
 shared directory, and within the process for ``memory:`` and an exclusive directory. Each frame has
 a kind, the number of its call, and a payload. A call is *unary*, with one request and one response,
 or a *stream*, with any number in both directions.
+
+A session runs in the node's event loop. Two subclasses override its methods:
+
+- For a shared directory, ``_Client`` in ``directory.py`` first sends a greeting. It also handles
+  the frames with which another process takes the directory over, and refuses new calls meanwhile.
+- Within the process, ``_CheckedSession`` in ``in_process/hosting.py`` checks that the node may
+  still serve its data, before it takes a request or sends a response.
 """
 
 import asyncio
@@ -84,6 +91,7 @@ class Session(Link):
 
     def arrived(self, kind: int, call: int, payload: bytes) -> None:
         """Handle one frame from the client."""
+        # `UNARY` and `OPEN` begin a unary call and a stream. `LEAVE` ends the whole session.
         if self.ended.is_set() or self._is_refused(kind, call):
             return
         if kind in (calls.UNARY, calls.OPEN):
@@ -132,6 +140,7 @@ class Session(Link):
 
     async def _serve(self, call: int, payload: bytes) -> None:
         """Run one call, and send its response or its error."""
+        # The first frame has the path of the method, a zero byte, and the request of a unary call.
         name, _, request = payload.partition(b"\0")
         path = name[:_MAX_PATH_BYTES].decode(errors="replace")
         stream = self._streams.get(call)

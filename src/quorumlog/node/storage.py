@@ -6,6 +6,11 @@
 - ``groups.list``: all Raft groups that the node has ever had
 - ``has-used-object-storage``: an empty file, since the first start with a bucket
 - ``workers/<number>/``: the same for each further worker
+
+A node may run several processes, its *workers*. Worker 0 uses the directory itself, and each
+*further worker* opens its own folder as a data directory. So does a member of a ``Replicated``
+state machine with the directory that the program gives it. These two pass a ``prefix`` for their
+ids. For all other nodes it is empty.
 """
 
 import errno
@@ -131,11 +136,14 @@ class DataDirectory:
         self.identity = identity
 
     def _ensure_group_list(self, disk: Disk) -> None:
-        """Create the list of groups if it is missing.
+        """Create the list of Raft groups if it is missing.
 
-        Older releases had no such list. Their nodes begin one with the present groups, because
-        earlier losses are unknown. If a node had a list and lost it, the new list is marked as
-        incomplete.
+        Older releases had no such list. Their nodes begin one with the present Raft groups,
+        because earlier losses are unknown. If a node had a list and lost it, the new list is marked
+        as incomplete.
+
+        The list tells a Raft group whose folder was lost from a new one. A replica that took itself
+        for new could vote twice in one term.
         """
         if not self.identity.lists_groups:
             GroupList(disk, self.groups).rebuild(is_complete=True)

@@ -4,6 +4,10 @@ An *outbox* is an SQL table into which a program inserts records within its own 
 *relay* later appends them to their topics. A second table holds the outbox's random *identity*.
 ``Outbox`` uses this module if the program passes a session or a connection of SQLAlchemy, and
 :mod:`.with_cursor` otherwise. Both must define the same columns.
+
+The relay deletes each row that it has appended. A row has *failed* if the relay has set its
+``error``. It is *refused* if ``is_refused`` is set too: the relay then does not try it again before
+``retry``. The identity is the name under which the relay keeps its state in the cluster.
 """
 
 import uuid

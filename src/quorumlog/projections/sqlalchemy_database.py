@@ -1,6 +1,7 @@
 """Read models in a database that the program uses through SQLAlchemy.
 
-A projection stores its position in the same transactions in which its handlers write. So it has to
+A *projection* passes events to the program's *handlers*, which write the SQL tables of a *read
+model*. It stores its position in the same transactions in which its handlers write. So it has to
 run its own statements on the program's connection or session. This adapter gives those the
 interface ``Database`` of :mod:`.databases`, which describes the methods. It is imported only if the
 program passes an object of SQLAlchemy.
@@ -59,6 +60,7 @@ class SqlAlchemyDatabase:
 
     @property
     def is_in_transaction(self) -> bool:
+        """False if a handler has ended the transaction. This is detected only for SQLite."""
         driver = self._driver
         return driver.in_transaction if isinstance(driver, sqlite3.Connection) else True
 
@@ -67,6 +69,8 @@ class SqlAlchemyDatabase:
         return self._used is not None and self._used.invalidated
 
     def socket(self) -> DriverSocket | None:
+        """Return the socket to the server, which another thread shuts down to interrupt a statement
+        that hangs. None: SQLite has no server."""
         if self.dialect == "sqlite":
             return None
         connection = self._connection
@@ -74,6 +78,7 @@ class SqlAlchemyDatabase:
         return DriverSocket(self._driver, is_in_pool=lambda: connection.closed)
 
     def has_uncommitted_work(self) -> bool | None:
+        """Whether the present transaction has changes. None: the server does not tell."""
         handle = self.handle
         if not handle.in_transaction():
             return False
@@ -84,6 +89,7 @@ class SqlAlchemyDatabase:
         return server_has_uncommitted_work(self)
 
     def begin(self) -> None:
+        """SQLAlchemy begins a transaction by itself. For SQLite, this takes the write lock now."""
         self._used = self._connection
         driver = self._driver
         if isinstance(driver, sqlite3.Connection):

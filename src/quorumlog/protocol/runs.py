@@ -1,7 +1,9 @@
 """The file that tells a data directory from an older copy of it (decision 0077).
 
-A *run* lasts from the start of a node without a network to its end. Each run has a slot, in which
-it counts its requests. A copy lacks the later runs, or has a lower count in the last one.
+A *run* lasts from the start of the node of a ``file:`` directory to its end. Each run has a slot,
+in which it counts its requests. A copy lacks the later runs, or has a lower count in the last one.
+The node writes the file (``local/files/watch.py``), and clients read it
+(``client/known_store.py``).
 
 The file is never synced: it is compared only with what running programs remember, and a power
 failure ends these too. Any content is valid. Slot ``number % 128`` is little-endian:

@@ -58,6 +58,7 @@ async def back_up_to_directory(
     path = real_path("path", target)
     key_path = None if keys is None else real_path("keys", keys)
     calls = ClusterCalls(client, client._request_timeout_s)
+    # This gives `calls` the metadata of the cluster, and tells it whether the data is encrypted.
     await calls.describe()
     with closing(ThreadExecutor(_THREADS)) as executor, typed_errors(path):
         ring = await executor.run(partial(key_files, key_path))
@@ -120,6 +121,7 @@ class _Copy:
         self._disk.make_directory(self.archive.location)
 
     async def restore(self) -> None:
+        """Restore the one backup in ``archive`` as a cluster of one node, and rename the draft."""
         point = await Point.find(self.archive, self._keys)
         now_ms = SystemClock().wall_ms()
         plan = Plan.new(point.last.id, time_ms=0, restore_ms=now_ms, nodes=1, rng=SystemRandom())

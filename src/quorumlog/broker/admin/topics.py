@@ -8,6 +8,14 @@ topic, so that it cannot hit a topic that was created again under the same name.
 
 A deleted topic can be *kept* for some time. It can be *undeleted* until it is *purged*, which
 removes its files. A *tiered* topic moves its old records to the bucket.
+
+A node is *unfit* for a topic that needs the bucket if it cannot read the topic's objects. It is
+*eligible* for new replicas unless it is draining, leaving or removed. A node with several workers
+counts as one *machine*, and the replicas of a partition must be on different machines.
+
+A ``topic_id`` makes an operation fail if the name belongs to another topic by now. ``ANY_TOPIC``,
+which is 0, accepts any. ``TopicGuard`` refuses changes that would harm keyed topics, event stores
+or tables. Its ``identify`` brings this node's metadata up to date, and returns the topic's id.
 """
 
 import asyncio
@@ -243,6 +251,7 @@ class TopicAdmin:
         check_not_reserved(new_name)
         new_name = new_name or name
         deleted = (await self._deleted(name, topic_id))[-1]
+        # A restore fills its topic under a reserved name, the staged one, until it is complete.
         if is_staged(deleted.topic):
             raise InvalidArgument(f"{name!r} is an unfinished restore: purge it, and restore again")
         metadata, alive = self._broker.metadata, self._broker.alive_nodes()
@@ -265,6 +274,7 @@ class TopicAdmin:
     async def _deleted(self, name: str, topic_id: TopicId) -> list[DeletedTopic]:
         """The kept topics with this name and id, after this node's metadata was brought up to date.
         Raises NotFound if there is none."""
+        # This command changes nothing. When this node has applied it, it has all earlier ones too.
         await apply_command(self._broker, BARRIER)
         metadata = self._broker.metadata
         matching = [
@@ -353,6 +363,8 @@ def creation(
 
 
 def _check_enough_are_up(replicas: int, alive: list[NodeId], known: list[NodeId]) -> None:
+    """Raise Unavailable if waiting for the nodes that are down would help. A cluster that is too
+    small for ``replicas`` passes this check."""
     up, machines = len(machines_of(alive)), len(machines_of(known))
     if up < replicas <= machines:
         raise Unavailable(

@@ -14,6 +14,14 @@ the same records. When a lease ends, the leader takes back its records.
 
 A *lane* is one partition that the queue reads. To *redrive* is to deliver dead letters again: their
 topic is then one more lane.
+
+A ``Source`` names the partition of a lane. A *dead letter* is a record that was rejected or has had
+its last attempt, and is moved to the queue's dead-letter topic. One queue can read several topics,
+and has an :class:`_Open` for each.
+
+``broker/tables.py`` creates a server for each replica of such a table, and runs it in the node's
+event loop. The leader's state of the table includes rows that are not committed yet. So a call
+first makes its change, and then waits for ``replica.committed()`` before it responds.
 """
 
 import asyncio
@@ -81,7 +89,8 @@ class _Open:
         self.stamp = stamp
         """All that ``state`` was built from. When that changes, the queue is opened again."""
         self.reset = reset
-        """The row of the key ``reset`` when the queue was opened."""
+        """The row of the key ``reset`` when the queue was opened. Code that moves the positions
+        from outside writes this key, so that the leader loads its state again."""
         self.readers: list[LaneReader] = []
         self.tasks: list[asyncio.Task[None]] = []
         self.loading: asyncio.Task[None] | None = None
@@ -150,6 +159,7 @@ class QueueServer:
             if is_repeated:
                 given = queue.state.delivered(request.lease, request.sequence)
             elif self._dead_letters.is_backed_up:
+                # Too many dead letters wait to be moved to their topic.
                 given = []
             else:
                 given = self._change(request.topic, partial(self._deliver, queue, request))
@@ -212,6 +222,7 @@ class QueueServer:
                     _log.warning("queue_not_read", partition=str(source), error=cause)
                     unreadable.append(record)
                     continue
+                # The read has fetched further records too, which later deliveries may need.
                 if reader.last is not last and queue.loading is None:
                     queue.state.cache(source, reader.last.offsets, reader.last.content)
             if content is None:
@@ -256,6 +267,7 @@ class QueueServer:
         consumer would wait for them, and get no others."""
         places = {(each.source, each.offset) for each in records}
         due_ms = changes.now_ms + _UNREADABLE_MS
+        # The table's clock is stored only with its rows. This has the leader write it until then.
         keep_time(changes, due_ms)
         for record in queue.state.delivered(request.lease, request.sequence):
             if (record.source, record.offset) in places:
@@ -312,6 +324,7 @@ class QueueServer:
                 elif outcome == pb.Settlement.REJECT:
                     state.reject(record, reason)
                 else:
+                    # Unlike a release, this does not count as an attempt.
                     state.give_back(record)
         # The consumer has given up a `Receive` call without seeing its response. The receipt keeps
         # that call from getting records if it arrives later.
@@ -369,7 +382,8 @@ class QueueServer:
         settings = value_of(replica.state, f"{keys.SETTINGS}{topic}")
         dead = self._topics.layout(self._dead_letter_topic(topic))
         reset = self._last_reset()
-        # Each leadership has a new courier, so a state from an earlier one is never used.
+        # The courier, which delivers the table's transactions, is a new object in each leadership.
+        # So a state from an earlier leadership is never used.
         stamp = replica.courier, layout.number, dead and dead.number, settings, reset
         queue = self._open.get(topic)
         if queue is None or queue.stamp != stamp:
@@ -431,6 +445,7 @@ class QueueServer:
         return 0 if row is None else row.offset
 
     def _set_limit(self, state: QueueState) -> None:
+        """Set how many unfinished records the queue may have, by the size of its table."""
         is_upgraded = self._topics.has_level((0, 3))
         state.max_unfinished = unfinished_limit(self._replica.state.size_bytes, is_upgraded)
 
@@ -461,7 +476,11 @@ class QueueServer:
             self._close(topic)
 
     async def _step(self) -> float | None:
-        """Take back the records of lost consumers, and offer those whose time has come."""
+        """Take back the records of lost consumers, and offer those whose time has come.
+
+        ``control`` calls this while this node leads, also after each change of the table. Returns
+        the seconds until the next step is due, or None if only a change makes it due.
+        """
         replica = self._replica
         if not replica.state.leases:
             self._close_all()

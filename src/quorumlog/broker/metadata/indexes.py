@@ -2,7 +2,12 @@
 
 These are the containers of :class:`~quorumlog.broker.metadata.state.MetadataState`. They are no
 tables in the sense of the product. That class decides what a command does, and these keep the
-lookups by name, by node and by Raft group consistent. *Group* here is always a Raft group.
+lookups by name, by node and by Raft group consistent. A ``group`` in a name is a Raft group.
+
+Each worker of a machine is registered as a node of its own. Worker 0 has the id of the machine, and
+the others are its *further workers*. The *target* of a partition is its replicas after a pending
+reassignment. Its *holders* are all nodes that must keep its data, also during that reassignment.
+The *load* of a node counts the replicas and the preferred leaders that the targets give it.
 """
 
 from collections import defaultdict
@@ -144,7 +149,8 @@ class NodeTable:
         return self._nodes.pop(node_id)
 
     def check_voters(self, voters: Sequence[str], voters_index: int) -> None:
-        """Check a change of the voters that the command at ``voters_index`` set.
+        """Check that ``voters`` may become the voters. ``voters_index`` is the value of that
+        attribute when the change was proposed, so that of two concurrent changes one is refused.
 
         Raises:
             NotFound, NodeRemoved, UnsafeChange.
@@ -206,7 +212,8 @@ class PartitionTable:
         self._names: dict[RaftGroupId, str] = {}
         """The name of the topic of each Raft group."""
         self._index: _NodeIndex | None = None
-        """Built at its first use: a table for the trial of a command rarely needs it."""
+        """Built at its first use. ``MetadataState.topics_after`` tries a command on a temporary
+        table, which rarely needs it."""
         for topic in self.topics.values():
             self._enter(topic.name, topic.partitions)
 
@@ -226,7 +233,7 @@ class PartitionTable:
         return len(self._groups)
 
     def of_node(self, node_id: NodeId) -> list[tuple[Topic, PartitionInfo]]:
-        """The partitions whose data ``node_id`` must keep, sorted by group."""
+        """The partitions whose data ``node_id`` must keep, sorted by Raft group."""
         groups = self._by_node().held.get(node_id, ())
         return [(self.topic_of(group), self._groups[group]) for group in sorted(groups)]
 
@@ -258,7 +265,7 @@ class PartitionTable:
         return [*removed, TopicRemoved(topic)]
 
     def replace(self, partitions: Iterable[PartitionInfo]) -> list[Change]:
-        """Store the ``partitions`` that have changed. Their groups must exist."""
+        """Store the ``partitions`` that have changed. Their Raft groups must exist."""
         new = {
             partition.group: partition
             for partition in partitions

@@ -7,6 +7,11 @@ The index is not replicated. Each replica derives it from its log, and builds it
 damaged. Its *store* on disk follows the committed batches in the background, and has those through
 ``covered_index``. The leader also keeps the keys of the later batches in memory (``KeyedAppends``),
 so that it can check an append without waiting for the store.
+
+``reconcilers/key_indexes.py`` opens the index if the topic's settings ask for one, and advances it.
+An *entry* is one version of a key with its offset. A *page* is the records of one response, and
+``KeyPages`` caches recent ones for repeated reads. The index also covers the records that have
+moved to the bucket, so a rebuild downloads them.
 """
 
 import asyncio
@@ -37,7 +42,8 @@ _log = get_logger(__name__)
 T = TypeVar("T")
 
 _MAX_GAP: Final = 1000
-"""A new leader reads at most this number of batches in one turn of the event loop."""
+"""The most batches by which the store may be behind the log for the leader to check conditions. A
+new leader reads them in one turn of the event loop."""
 
 _KEYS_PER_QUERY: Final = 32
 """Few, because a key can be as large as a record."""
@@ -92,7 +98,8 @@ class PartitionKeyIndex:
         """Check ``conditions``, and give the records their versions (:meth:`KeyedAppends.prepare`).
 
         Only for the leader, which must append the batch before the next call, or not at all. Raises
-        what that method raises, except DamagedIndex.
+        what that method raises, except DamagedIndex. After IndexBehind, the caller awaits
+        :meth:`catch_up` and tries again.
         """
         self._follow_term()
         try:
@@ -140,6 +147,7 @@ class PartitionKeyIndex:
 
     def _add_through(self, index: int) -> None:
         self._index.advance(index, self._appends.versions_of)
+        # The filter in memory saves the store a query for each new key. It is filled in steps.
         self._store.fill_filter()
 
     @property
@@ -347,7 +355,9 @@ class PartitionKeyIndex:
         return await self._run(partial(self._index.may_have_deleted, ranges, before_index))
 
     async def forget_deleted(self, before_index: int, *, with_holes: bool) -> None:
-        """Forget which records the batches before ``before_index`` have deleted."""
+        """Forget which records the batches before ``before_index`` have deleted, because they are
+        erased from the bucket now. ``with_holes``: also forget the ranges of offsets for which the
+        index cannot tell whether records were deleted."""
         await self._run(partial(self._index.forget_deleted, before_index, with_holes=with_holes))
 
     async def _run(self, function: Callable[[], T]) -> T:

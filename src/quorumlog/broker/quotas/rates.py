@@ -15,6 +15,9 @@ request of 5,000 bytes passes at once, and the next one waits for up to 5 s.
 Streams wait for any time, and so they can book far ahead. A single call cannot wait that long,
 because its client gives up. So calls may pass the streams at up to half of the rate, and the
 streams pay for that later.
+
+A request is *vital* if leases, consumer groups or operators depend on it. It is booked in a bucket
+of its own, so that it does not wait behind other requests.
 """
 
 import asyncio
@@ -94,6 +97,7 @@ class TokenBucket:
         """Also book a single call in the queue of the calls, after :meth:`book`. Returns the time
         by which later calls are delayed."""
         before_s = max(self._calls_paid_s, now_s)
+        # A call never waits longer than a stream would, so without streams it has the whole rate.
         self._calls_paid_s = min(before_s + amount / (_CALLS_SHARE * self.rate), self._paid_s)
         return max(self._calls_paid_s - before_s, 0.0)
 
@@ -113,6 +117,8 @@ class TokenBucket:
         return min(round(self._faded(now_s) / _AVERAGE_S), self.rate)
 
     def _faded(self, now_s: float) -> float:
+        """The booked amounts, each of which decays exponentially with its age. At a steady rate,
+        this is the amount of ``_AVERAGE_S`` seconds."""
         return self._recent * math.exp((self._recent_s - now_s) / _AVERAGE_S)
 
 

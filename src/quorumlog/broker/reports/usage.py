@@ -69,6 +69,7 @@ def rates_of_topic(reports: Collection[Usage], topic: RaftGroupId, intervals: in
     total = [0.0] * length
     for report in reports:
         series = report.topic_rates.get(topic, ())
+        # Negative indexes count from the newest interval, because the series differ in length.
         for index in range(-min(len(series), length), 0):
             total[index] += series[index]
     return total

@@ -19,6 +19,9 @@ their removal. Objects 5 to 9 can be read.
 An erasure writes some objects again without their deleted records. The catalog that lists the new
 objects is of the next *generation*.
 
+A *byte position* here counts through all objects of the partition, as if they were one file. So the
+difference of two is the size of the objects between them.
+
 A catalog is stored like this:
 
 ======  ====  ============  ====================================================================

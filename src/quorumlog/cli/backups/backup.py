@@ -4,6 +4,10 @@ They work on the files of one machine, and need no cluster. The work is done in
 ``quorumlog.backups`` for nodes, and in ``quorumlog.embedded`` for logs. This module chooses between
 them by what the directory has, and prints the result. The other commands of this folder use its
 functions that print.
+
+A command returns the exit code of the process. In a result, ``left_out`` has the ranges of offsets
+that it lacks, such as those in object storage. A restore is *consistent* if consumer groups, queues
+and transactions are in a state that the cluster could have had.
 """
 
 from collections.abc import Sequence
@@ -235,6 +239,7 @@ def print_left_out(left_out: "Sequence[LeftOut]") -> None:
 
 
 def dependence_on(folder: str) -> str:
+    """Return the warning that the new cluster reads old records from the old cluster's folder."""
     return (
         f"the new cluster depends on the folder {folder} in object storage: keep it, and do not "
         "run the old cluster, which removes objects there"

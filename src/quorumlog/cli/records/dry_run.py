@@ -3,6 +3,9 @@
 ``quorumlog produce`` has checked each file by then, and has made a ``Step`` of it: the file, and
 how many of its records an earlier import has appended. This prints the bad rows, the columns with
 their types, the first new records, and the totals. Nothing is written.
+
+An *import* appends the rows of files to a topic, and continues where an earlier import of the same
+file has stopped. A *bad row* is one that cannot become a record.
 """
 
 import json
@@ -38,6 +41,7 @@ def print_dry_run(request: Request, format: str, steps: Sequence[Step]) -> None:
     # All bad rows, also those that an earlier import has already set aside.
     for row in new_bad_rows([step._replace(old_bad_rows=0) for step in steps]):
         print_note(f"bad row: {row.reason}", as_json)
+    # In these formats, the value of each record is a JSON object with the columns of its row.
     columns = _columns(steps) if format in ("csv", "jsonl", "parquet") else []
     new_records = (record for step in steps for record in _records(step, step.skipped))
     first_records = [_shown(record) for record in islice(new_records, SHOWN_RECORDS)]

@@ -1,4 +1,9 @@
-"""Reads the records of a file or pipe in a thread, slightly ahead of their use."""
+"""Reads the records of a file or pipe in a thread, slightly ahead of their use.
+
+``quorumlog produce`` checks and sends its input in an event loop, which a read must not block. The
+thread reads and parses *blocks*, which are consecutive rows of the input, while that loop works on
+the earlier ones.
+"""
 
 import asyncio
 import threading
@@ -39,6 +44,7 @@ class ReadAhead:
         """Stop after the present block. A file is then free to be closed, or to be read again."""
         self._stopped = True
         self._free_slots.release()  # the thread may be waiting for a slot
+        # The read of a pipe may never return, so only the thread of a file is waited for.
         if not self._is_pipe:
             self._thread.join()
 

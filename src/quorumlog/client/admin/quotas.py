@@ -1,4 +1,8 @@
-"""The calls of ``AsyncClient`` that manage quotas, and list the connected clients."""
+"""The calls of ``AsyncClient`` that manage quotas, and list the connected clients.
+
+A *quota* is a set of limits for one *subject*: a principal, or all names with a prefix. Any node
+takes these calls, and a call goes to one node after the other until one responds.
+"""
 
 from collections.abc import Mapping
 from typing import Final
@@ -13,7 +17,8 @@ from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.quotas import LOWEST, check_limits
 
 _SURVEY_S: Final = 2.0
-"""A node waits this time for the others."""
+"""For a list, the node asks all other nodes, and waits up to this time for them. The client adds it
+to the time limit of each attempt."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +114,7 @@ class QuotaClient(AdminClient):
         """Delete a quota. Raises NotFound."""
         request = pb.DeleteQuotaRequest(subject=subject)
         timeout_s = self._request_timeout_s
+        # The call is repeated after a lost response. `doubt` tells whether that may have happened.
         with Doubt() as doubt:
             try:
                 method = QUOTAS_SERVICE + "DeleteQuota"

@@ -12,6 +12,11 @@ A node inherits the *surroundings* of the program that starts it: its release, p
 priority. The greeting names them. A client with better surroundings *takes over*: it starts a
 successor that replaces the node.
 
+The *store* is the data in the directory. ``KnownStore`` remembers it, so that the client notices if
+it was replaced between two connections. Its mode is ``ro`` (read), ``rw`` (also write) or ``rwc``
+(also create the directory). An *early process* is a node that ``connect`` has started in advance,
+and that waits for the first call (``early_start.py``).
+
 Nothing that a client holds can keep other clients from the directory, so it may be killed or
 suspended at any moment (decision 0043).
 """
@@ -94,10 +99,13 @@ class _Directory:
         self._take_overs_left = _STARTS
 
     def direct_calls(self) -> DirectCalls:
+        """Return the second connection, on which a blocking client makes unary calls from its own
+        thread, without the event loop."""
         return DirectCalls(self._connect, partial(node_process.wake, self._path), self._describe)
 
     async def attach(self, link: ClientLink) -> None:
-        """Connect ``link`` to the node, and return when that connection has ended."""
+        """Connect ``link`` to the node, and return when that connection has ended. The
+        ``LocalConnector`` calls this for each new link."""
         link.describe_node = self._describe
         waking = asyncio.create_task(self._keep_awake(link))
         try:
@@ -168,6 +176,8 @@ class _Directory:
         terms = greeting.terms
         if terms is None or not self._take_overs_left:
             return connection
+        # The running node stays if it is as good in every aspect, or if this program cannot start
+        # one that has the modules and files that the directory needs.
         own = terms.relevant(Surroundings.here())
         running = terms.relevant(terms.surroundings)
         if running.can_stand_in_for(own):

@@ -10,6 +10,10 @@ A group is a table (``protocol/group_keys.py``). :func:`join` takes three steps:
 
 A *source* is a partition as the table names it. Its number tells a topic from an earlier one with
 the same name, and is greater for topics that were created later.
+
+A *position* is the next offset that the group reads in a partition. A *layout* has the id and the
+number of partitions of a topic. A *revision* numbers the changes of the table. The group's leader
+is the node that leads its table, and its *assignor* gives the partitions to the members.
 """
 
 import asyncio
@@ -193,6 +197,12 @@ async def join(
 
     Stores ``start`` as the positions in the topics that the group does not read yet. This comes
     after joining, because a topic can be dropped from the group until then.
+
+    Args:
+        instance: a name that gives the member the same seat after a restart. None: the seat is the
+            id of the lease.
+        rejoin_ms: how long the partitions of the seat wait for its next member.
+        finder: selects the topics of a subscription by prefix. None for a queue consumer.
     """
     lease = await table.lease(ttl_s * _LEASE_SHARE)
     try:
@@ -249,6 +259,7 @@ async def store_starts(
         if key not in stored and await _claim_start(table, lease, topic, layout):
             first = "earliest" if topic in later else start
             try:
+                # This key exists while clients of Kafka's protocol are members of the group.
                 if await table.get(keys.KAFKA_MEMBERS) is None:
                     await _store_start(services, table, topic, layout, first)
                 else:
@@ -291,7 +302,7 @@ def _first_source(topic: str, layout: TopicLayout) -> Source:
 async def _claim_start(
     table: AsyncTable[bytes], lease: AsyncLease, topic: str, layout: TopicLayout
 ) -> bool:
-    """Wait until the topic has positions, or return True when this member has to store them.
+    """Return False when the topic has positions, or True when this member has to store them.
 
     That takes a call for each partition. So one member does it, while the others wait.
     """

@@ -6,6 +6,10 @@ as this store left it, which the log checks with the append.
 
 *Stored* snapshots are in files or in a topic. They only save time, so their failures must not fail
 a command. This module also logs these failures, and pauses their use after a timeout.
+
+An *aggregate* *folds* the events of a stream into a state. A *command* reads that state, and
+appends new events. A *subject* is a person whose events are encrypted with a key of their own.
+Deleting that key erases the data, so no snapshot may keep it.
 """
 
 from collections import OrderedDict
@@ -83,6 +87,9 @@ class SnapshotCache:
     def span_of(self, stream: bytes) -> KeySpan | None:
         """Return the span after the last command on ``stream``. None: no snapshot has one, or this
         store has changed the stream in another way since.
+
+        The caller relies on the span of a snapshot only if it is this very object. Several
+        aggregates can have snapshots of one stream, and only one of them has the last write.
         """
         return self._spans.get(stream)
 
@@ -112,7 +119,8 @@ class SnapshotCache:
 
     @property
     def is_paused(self) -> bool:
-        """Whether a call for stored snapshots has timed out recently."""
+        """Whether a call for stored snapshots has timed out recently. The aggregates then neither
+        load nor save them."""
         return monotonic() < self._paused_until_s
 
     @contextmanager

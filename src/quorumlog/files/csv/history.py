@@ -4,6 +4,11 @@ An import stores a hash of its records, and continues only if the file still beg
 the whole file decides the type of a column. So a new row can change the records of old rows: after
 ``9.5`` has arrived, ``10`` becomes ``10.0``. The old records are found again by reading the file as
 if it ended before such a row.
+
+An *import* is a run of ``quorumlog produce`` that appends the rows of a file. If the hash does not
+match, ``cli/records/reinterpretation.py`` tries each reading of :func:`earlier_readings`, and takes
+the first one that has the hash. A *survey* is a pass that notes which kinds of cells each column
+has. Its *news lines* have the first cell of a kind, so only they can change a type.
 """
 
 from collections.abc import Iterator, Sequence
@@ -89,7 +94,8 @@ def _earlier_types(
 def _with_and_without_empty_rows(
     file: CsvFile, types: list[ColumnType], end_line: int | None, changes: list[str]
 ) -> Iterator[EarlierReading]:
-    """Version 0.3 left out the rows whose cells are all empty."""
+    """Yield a reading with the rows whose cells are all empty, and one without them, as release 0.3
+    read a file. The first is left out if there are no ``changes``: it is the present reading."""
     prefix = "in the records that were imported before, "
     if changes:
         blocks = _blocks(file, types, end_line, keeps_empty_rows=True)

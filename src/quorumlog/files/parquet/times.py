@@ -1,6 +1,9 @@
 """Writes the counts that Parquet stores for times as ISO 8601, over their whole range.
 
 Python's own types would lose nanoseconds, and end at the years 1 and 9999.
+
+``cells.py`` calls these functions when it turns the columns of a Parquet file into JSON. *INT96* is
+an old type of timestamp: a Julian day number, and the nanoseconds within that day.
 """
 
 import re
@@ -41,6 +44,7 @@ _PERIOD_NS: Final = {
 @lru_cache(maxsize=4096)
 def date_text(days: int) -> str:
     """Return the date ``days`` after the start of 1970."""
+    # Move the day into the years 1 to 400, which `date` can hold, and add the cycles to the year.
     cycles, day_in_cycle = divmod(days + _EPOCH_ORDINAL - 1, _CYCLE_DAYS)
     day = date.fromordinal(day_in_cycle + 1)
     return f"{_year_text(day.year + cycles * _CYCLE_YEARS)}-{day.month:02}-{day.day:02}"
@@ -84,6 +88,7 @@ def int96_ns(count_ns: int, count_ms: int, arrow_unit: str | None, is_by_arrow: 
     if arrow_unit == "ns":
         return count_ns
     coarse_ns = count_ms * NANOSECONDS["ms"]
+    # The difference, without the overflows, is the part below one millisecond.
     exact_ns = coarse_ns + (count_ns - coarse_ns) % 2**64
     if exact_ns >= _INT96_END_NS:
         return None

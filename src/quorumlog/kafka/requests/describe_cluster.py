@@ -56,4 +56,6 @@ async def _describe(call: Call) -> DescribeClusterResponse:
     )
 
 
+# `CHECKED` admits the callers that gRPC admits. If `view` raises, because this node may know less
+# than the others, the connection ends, and the client asks another node.
 API: Final = Api(DescribeClusterRequest, CHECKED, _handle)

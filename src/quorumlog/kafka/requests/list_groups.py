@@ -3,6 +3,9 @@
 An admin client asks every broker, and joins the lists. So a node lists only the groups whose tables
 it leads, and each group appears once. Groups that the caller may not describe are left out. The
 request may name the states that it wants, such as "Stable" or "Empty".
+
+The state of a group is in a *table*, which is a topic whose name is ``GROUP_TABLE`` and the name of
+the group. The node that leads this table is the group's coordinator.
 """
 
 from contextlib import suppress
@@ -26,6 +29,7 @@ async def _handle(call: Call, request: ListGroupsRequest) -> ListGroupsResponse:
     wanted = {state.strip().lower() for state in request.states_filter}
     listed = []
     for topic in call.node.broker.metadata.topics():
+        # A cluster can have many topics, so other tasks get a turn from time to time.
         await call.node.slices.pause_if_due()
         name = topic.name.removeprefix(GROUP_TABLE)
         is_group = topic.config.table and name != topic.name
@@ -51,4 +55,5 @@ def _refuse(_: ListGroupsRequest, error: QuorumlogError) -> ListGroupsResponse:
     return ListGroupsResponse(error_code=Code.COORDINATOR_LOAD_IN_PROGRESS)
 
 
+# `CHECKED` admits the callers that gRPC admits. `_refuse` responds if `_handle` raises.
 API: Final = Api(ListGroupsRequest, CHECKED, _handle, _refuse)

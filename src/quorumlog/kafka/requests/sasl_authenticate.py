@@ -23,6 +23,8 @@ from quorumlog.permissions.tokens import token_in
 
 async def _handle(call: Call, request: SaslAuthenticateRequest) -> SaslAuthenticateResponse:
     peer = call.peer
+    # A client that has a token, or has already made requests through a native client of this node,
+    # must not change its identity.
     if not peer.mechanism or peer.credentials.token or peer.client is not None:
         peer.is_refused = True
         return SaslAuthenticateResponse(
@@ -42,6 +44,8 @@ async def _handle(call: Call, request: SaslAuthenticateRequest) -> SaslAuthentic
 
 def authenticate(gate: Gate, peer: Peer, message: bytes) -> None:
     """Give ``peer`` the credentials in the message of its mechanism.
+
+    ``session.py`` calls this too, for a client that sends the bare message without a request.
 
     Raises:
         PermissionDenied: the message has no valid token.
@@ -74,4 +78,5 @@ def _token(mechanism: str, message: str) -> str:
     return token
 
 
+# `OPEN` admits every caller, because this request comes before the authentication.
 API: Final[Api[SaslAuthenticateRequest]] = Api(SaslAuthenticateRequest, OPEN, _handle)

@@ -63,7 +63,10 @@ def kind_in(mounts: bytes, path: str) -> str:
 
 
 def check_lock(path: str, held: str) -> None:
-    """Raise UnusableDirectory if the lock of the file ``held`` can be taken a second time."""
+    """Raise UnusableDirectory if the lock of the file ``held`` can be taken a second time.
+
+    The caller holds that lock already, so a file system with working locks refuses it here.
+    """
     try:
         lock_file(held).release()
     except BlockingIOError:

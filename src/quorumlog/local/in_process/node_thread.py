@@ -2,6 +2,11 @@
 
 One thread serves all of them, because an event loop for each would take seven descriptors. It is
 never a thread of the program, so Ctrl-C cannot interrupt a node in the middle of a step.
+
+A directory is *exclusive* if its ``file:`` address has ``exclusive=1``. Its node then runs in the
+program's own process, as that of ``memory:NAME`` does. The connectors of ``exclusive.py`` and
+``memory.py`` call :func:`serve_shared` for each connection of a client. The first connection starts
+the node, and the last one that ends stops it.
 """
 
 import asyncio
@@ -44,7 +49,7 @@ class NodeThread(LoopThread):
 
     def executors(self) -> Executors:
         """Return one node's shares of the executors. That node closes its shares, and the threads
-        stay."""
+        stay. Closing a share waits only for the functions of that node."""
         disk, hard_state, key_index, compaction = self._executors
         return Executors(
             ExecutorShare(disk),

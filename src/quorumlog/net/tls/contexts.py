@@ -3,6 +3,10 @@
 A node uses two libraries: gRPC has its own, and the other ports use Python's ``ssl``. :func:`load`
 prepares one reading of the three files for both, so they always agree. ``certificates.py`` calls it
 at the start, and when a file has changed.
+
+The three files have the trusted *authorities* (``ca``), the own certificate (``cert``) and its
+private key (``key``). A ``Tls`` has their paths, and a ``Pem`` their contents. The certificates in
+``cert`` are *shown* to the other side, and may include intermediate authorities.
 """
 
 import contextlib
@@ -110,6 +114,7 @@ class _OtherKey(Exception):
 
 def _own_first(shown: list[Certificate], key: bytes, files: Tls) -> list[Certificate]:
     """Move the certificate of ``key`` to the front. The order of the others does not matter."""
+    # OpenSSL accepts a key only for the first certificate, so each one is tried in that place.
     for own in shown:
         ordered = list(dict.fromkeys([own, *shown]))
         with contextlib.suppress(_OtherKey):

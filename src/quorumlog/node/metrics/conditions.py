@@ -7,6 +7,10 @@ same limits: a function that reads the node's metrics, and yields a :class:`Find
 about the whole cluster are in ``client/admin/problems.py``.
 
 ``problems.py`` calls :func:`problems_of`. :data:`CONDITIONS` at the end lists all conditions.
+
+A *family* is one metric, and it has one *series* for each combination of its labels. ``History``
+has their present values, and earlier ones for the families in :data:`OVER_TIME`. Beyond a limit on
+the number of names, a metric has one series with the label ``OTHER`` for all further names.
 """
 
 import shlex
@@ -27,7 +31,8 @@ from quorumlog.runtime.lifetimes import Lifetime
 from quorumlog.runtime.metrics import OTHER, Family, Labels
 
 MAX_PER_CONDITION: Final = 5
-"""A node names the worst groups, queues or checkpoints, and says that there are more."""
+"""A node reports this number of findings of one condition, and then says that there are more. For
+groups, queues and checkpoints, these are the worst ones."""
 
 OVER_TIME: Final = (
     *(f.LEADER_CHANGES, f.REQUEST_ERRORS, f.FLUSH_DURATION, f.DISK_FREE),

@@ -6,6 +6,15 @@ and the same catalog, because even the encryption depends only on the key and th
 The *history* is the records that were in object storage. The restore has them as *pieces*: objects
 from the backup or from the old bucket. Each piece becomes one new object, and the new *catalog*
 lists them. A piece is stored as it is, unless it needs another key or reaches into the local log.
+Where records are lacking after a piece, a further object holds a *gap*: a batch that takes their
+offsets, and has no records.
+
+An object is a *head*, which names its key and lists its *blocks* of batches, and these blocks. An
+*extent* describes one object or block. The catalog holds the extents of the newest objects, and the
+older ones are in *pages* in the bucket.
+
+``node.py`` calls :func:`write_objects` at the end of a restore, for each partition that has pieces
+and a replica on its node.
 """
 
 import hashlib
@@ -98,6 +107,7 @@ class _NewObjects:
         """
         if isinstance(source, Block):
             return await self._write_blocks(number, [source])
+        # Whole: the piece ends before the local log begins, so none of its batches is dropped.
         is_whole = source.end.next_offset <= self._partition.log.start.next_offset
         name = self._name_of_copy(number, source)
         # Another node or attempt has stored this piece unchanged. Its head gives the extent.

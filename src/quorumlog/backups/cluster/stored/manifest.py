@@ -14,6 +14,11 @@ everything that the backup needs, also what earlier backups have written::
 A *part* is what one :class:`Stored` names: a whole object in the backup's location, or a range of a
 *pack*, which joins many small parts.
 
+A backup copies the logs in several *passes*, each of which adds what has arrived since the one
+before. A *chunk* is a part with consecutive batches of one log. A *mark* is an empty object which
+says that a part is damaged. The *catalog* of a partition lists its objects in the nodes' object
+storage, and an *erasure* writes such objects again without their deleted records.
+
 A manifest is stored as JSON in gzip, whose checksum covers it. The fields of the dataclasses become
 keys, and the named tuples become arrays. So the names of the first and the order of the second are
 a part of the format, which docs/reference/format.md describes.
@@ -349,7 +354,8 @@ class Manifest:
 
     @property
     def knows_uploads(self) -> bool:
-        """Whether ``LogEntry.uploaded`` tells of all records in object storage."""
+        """Whether ``LogEntry.uploaded`` tells of all records in object storage. Before release 0.4,
+        it was None even for a partition that had such records."""
         return release_of(self.release) >= LEVEL_0_4
 
     def objects(self) -> Iterator[Stored]:
@@ -472,6 +478,7 @@ def new_id(now_ms: int, previous: str, rng: Random) -> str:
     """Return an id such as ``20260131T120000Z-77cefc``. It sorts after ``previous`` whatever the
     clock says, because the order of the ids is taken for the order of the backups.
     """
+    # An id has whole seconds, so it must be at least one second later.
     time_ms = max(now_ms, time_of(previous) + 1000) if previous else now_ms
     return f"{datetime.fromtimestamp(time_ms // 1000, UTC):{_ID_TIME}}-{rng.getrandbits(24):06x}"
 

@@ -33,8 +33,8 @@ partition were removed."""
 
 
 class BucketUpkeep:
-    """The reconciler that sweeps. Each node has one, which acts only while it leads
-    the metadata."""
+    """The reconciler that sweeps. Each node with a bucket has one, which acts only while that node
+    leads the metadata. The controller calls :meth:`reconcile` periodically."""
 
     def __init__(
         self,
@@ -63,7 +63,8 @@ class BucketUpkeep:
             self._swept_term = 0
 
     async def reconcile(self) -> float | None:
-        """Sweep if that is due. After a failure, return the seconds until the next attempt."""
+        """Sweep if that is due. After a failure, return the seconds until the next attempt. None
+        leaves the next call to the caller's usual interval."""
         registry = Registry(self._storage, self._metadata.cluster_id)
         now_s = self._host.clock.monotonic_s()
         replica = self._host.replicas.get(METADATA_GROUP)
@@ -86,6 +87,7 @@ class BucketUpkeep:
         for group in await registry.partitions():
             # The numbers of Raft groups are not used again. So even outdated metadata is right if
             # it has given out a number, and no longer has that partition.
+            # A deleted topic that is kept can still be undeleted, and so needs its objects.
             if group >= metadata.next_group or metadata.group(group) or metadata.is_kept(group):
                 continue
             count = await registry.empty_partition(group)

@@ -11,6 +11,7 @@ This module decides when to plan and what to begin; :mod:`.balance_plan` chooses
    them as one command. When none is left, begin again with step 1.
 
 The *preferred leader* is the first replica of a partition, so changing it copies no data.
+A node is *active* unless an operator drains or removes it. Only active nodes get replicas.
 """
 
 import asyncio
@@ -100,7 +101,7 @@ class BalanceReconciler:
         """When these nodes last changed, or this reconciler last planned or had moves to begin."""
         self._planned_at_s = 0.0
         self._balanced_at = -1
-        """An index of the metadata at which no partition had to move."""
+        """An index of the metadata at which no partition had to move. -1: none is known."""
         self._due: deque[Move] = deque()
         """The moves of the plan that have not begun."""
         self._begun: list[RaftGroupId] = []
@@ -122,6 +123,7 @@ class BalanceReconciler:
             return Plan(obstacle=f"nodes with replicas are down: {names_of(metadata, down)}")
         if moving:
             return Plan(obstacle=f"partitions are moving already: {moving:,}")
+        # An ineligible node has lost the list of its Raft groups, and cannot get these replicas.
         nodes = [node for node in self._active(up) if node not in gossip.ineligible()]
         usage = await self._usage.of(nodes)
         if silent := [node for node in nodes if node not in usage]:
@@ -138,7 +140,11 @@ class BalanceReconciler:
             await asyncio.sleep(0)
 
     async def reconcile(self) -> float | None:
-        """Begin the next reassignments. Raises what proposing raises."""
+        """Begin the next reassignments. Raises what proposing raises.
+
+        A loop of the controller calls this, also on nodes that do not lead. Returns the seconds
+        until the next call while a plan is carried out. None means the usual interval of that loop.
+        """
         metadata, now_s = self._metadata, self._clock.monotonic_s()
         is_on = metadata.settings.balance and self._replica().serving
         up = self._nodes_up() if is_on else []
