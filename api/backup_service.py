@@ -1,7 +1,8 @@
 """``quorumlog.backup.v1.Backups``: backups over the network, and the restore of a topic.
 
-The client is the program in ``backups/cluster/``. A ``group`` in these calls is a Raft group: a
-partition, or the metadata. For a backup, the client calls:
+The handlers run in the node that the client calls. The client is the program in
+``backups/cluster/``. A ``group`` in these calls is a Raft group: a partition, or the metadata. For
+a backup, the client calls:
 
 1. ``DescribeCluster``, for a snapshot of the metadata that lists the partitions;
 2. ``ReadLog`` for each Raft group, part by part;
@@ -89,7 +90,8 @@ class BackupService:
 
     async def ReadLog(self, request: pb.ReadLogRequest, caller: Caller) -> pb.ReadLogResponse:
         """Return one part of a log, from ``request.index`` on. With ``request.deleted``, the log is
-        that of a topic that is deleted but kept."""
+        that of a topic that is deleted but can still be brought back. With ``request.state``, the
+        response has the snapshot of the state machine and the size of the log, and no batches."""
         self._check_cluster(request.cluster_id)
         reading = self._broker.log_reading
         read = reading.read_deleted if request.deleted else reading.read
@@ -127,7 +129,8 @@ class BackupService:
         return pb.StagedTopic(first_group=group)
 
     async def WriteLog(self, request: pb.WriteLogRequest, caller: Caller) -> pb.Done:
-        """Append to this node's replica of a staged partition."""
+        """Append to this node's replica of a staged partition: one that ``StageTopic`` has made,
+        and that is not in service yet."""
         self._check_cluster(request.cluster_id)
         try:
             batches = list(iterate_batches(request.batches))
@@ -162,8 +165,9 @@ class BackupService:
     async def ReadObject(
         self, request: pb.ReadObjectRequest, caller: Caller
     ) -> pb.ReadObjectResponse:
-        """Return blocks of an object from ``request.block`` on. With ``request.check``, return only
-        its head and its checksum. Failures are reported as in ``ListObjects``."""
+        """Return blocks of an object from ``request.block`` on. With ``request.check``, check all
+        blocks, and return only the object's head and checksum: the client needs them to copy the
+        object inside the object store. Failures are reported as in ``ListObjects``."""
         self._check_cluster(request.cluster_id)
         reading = self._broker.object_reading
         catalog = _catalog_of(request.catalog)

@@ -1,12 +1,13 @@
 """The proposals of a leader that are not committed yet.
 
 A *proposal* is a batch that the leader has appended to its log, and for which a caller waits with a
-future. The replica adds it here, and reports each batch that it has applied. A proposal ends in one
-of three ways:
+future. The replica (``replica.py``) adds it here, and reports each batch that it has applied. A
+proposal ends in one of three ways:
 
 - Its batch is committed. The future gets the result of the state machine.
 - Another leader's batch is committed at its index. The future raises NotLeader.
-- The leader is deposed or closed before it knows. The future raises the error given to ``fail``.
+- The leader is deposed or closed before it knows. The future raises the error given to ``fail``,
+  which is OutcomeUnknown: another leader may still commit the batch.
 """
 
 import asyncio
@@ -46,7 +47,11 @@ class Proposals:
 
     def follow(self, index: int) -> "asyncio.Future[Any] | None":
         """Return another future with the outcome of the last proposal through ``index``, or None if
-        there is none. Each caller has its own future, so it may cancel it."""
+        there is none. Each caller has its own future, so it may cancel it.
+
+        For example, a producer's retry of a batch that is appended but not committed waits here for
+        the original. None means that all proposals through ``index`` have ended.
+        """
         waiting = self._waiting
         after = bisect_right(waiting, index, key=itemgetter(0))
         if after == 0:

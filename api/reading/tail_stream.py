@@ -31,7 +31,14 @@ class TailStream:
 
     While ``MAX_UNSENT_BYTES`` wait for the client, each subscription stops after its next response.
     So a client that does not read takes the memory of one more response for each subscription, as
-    it does with Consume.
+    it does with Consume, the call that streams one partition.
+
+    Attributes:
+        consume: reads a partition as this call's caller. The readings call it.
+        subscriptions: by id, the reading that serves each subscription: a task that fetches from
+            one partition, possibly for several calls. ``readings`` keeps this up to date.
+        is_sending: a message was yielded, and the server has not asked for the next one yet.
+            ``readings`` then counts this client as slow.
     """
 
     def __init__(self, readings: TailReadings, consume: Consume) -> None:
@@ -78,7 +85,12 @@ class TailStream:
 
     def put(self, numbers: dict[int, None], encoded: bytes) -> bool:
         """Queue a response for the subscriptions ``numbers``, and return whether there is room for
-        more. A response that several subscriptions get is sent once, with all their ids."""
+        more. A response that several subscriptions get is sent once, with all their ids.
+
+        ``numbers`` is an ordered set of ids. An empty response tells the client that they have
+        ended. The response is queued even if the result is False. The caller must then await
+        :meth:`wait_for_room` before it reads more for this client.
+        """
         unsent = self._unsent
         if unsent and unsent[-1][1] is encoded:
             unsent[-1][0].extend(numbers)
@@ -95,6 +107,7 @@ class TailStream:
             await self._has_room.wait()
 
     def fail(self, bug: BaseException) -> None:
+        """Make :meth:`responses` raise ``bug``, an unexpected error that has ended a reading."""
         self._error = self._error or bug
         self._wakeup.notify()
 

@@ -26,7 +26,7 @@ from quorumlog.ports import Disk
 
 class KeyFiles(KeyRing):
     """A key ring that is made of several key files. It reads with the keys of all files, and writes
-    with the active key of the last one."""
+    with the active key of the last one. A plain ``KeyRing`` has the keys of one file."""
 
     __slots__ = ("_files", "_last")
 
@@ -75,7 +75,8 @@ class KeyFiles(KeyRing):
                 "name a file with an active key last"
             )
         with closing(disk.open(path)) as file:
-            # Each batch keeps its size, so the marks and the index remain valid.
+            # Each batch keeps its size, so the byte positions that the index and the
+            # segment's marks have stored remain valid.
             for byte_position, batch_header in Scan(file, DATA_START, header_before(header)):
                 raw = file.read_at(byte_position, batch_header.size_bytes)
                 stored = Batch(batch_header, raw[:HEADER_SIZE], raw[HEADER_SIZE:])

@@ -1,8 +1,12 @@
 """Keeps the newest entries of a key index in memory, until ``flush`` writes all of them at once.
 
-A key index has one *entry* for each record with a key: its version and its offset. A read by key
-first brings the index to the end of the log. Without this buffer, each read after an append would
-be a transaction of the database. And on a full disk, the index could not be read at all.
+A key index has one *entry* for each record with a key: its offset, and its *version*, which is
+the number of the record within its key. A read by key first brings the index to the end of the
+log. Without this buffer, each read after an append would be a transaction of the database. And on a
+full disk, the index could not be read at all.
+
+The embedded log (``embedded/keyed.py``) needs the buffer for both reasons. A node
+(``broker/partition/key_index.py``) needs it only for a full disk, and sets ``writes_through``.
 
 A query joins the two layers. For one key, the memory has the newer versions:
 
@@ -89,6 +93,7 @@ class BufferedKeyStore:
             self._recent = _Recent()
 
     def covered(self) -> Covered:
+        """Return the last batch of the log that is in the index, in either layer."""
         covered = self._recent.store.covered()
         return self._store.covered() if covered == NOTHING_COVERED else covered
 

@@ -6,6 +6,10 @@ reads them one by one. It then widens the schema (``json_types``), converts the 
 
 Either way the values are first divided into pieces, so that the columns of one piece take about
 ``PIECE_BYTES`` at most (``decoded_size``).
+
+There are two users. A read into Arrow (``frames.py``) is a *stream*: it calls ``learn`` for a
+sample and then ``freeze``, so a later value may not fit. The export to Parquet can read its values
+several times, and calls ``learn_all``. A *chunk* is one of the arrays in which it supplies them.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -113,7 +117,8 @@ class JsonColumns:
         return self._types.text_fields()
 
     def is_sparse(self, values: pa.Array) -> bool:
-        """Whether :meth:`learn` checks these values faster than ``quick_parser`` does."""
+        """Whether :meth:`learn` checks these values faster than ``quick_parser`` does. That is so
+        if they lack most fields of the schema, for which the parser would build columns."""
         return self._size.is_sparse(values)
 
     def pieces(self, values: pa.Array) -> Iterator[slice]:

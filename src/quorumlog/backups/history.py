@@ -28,6 +28,10 @@ Two times (:class:`Moment`) divide each log into three ranges::
 The log should end before the third range, and ``Outline.wanted`` proposes the places for that. But
 some batches must stay whatever their time, above all those that compaction has changed.
 ``Outline.fixed_index`` and ``fixed_offset`` mark them.
+
+A *checkpoint* is a named offset that a partition stores. The checkpoints are in its *client state*,
+which *commands* change: batches without records. A ``StartCommand`` deletes or compacts records,
+and repeats the whole client state, so that the log may lose the commands before it.
 """
 
 from collections import deque
@@ -133,7 +137,8 @@ class History:
     The attributes describe the end of the log.
 
     Attributes:
-        outline: the input for the cut.
+        outline: the input for the cut, which chooses the end of each log. The cut cannot remove
+            the batches through its ``fixed_index``, or the records before its ``fixed_offset``.
         committed_end: the records before this offset are known to have been committed.
         received: by sender, the revision of the last part that this partition has.
         sent: by sender and target, the revision of the last part that this table has committed.
@@ -160,6 +165,7 @@ class History:
         self._is_group = self.topic.config.table and self.topic.name.startswith(
             (GROUP_TABLE, QUEUE_TABLE)
         )
+        """Whether this is the table of a consumer group or a queue."""
         self._machine = PartitionMachine()
         """Applies the commands of the log, which gives the checkpoints and the catalog."""
         self._positions: dict[bytes, tuple[Source, int]] = {}
@@ -306,7 +312,8 @@ class History:
         header, moment = batch.header, self._moment
         for key, row, *_ in decode_rows(batch, 0):
             if key == RESTORED:
-                # That restore has repaired what was dangling.
+                # An earlier restore has written this row, and has repaired the references before
+                # it.
                 self._old.clear()
                 self.outline.references.clear()
             elif key.startswith(DELIVERED) and row.value is not None:

@@ -6,12 +6,15 @@ restore of a cluster uses :class:`Repair`, in three steps:
 1. The logs are read (:mod:`.history`), and shortened until they agree (:mod:`.cut`).
 2. A table gets back the transactions whose parts a target lacks, so it delivers them again. That is
    a true state too: one in which the delivery was slow.
-3. What still dangles is repaired towards repeating: a consumer group moves back to the end of its
-   partition. Then the state is not a true one, and the result says so.
+3. A consumer group or a queue whose position is still beyond the end of its partition moves back to
+   that end, so that it skips no new records. Then the cluster never had this state, and
+   ``Repair.is_consistent`` is False.
 
 Steps 2 and 3 append batches. A transaction is committed in a table, the *sender*, which delivers a
 *part* to each other partition that it writes to, a *target*. When all parts have arrived, the table
-*forgets* them by deleting their row. A ``group`` in the code is the number of a Raft group.
+*forgets* them by deleting their row. A *revision* is an offset in a table, and identifies a
+transaction there. A ``group`` in the code is the number of a Raft group. ``UNKNOWN`` replaces that
+number for a partition that is newer than the restored metadata.
 
 docs/decisions/0008 has the reasons.
 """
@@ -86,7 +89,11 @@ class Repair:
         *,
         keep_all: bool,
     ) -> None:
-        """Each partition of ``metadata`` that has a copy was copied to ``path_of`` its group."""
+        """Each partition of ``metadata`` that has a copy was copied to ``path_of`` its group.
+
+        With ``keep_all``, no record is removed and no checkpoint moves back, even if the result is
+        then not consistent.
+        """
         self.notes: list[str] = []
         self.is_consistent = True
         self.went_back = False
@@ -228,7 +235,8 @@ class Repair:
     # -- what is appended ----------------------------------------------------------------------
 
     def drafts(self, group: RaftGroupId, log: Log) -> Iterator[Draft]:
-        """The batches for the end of ``log``. Append each before taking the next."""
+        """Yield the batches that the caller must append to ``log``. A *draft* is a batch that has
+        no index or offset yet. Append each before taking the next."""
         history = self._histories.get(group)
         if history is None:
             return

@@ -2,6 +2,8 @@
 
 The metadata (nodes, topics, the placement of replicas) is the state of Raft group 0. Every node has
 one controller, which owns its replica of that group. In this module, *group* means a Raft group.
+``NodeCore`` creates the controller. ``host`` runs all replicas of this node. ``host.is_alone``
+means that the node has no network, as in a directory that a client has opened with ``file:``.
 
 A *reconciler* compares the cluster with the metadata, and takes one step to bring them together.
 Each runs in a ``ReconcileLoop``, which calls it after a trigger or at an interval. Some work on
@@ -100,7 +102,8 @@ change their leaders at once."""
 
 _SERVING_POLL_S: Final = 0.001
 _SERVING_POLLS: Final = 500
-"""The only member of a group becomes its leader within two syncs. A client waits for the rest."""
+"""``open_partitions`` waits for about half a second. The only member of a group becomes its leader
+within two syncs of the disk. If that takes longer, the client's request waits for the leader."""
 
 
 class Controller:
@@ -612,7 +615,11 @@ class Controller:
 
     async def do_due_work(self) -> bool:
         """Make one turn of everything that deletes, compacts or uploads, without waiting for its
-        interval. Return whether another turn has work."""
+        interval. Return whether another turn has work.
+
+        The node behind ``file:`` calls this (``local/node/due_work.py``), because its process may
+        end before an interval has passed.
+        """
         if self.metadata.deleted_topics():
             await self._purge.reconcile()
         await self._trimming.take_turn()
@@ -783,6 +790,7 @@ class Controller:
     # -- triggers ------------------------------------------------------------------------------
 
     def _metadata_changed(self, change: Change) -> None:
+        # `Applied` follows every command. The other changes concern topics, replicas or nodes.
         if not isinstance(change, Applied):
             self._local_replicas.record(change)
             self._replica_loop.trigger()
@@ -810,7 +818,8 @@ class Controller:
         this event, too, wakes the callers of :meth:`wait_applied`.
         """
         if not isinstance(event, Unquiesced):
-            # They check all groups, and groups with little traffic unquiesce with every record.
+            # `Unquiesced` only says that an idle group sends heartbeats again, which a group with
+            # little traffic does for every record. That is too often: these loops check all groups.
             self._reassignment_loop.trigger()
             self._drain_loop.trigger()
             if self._config_of(replica.group)._is_tiered:

@@ -3,10 +3,12 @@
 An ordinary client finds a leader by the name of its topic. These requests name a Raft group
 instead, because they also concern the metadata and deleted topics. So :class:`ClusterCalls` keeps
 its own copy of the cluster's metadata, finds the nodes of a Raft group there, and tries them in
-turn.
+turn. It runs in the process of the command or the client that takes the backup, not in a node.
 
-A *staged* topic is one that is being restored. The metadata has it as a deleted topic until it is
-complete.
+A deleted topic is *kept* for a time, during which it can be brought back. Then it is *purged*: the
+nodes delete its files. A *staged* topic is one that is being restored. The metadata has it as a
+deleted topic until it is complete. A *catalog* lists the objects that a partition has in the nodes'
+bucket.
 """
 
 import asyncio
@@ -47,7 +49,8 @@ Read = Callable[[int, bool], Awaitable[pb.ReadLogResponse]]
 class ClusterCalls:
     """A client of the service Backups, with the cluster's metadata as it was last described.
 
-    Call :meth:`describe` first. A call that fails is repeated for ``timeout_s``.
+    Call :meth:`describe` first. A call that fails with a transient error is repeated for
+    ``timeout_s``, except in :meth:`read_deleted`.
 
     Attributes:
         metadata: the newest metadata that a node has described.

@@ -1,14 +1,18 @@
 """An operator's changes of nodes, voters, leaders and the placement of replicas.
 
-The Admin service of any node calls ``ClusterAdmin``. The terms:
+The Admin service of any node calls ``ClusterAdmin``. So does ``worker_count.py``, which drains the
+workers that a node no longer needs. The terms:
 
 - The *voters* are the nodes that vote in the Raft group of the metadata.
 - A partition's ``replicas`` are where it is now, and its ``target`` is where it shall be. Its
-  ``holders`` are both. An operator who assigns replicas *pins* them, so that balancing leaves them
-  alone.
+  ``holders`` are both, and the targets of unfinished earlier moves. An operator who assigns
+  replicas *pins* them, so that balancing leaves them alone.
 - *Draining* takes the leaderships off a node, and on request its replicas. An *evacuation* is the
   set of moves that takes all replicas off a node.
 - A machine may run several *workers*, each of which is a node here (``protocol/workers.py``).
+  The first worker has the id of the machine, and the others are *further* workers. The *parts* of a
+  machine are all its workers.
+- The *feature level* is the release whose commands and formats the cluster may use.
 """
 
 import asyncio

@@ -3,7 +3,9 @@
 A topic *needs the bucket* if it uploads records to object storage, or has done so. A node that
 cannot read those objects could not serve the old records as a leader. So everything that places
 replicas asks here first. A node is *admitted* for a topic if the topic does not need the bucket, or
-if the node is neither unfit nor unconfirmed.
+if the node is neither unfit nor unconfirmed (see the attributes of :class:`BucketAccess`).
+
+``BucketIdentity.access`` builds the view of a node. This module does no I/O.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence

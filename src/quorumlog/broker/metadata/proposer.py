@@ -8,6 +8,9 @@ the same result on every node:
 1. It refuses a command that some node's release could not apply, before that is in the log.
 2. It adds the racks of the nodes, which are known only from gossip.
 3. It leaves out the nodes that have no file descriptors for more partitions.
+
+The *feature level* is the release whose commands the cluster may use. Before the leader raises it,
+each node *marks* its data directory, so that older releases refuse to open that directory.
 """
 
 import asyncio
@@ -118,6 +121,8 @@ class MetadataProposer:
             return await self._commit(fitted.SerializeToString(deterministic=True))
 
     async def _require_level(self, node: NodeId, level: Level, is_trial: bool) -> None:
+        """Let ``node`` mark its directory with ``level``. With ``is_trial``, only ask whether it
+        would do so."""
         if node != self._node_id:
             await self._calls.require_level(node, level, is_trial)
         elif not is_trial:
@@ -132,6 +137,7 @@ class MetadataProposer:
         # Not wait_for: it loses a cancellation that comes together with the result.
         async with asyncio.timeout(_TIMEOUT_S):
             draft = Draft.of(encoded, kind=Kind.COMMAND)
+            # With the reserve, the metadata can change on a full disk too.
             result = await self._replica().propose(draft, uses_reserve=True)
         if not isinstance(result, metadata_pb2.Result):
             raise OutcomeUnknown("the command was applied, but its result is unknown")

@@ -1,8 +1,12 @@
 """The command that moves the start of a partition's log, or compacts it: the body of a COMMAND
 batch.
 
+The leader of the partition appends it for retention, compaction and uploads to object storage, and
+every replica applies it (``machine.py``). The *client state* is what clients have stored in the
+partition besides records, such as checkpoints. The *catalog* lists the partition's objects.
+
 ======  ====  =================  ===============================================================
-offset  size  field              meaning (little-endian)
+byte    size  field              meaning (little-endian)
 ======  ====  =================  ===============================================================
 0       4     magic              ``QLS``, and the version: 1 to 5
 4       8     start_offset       records before it are deleted, or are in the ``catalog``

@@ -1,8 +1,8 @@
 """Reads the logs of a cluster as they were at one time, the *point*, from its backups.
 
-Every restore begins here. :meth:`Point.find` chooses the backups, and a :class:`LogAtPoint` reads
-one log from them. Without a time, the point is the newest backup, and each log is its copy there. A
-time between two backups needs more work::
+Every restore from such backups begins here. :meth:`Point.find` chooses the backups, and a
+:class:`LogAtPoint` reads one log from them. Without a time, the point is the newest backup, and
+each log is its copy there. A time between two backups needs more work::
 
               backup A               point            backup B
     time  ---[========]----------------+-------------[========]--->
@@ -24,6 +24,11 @@ There are three cases for each log:
 
 In each case the result is a log that the partition really had at some time. This module does not
 make different logs agree with each other: :mod:`quorumlog.backups.repair` does that afterwards.
+
+A *manifest* describes one backup, with a ``LogEntry`` for each copy. A copy consists of *chunks*,
+which are runs of consecutive batches. Its *uploads* are the older records, which were in object
+storage. A *command* is a batch without records that changes the state of a Raft group. A *gap* is a
+batch that takes the place of removed batches.
 """
 
 from bisect import bisect_right

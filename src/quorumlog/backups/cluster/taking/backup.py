@@ -12,6 +12,11 @@
 
 During step 2 it saves its progress regularly, so that the next backup can continue if this one
 fails.
+
+This code runs in the caller's process, and reads from the nodes over the network. The *archive* is
+the location of the backups. The *manifest* describes one backup, and names its *parts*: the stored
+runs of batches, snapshots and objects. A *pack* is one object that joins many small parts. A
+``group`` in the code is the number of a Raft group.
 """
 
 import asyncio
@@ -172,8 +177,9 @@ async def back_up_cluster(
 async def copy_cluster(
     calls: ClusterCalls, archive: Archive, options: Options, rng: Random
 ) -> None:
-    """Take a backup into an empty ``archive`` that is not kept. So the cluster does not count it
-    for the age of its backups. Call ``calls.describe`` first. Raises as :func:`back_up_cluster`."""
+    """Take a backup into an empty, temporary ``archive``, from which ``to_directory.py`` restores
+    at once. So the cluster does not count it for the age of its backups. Call ``calls.describe``
+    first. Raises as :func:`back_up_cluster`."""
     backup = _Backup(calls, archive, options, previous="", last=None, rng=rng)
     await archive.publish(await backup.copy(), known=[])
 
@@ -327,6 +333,8 @@ class _Backup:
         await self._save_lists()
         await self._packer.flush()
         manifest = self._manifest()
+        # The batches that were copied before the last pass are from before the point, whatever
+        # their timestamps say.
         reached = {group: entry.end.next_index - 1 for group, entry in before_pass.items()}
         logs = {
             group: replace(entry, point_index=reached.get(group, 0))
@@ -415,6 +423,7 @@ class _Backup:
         if before and was_copied and not self._objects_of(group).lacking(before.start.next_offset):
             return True
         ends = await self._ends_of(partition)
+        # During a move, both the old and the new replicas need a majority.
         is_complete = all(
             2 * len(ends.keys() & voters) > len(voters)
             for voters in (partition.replicas, partition.target)

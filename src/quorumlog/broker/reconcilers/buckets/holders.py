@@ -1,7 +1,8 @@
 """Looks after the *holders* of a partition that needs the bucket: the nodes with its replicas.
 
 An upload removes the records from the disks of all holders. So before it, the leader checks that
-each of them can read the bucket and has the key (:meth:`Holders.check`).
+each of them can read the bucket and has the key (:meth:`Holders.check`). During a move, it checks
+only the nodes that have the partition after the move, its ``target``.
 
 A node is *unfit* if it has no bucket, another one than the cluster, or lacks a key of the objects.
 As a leader it could not serve old records, so it hands the leadership to a fit holder
@@ -31,7 +32,8 @@ _HAND_OVER_S: Final = 15.0
 @dataclass(frozen=True, slots=True)
 class _Checked:
     """A check that another node has passed. It counts until ``until_s``, and only for the process
-    with this token, because a restart may change the settings. None: the node was not running.
+    with this token, because a restart may change the settings. The token identifies the process,
+    which announces it by gossip. None: the node was not running.
     """
 
     token: str | None
