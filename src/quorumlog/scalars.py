@@ -104,7 +104,8 @@ def whole(name: str, number: object) -> int:
 
 
 def time_in_ms(time: int | datetime) -> int:
-    """A time as milliseconds since 1970.
+    """A time as milliseconds since 1970. A datetime is rounded to the nearest one, and gives 0 if
+    it is before 1970.
 
     Raises:
         InvalidArgument: it is neither a whole number nor a datetime, or a datetime without a time

@@ -137,8 +137,7 @@ class History:
     The attributes describe the end of the log.
 
     Attributes:
-        outline: the input for the cut, which chooses the end of each log. The cut cannot remove
-            the batches through its ``fixed_index``, or the records before its ``fixed_offset``.
+        outline: the input for the cut, which chooses the end of each log.
         committed_end: the records before this offset are known to have been committed.
         received: by sender, the revision of the last part that this partition has.
         sent: by sender and target, the revision of the last part that this table has committed.
@@ -312,8 +311,7 @@ class History:
         header, moment = batch.header, self._moment
         for key, row, *_ in decode_rows(batch, 0):
             if key == RESTORED:
-                # An earlier restore has written this row, and has repaired the references before
-                # it.
+                # This row marks an earlier restore, which has repaired the references before it.
                 self._old.clear()
                 self.outline.references.clear()
             elif key.startswith(DELIVERED) and row.value is not None:

@@ -3,6 +3,10 @@
 ``quorumlog work`` and ``consume --group`` must leave their group at a signal, and must end soon in
 any case. The main thread may be blocked, by a handler or by a full pipe. So a thread of its own
 receives the signals, and a timer ends the process.
+
+The three public functions are independent. ``stopped_by_signals`` handles the signals.
+``run_with_handlers`` runs the event loop of ``work``, whose *handlers* are the user's functions for
+jobs. ``exit_within`` limits the wait for threads after a command has returned.
 """
 
 import asyncio
@@ -37,11 +41,12 @@ def stopped_by_signals(
     """Call ``stop`` in a thread at the first of the ``signals``.
 
     If the block has not ended ``limit_s`` later, call ``on_overdue`` and exit with 1. A second
-    signal N ends the process at once, with 128 + N. None of this needs the event loop, which a
-    handler may block.
+    signal N ends the process at once, with 128 + N. None of this needs the event loop, which the
+    user's code may block.
     """
     # Python runs signal handlers only when the main thread executes bytecode. The wakeup descriptor
-    # gets the signals without that. The handler writes them too, because a program may replace it.
+    # gets the signals without that. `on_signal` writes them too, because the user's code may
+    # replace the wakeup descriptor.
     reader, writer = socket.socketpair()  # Windows cannot do this with a pipe
     writer.setblocking(False)
     overdue = threading.Timer(min(limit_s, threading.TIMEOUT_MAX), _exit, [1, on_overdue])

@@ -4,6 +4,9 @@ It replaces gRPC, and carries the same messages in frames (``net/local_calls.py`
 connection to the node. All calls share it, and each frame has the number of its call. The connector
 opens a link at the first call, and a new one after the old one has ended. How a link reaches its
 node is up to the function ``attach``: through a Unix socket, or inside this process.
+
+An error with ``is_definite`` or ``_prevents_connection`` tells the caller that the request has had
+no effect (``protocol/doubt.py``). This module sets them for requests that it has not sent.
 """
 
 import asyncio
@@ -38,7 +41,8 @@ class ClientLink(Link):
         responses: the unary calls that wait, by their numbers. An error is set as a result.
         streams: the open streams, by their numbers.
         is_leaving: the client is closing, and waits for the node to end the connection.
-        has_sent: set by each frame. It starts the timer that resumes a suspended node.
+        has_sent: set by each frame. ``directory/connector.py`` then starts the timer that resumes
+            the node's process if that is suspended.
     """
 
     def __init__(self) -> None:
@@ -122,7 +126,9 @@ class LocalConnector(AddressedConnector):
         attach: connects a link to the node, and returns when that connection has ended. It is
             called at the first call, and at the first one after each end. It must not refer to
             the connector, or a dropped client would stay connected.
-        direct: makes the unary calls that begin outside of the event loop.
+        direct: makes the unary calls that begin outside of the event loop: a blocking client runs
+            ``unary`` in the calling thread, on a second connection, to save two switches of
+            threads. None: all calls use the link.
     """
 
     def __init__(

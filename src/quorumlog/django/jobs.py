@@ -2,7 +2,8 @@
 
 Django closes broken and expired connections before and after each request. A queue consumer has no
 requests, so a connection that the server has dropped would fail every later job. This module wraps
-the handler of a queue consumer, so that each job gets that care.
+the handler of a queue consumer, so that each job gets that care. ``quorumlog work`` does so in a
+Django project.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
@@ -19,7 +20,8 @@ from quorumlog.runtime import affinity, callables
 
 @contextmanager
 def as_requests(handler: Callable[[Any], object]) -> Iterator[Callable[[Any], object]]:
-    """Yield a handler of the same kind, which also closes connections."""
+    """Yield a handler that calls ``handler``, and also closes connections. It is async if
+    ``handler`` is, or if ``handler`` is a decorator around an async function."""
     _close_all()  # imports have opened them in this thread, where no job uses them
     in_thread = partial(_in_thread, handler)
     if not callables.wraps_async(handler):
@@ -38,7 +40,9 @@ def _in_thread(handler: Callable[[Any], object], job: object) -> object:
     try:
         return handler(job)
     finally:
-        if affinity.forks() == forks:  # a child would end the sessions of its parent
+        # The number differs in a child that the handler has forked. Closing the connections there
+        # would end the sessions of its parent.
+        if affinity.forks() == forks:
             _close_old()
 
 

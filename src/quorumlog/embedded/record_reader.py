@@ -160,6 +160,7 @@ class RecordReader:
             wait_beyond: waits until the log has the record at an offset. Returns False if the log
                 is closed or the function is true after a call of ``wake``. Raises TimedOut
                 after the given number of seconds.
+            wake: makes the calls of ``wait_beyond`` check their functions again.
         """
         self._chunks = chunks
         self._place = Place(start)
@@ -177,7 +178,8 @@ class RecordReader:
         self._limit = partial(Offset, self.end_offset)
 
     def wait_only_for(self, selectors: Collection[Selector]) -> None:
-        """Let ``read`` with ``wait`` skip the records that none of ``selectors`` selects."""
+        """Let ``read`` with ``wait`` skip the records that none of ``selectors`` selects. A reader
+        of one key keeps that key as its selector, and ignores this call."""
         self._selectors = self._selectors or selectors
 
     @property

@@ -21,6 +21,9 @@ For the stream ``a-1`` and the data ``{}``, the variables of ``plain_events`` ar
                               |       |      value_end = 9
                               |       value_begin = 7
                               key_end = 5
+
+A *subject* is the person whose data an event has. An event with the header ``SUBJECT`` is encrypted
+with the key of that person, so it is never cut out.
 """
 
 from collections.abc import Callable, Iterable, Sequence

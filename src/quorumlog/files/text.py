@@ -1,4 +1,9 @@
-"""Splits bytes into lines, as they are or as text."""
+"""Splits the bytes of a file that is imported into lines, as they are or as text.
+
+:func:`read_lines` makes a record of each line, and decodes nothing. :func:`text_lines` decodes the
+lines for the readers of CSV and JSON lines. A *block* has the records of consecutive lines, and its
+*bad rows* are the lines that cannot become records.
+"""
 
 import codecs
 import io
@@ -53,7 +58,10 @@ def encoding_of(head: bytes, given: str | None) -> str:
 
 
 def read_lines(chunks: Iterable[bytes], key_sep: str | None) -> Iterator[Block]:
-    """Yield each line as a record, without its newline. The last line does not need one."""
+    """Yield each line as a record, without its newline. The last line does not need one.
+
+    With ``key_sep``, the bytes before its first occurrence are the key, and the rest is the value.
+    """
     rest: list[bytes] = []  # the parts of the line whose end has not arrived
     rest_bytes, number = 0, 1
     for data in chunks:

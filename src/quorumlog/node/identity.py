@@ -6,6 +6,9 @@ accepts or drops a bootstrap proposal, when it enters a cluster, and before the 
 raised. From level 0.3 on it has format 2, so releases 0.1 and 0.2 refuse the directory. Later
 releases refuse a ``level`` that they do not know.
 While `quorumlog cluster recover` replaces the logs, it has format 3, on which no node starts.
+
+A *bootstrap proposal* is the offer of one new node, the *coordinator*, to form a cluster with
+certain others. The *feature level* is the release whose commands and formats a cluster may use.
 """
 
 import json

@@ -3,8 +3,9 @@
 The classes of PEP 249 do not: ``OperationalError`` is also a missing column in SQLite, and a
 violated ``CHECK`` in MySQL. So this uses the codes of the databases, without importing a driver.
 
-A runner needs the difference. After a failure of the database, it connects again and repeats the
-events, which uses up none of their attempts. An error that an event causes counts as an attempt.
+A *runner* applies the events of a store to a projection in that database, and needs the difference.
+After a failure of the database, it connects again and repeats the events, which uses up none of
+their attempts. An error that an event causes counts as an attempt.
 """
 
 import re

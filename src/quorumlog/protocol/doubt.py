@@ -7,6 +7,10 @@ can. Otherwise it raises ``OutcomeUnknown``. Clients and forwarding nodes both f
 A ``Doubt`` follows one write through its attempts. Leader epochs can remove the doubt: an attempt
 is valid only in the epoch that it names, and a later attempt can end that epoch. The leader then
 either has the earlier attempt in its log, or will never carry it out. ``KnownEpochs`` does this.
+
+A *leader epoch* is a Raft term, or a part of one, and each caller has its own. An attempt with
+``ends_epoch`` makes the leader begin the next epoch, and is carried out in that one. Earlier
+attempts are then *fenced*: the leader refuses them if they still arrive.
 """
 
 import secrets
@@ -104,6 +108,7 @@ class Doubt:
 
     def refused(self) -> None:
         """Call this if the leader has looked for the id of the write, and then refused it."""
+        # The leader has not found an earlier attempt. Only a fence keeps one from arriving later.
         if self.is_fenced:
             self.resolve()
 
@@ -133,7 +138,8 @@ class Doubt:
 
 
 class _Epoch(NamedTuple):
-    """The fields of the message ``LeaderEpoch``, and when it arrived."""
+    """The fields of the message ``LeaderEpoch``, and when it arrived. The records before ``end``
+    were committed already, so the records of later attempts are not before it."""
 
     number: int
     end: int

@@ -53,8 +53,13 @@ class UsageSurvey:
     async def of(
         self, nodes: Collection[NodeId], topic: RaftGroupId | None = None
     ) -> dict[NodeId, Usage]:
-        """The reports of those ``nodes`` that give one within two seconds. With the first group of
-        a ``topic``, they have all of its rates instead of the newest of each topic."""
+        """The reports of those ``nodes`` that give one within 1.5 s. A node that fails or is late
+        is left out.
+
+        A report has *rates*: the traffic in each recent interval. Without ``topic``, it has the
+        newest interval of each topic. With it, it has all intervals of that one topic, which is
+        named by the Raft group of its first partition.
+        """
         others = [node for node in nodes if node != self._node_id]
         replies, reports = await asyncio.gather(
             self._calls.ask_nodes("Usage", peer_pb2.UsageRequest(topic=topic), others),

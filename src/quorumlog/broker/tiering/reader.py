@@ -13,7 +13,11 @@ An *extent* describes an object or a block: its offsets, last index, times and s
 
 A cluster that was restored from backups of nodes reads objects in the folder of the old cluster.
 That cluster may have rewritten one since, to erase records. So if an object in another cluster's
-folder is missing, the reader looks for its *successor*.
+folder is missing, the reader looks for its *successor*: the rewritten object, whose name differs
+only in the checksum at its end.
+
+A *replay* is a series of reads of which each begins where the one before has ended. The reader
+downloads ahead only for a replay.
 """
 
 import asyncio
@@ -119,7 +123,8 @@ class BucketReader:
         await self.cache.close()
 
     async def fetch(self, catalog: Catalog, offset: int, max_bytes: int) -> tuple[bytes, int]:
-        """As ``Log.fetch``: RECORDS batches, and the next offset."""
+        """Return the encoded RECORDS batches from ``offset`` on, and the offset at which the next
+        read continues, as ``Log.fetch`` does. One call reads from only one object."""
         opened, first = await self._at(catalog, offset)
         numbers = _within(opened.blocks, first, max_bytes)
         parts, stop = records_in(await self._blocks(opened, numbers), offset, max_bytes)

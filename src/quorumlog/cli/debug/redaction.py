@@ -1,7 +1,9 @@
 """Removes secrets from the texts of a debug bundle.
 
-A bundle is made of parts that should have no secrets. This is for those that a user has put into a
-setting, or that another program has written to a log.
+A *bundle* is the ZIP file that ``quorumlog debug bundle`` writes (``bundle.py``). Its parts should
+have no secrets. This module removes the secrets that a user has put into a setting, or that another
+program has written to a log. The command passes each JSON part to ``of_document``, and each part
+that is text to ``of_log``.
 """
 
 import os

@@ -1,7 +1,13 @@
 """What the cluster remembers about the imports into a topic (docs/decisions/0046).
 
-It is in the table that has the message ids of the topic. The keys begin with ``import/`` and the
-first Raft group of the topic, which tells it from a deleted topic of the same name::
+An *import* appends the rows of one file to a topic, from the command line. It may take several
+commands: a later one continues an interrupted import, or appends what the file has gained.
+``import_plan.py`` reads this history to find the records that the topic has already, and
+``file_import.py`` updates it in the transactions that append the records.
+
+The history is in the table that has the message ids of the topic, for deduplication. The keys begin
+with ``import/`` and the first Raft group of the topic, which tells it from a deleted topic of the
+same name::
 
     content/SHA-256     the id of the last import of a file with these bytes
     path/SHA-256        the id of the last import of a file with this absolute path
@@ -48,8 +54,9 @@ class Details(NamedTuple):
 
     Attributes:
         name: the name of the file without its directory, for messages.
-        sample: the hashes of ``files/importing/sample.py``, in hexadecimal.
-        bad_rows: the number of rows that were set aside.
+        sample: the smallest hashes of the file's records, in hexadecimal. They let a later command
+            recognize a corrected copy of the file (``files/importing/sample.py``).
+        bad_rows: the number of rows that could not become records, and were left out.
         bad_rows_digest: their hash.
         ends_with_newline: whether the last imported line had its end. None if that is unknown.
         skip_records: the value of ``--skip-records``, or 0.
@@ -84,7 +91,11 @@ class Import(NamedTuple):
 
 
 def content_key(digest: str, path_columns: Mapping[str, object]) -> str:
-    """Parts with equal bytes have different rows if their paths have different columns."""
+    """Return the key for a file whose bytes have the hash ``digest``.
+
+    ``path_columns`` are the columns that a Parquet file gets from the names of its directories,
+    such as ``year=2024``. Files with equal bytes have different rows if these differ.
+    """
     if path_columns:
         digest = hashlib.sha256(json.dumps([digest, path_columns]).encode()).hexdigest()
     return f"content/{digest}"

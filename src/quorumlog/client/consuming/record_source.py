@@ -3,6 +3,10 @@
 That can be single records, batches or Arrow record batches. A subclass provides the batches in two
 steps: *taking* a batch does not move the consumer's position, and *confirming* it does. So a call
 that is cancelled between the two loses no record.
+
+The subclasses are ``Consumer`` and ``MultiTopicConsumer``. A blocking consumer wraps one of them,
+and creates its own :class:`ArrowStream`. While a program iterates over single records, the batch is
+taken but not confirmed, and the cursor ``_current`` has the position within it.
 """
 
 import asyncio
@@ -66,6 +70,8 @@ class RecordSource(KeepsFormerNames, Generic[V]):
             self._put_back(current)
 
     def _check_no_stream(self) -> None:
+        """Refuse a ``commit`` during an Arrow stream, which confirms batches before it returns
+        their records."""
         if self._stream is not None:
             raise InvalidArgument(
                 "the position is ahead of the records that the Arrow stream has returned: read a "
@@ -229,7 +235,8 @@ class Wakeup:
     """Lets one task wait until a reader has a batch, an error or its end.
 
     Attributes:
-        head_start: among all readers that this task waits for.
+        head_start: decides which partition gets the first turn, among all readers that this task
+            waits for. A *reader* fetches one partition.
     """
 
     def __init__(self) -> None:

@@ -1,7 +1,9 @@
 """Finds who reads a topic, for its description: consumer groups, queues and checkpoints.
 
 Each comes with its *lag*, the number of records that it has not finished. A topic does not know its
-readers, so this looks into the table of every group (decision 0058).
+readers, so this looks into the table of every group (decision 0058). A *checkpoint* is a named
+offset that a reader without a group has stored in a partition. The command line and the HTTP API
+call :func:`consumers_of`.
 
 It fetches no record. So it needs no permission to read the topic, and does not change its rates.
 """
@@ -128,7 +130,8 @@ class _Search:
         return [name for name, each in zip(groups, decisions, strict=True) if each.allowed]
 
     async def _read(self, name: str, kind: Kind) -> None:
-        """Add the group to ``found`` if it has a position in partition 0 of the topic."""
+        """Add the group to ``found`` if it has a position in partition 0 of the topic. A group that
+        has a position in any partition of a topic has one there too."""
         table = self._client.table(TABLES[kind] + name)
         first = self._first
         with suppress(QuorumlogError):

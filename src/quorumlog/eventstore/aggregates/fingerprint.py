@@ -8,6 +8,10 @@ change gives a wrong state. So in doubt, a value counts.
 The hash follows classes to their bases, fields and methods, and functions to their bytecode and the
 constants, functions and classes that they name. It does so only in the program's *own* modules.
 Installed libraries count only by their names. File names, line numbers and comments do not count.
+
+``SnapshotCodec`` (``snapshots.py``) computes it in the user's process, when stored snapshots are
+first needed. The *roots* are the aggregate's class, its function that applies an event, its
+version, and the definitions of the event types.
 """
 
 import sys

@@ -1,4 +1,10 @@
-"""What all outputs of ``quorumlog consume`` have in common, and those that write lines."""
+"""What all outputs of ``quorumlog consume`` have in common, and those that write lines.
+
+An *output* formats the records that the command has read. The command passes each batch to
+``add_batch``. At the end it writes ``rest``, or ``failure_mark`` if the read has failed. A member
+of a consumer group passes records to ``add`` instead, which only some outputs have. The subclasses
+for CSV and Parquet are in ``csv.py`` and ``parquet.py``.
+"""
 
 import base64
 import json
@@ -42,7 +48,11 @@ class Output(ABC):
 
 
 class LineOutput(Output):
-    """Writes each record at once, in the format ``value``, ``raw`` or ``json``."""
+    """Writes each record at once, in the format ``value``, ``raw`` or ``json``.
+
+    ``value`` is the value and a newline, ``raw`` is the value alone, and ``json`` is a line with
+    the whole record.
+    """
 
     def __init__(self, write: Write, format: str, notify: Notify) -> None:
         self._write = write

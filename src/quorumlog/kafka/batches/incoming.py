@@ -10,6 +10,10 @@ Kafka's numbers and lengths are *zigzag* varints: n is stored as 2n, and a negat
 one. So ``>> 1`` gives a length, and the lowest bit shows an invalid one.
 
 The draft passes ``Limits.checked`` with the same limits, so the caller need not parse it again.
+
+The functions are generators that yield no values. Each ``yield`` is a pause in which the caller
+(``in_slices``) can let other tasks run, and the result is the generator's return value. ``Work``
+and ``done`` add up the estimated cost of the steps, for a pause after each ``SLICE`` of about 1 ms.
 """
 
 from collections.abc import Generator
@@ -214,6 +218,7 @@ def _body(
             headers, header_bytes = yield from _headers(rest, work)
             last_headers, done = rest, work.done
         # Only a record near the limit is worth the exact sum.
+        # `size` is still a zigzag number, and so twice the length.
         if size > max_record_bytes - MAX_TIME_BYTES:
             content_bytes = key_bytes + value_bytes + header_bytes + (MAX_TIME_BYTES if time else 0)
             if content_bytes > max_record_bytes:

@@ -5,9 +5,9 @@ from one kind of client to the other. Each partition (a ``Source``) has two keys
 
 - Its *position* is the offset of the next record to read.
 - Its *note* has what else a Kafka commit has: a leader epoch, a text, and the time. A note applies
-  only while it has the revision of the position, so a native commit or a reset ends it. The time in
-  the newest note of a topic tells native members where to begin in the partitions that have no
-  commit.
+  only while it has the revision of the position, which means that one transaction has written both.
+  So a native commit or a reset ends it. The time in the newest note of a topic tells native members
+  where to begin in the partitions that have no commit.
 
 Native members take a topic without a position in partition 0 for one that the group has never read,
 and set all its positions. So partition 0 has a position whenever another one has. If no client has
@@ -108,7 +108,9 @@ class Positions:
 
         Args:
             begin: returns a transaction with the conditions of the writer.
-            revisions: each position must also have its revision here, or be absent.
+            revisions: each position must also have its revision here, or be absent if it has none
+                here.
+            by_member: a member of the group commits, and not a tool. The notes store this.
 
         Raises:
             ComparisonFailed: the conditions are not met. Some of many commits may be stored.

@@ -50,6 +50,8 @@ async def _handle(call: Call, request: CreatePartitionsRequest) -> CreatePartiti
 
 
 async def _grow(call: Call, wanted: CreatePartitionsTopic, validate_only: bool) -> None:
+    """Grow one topic. ``change_each`` turns an error into the code of this topic in the response,
+    and continues with the next one."""
     topic = await managed_topic(call, wanted.name)
     count = wanted.count
     check_partitions(count, wanted.assignments)
@@ -70,3 +72,4 @@ async def _grow(call: Call, wanted: CreatePartitionsTopic, validate_only: bool) 
 
 
 API: Final = Api(CreatePartitionsRequest, CHECKED, _handle)
+"""``CHECKED``: the handler checks the caller's permissions itself."""

@@ -68,3 +68,5 @@ def _refuse(_: FindCoordinatorRequest, error: QuorumlogError) -> FindCoordinator
 
 
 API: Final = Api(FindCoordinatorRequest, CHECKED, _handle, _refuse)
+"""``CHECKED``: the handler checks the caller's permissions itself. ``_refuse`` builds the response
+if the handler raises a QuorumlogError, such as a ``Refusal`` with a code of Kafka."""

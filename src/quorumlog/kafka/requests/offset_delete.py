@@ -2,8 +2,8 @@
 
 Admin clients send it, for example when a group no longer reads a topic. As in Kafka, a position
 stays if a member subscribes to its topic, and that partition gets GROUP_SUBSCRIBED_TO_TOPIC. The
-deletion has the condition that no member has joined since the check, and is otherwise checked
-again. Any node takes the request.
+deletion has the condition that no member has joined since the check. If one has, the check and the
+deletion are repeated. Any node takes the request.
 """
 
 from typing import Final
@@ -32,6 +32,7 @@ async def _handle(call: Call, request: OffsetDeleteRequest) -> OffsetDeleteRespo
     count = sum(len(topic.partitions) for topic in request.topics)
     calls.check_count(count, MAX_PARTITIONS, "partitions")
     if not metadata.has_topic(table):
+        # This node's metadata may be behind. The call raises if the table exists after all.
         await call.node.groups.confirm_missing(table)
         raise Refusal(Code.GROUP_ID_NOT_FOUND, f"group {request.group_id!r} does not exist")
     topic_id = metadata.topic_id(table)
@@ -69,3 +70,5 @@ def _refuse(_: OffsetDeleteRequest, error: QuorumlogError) -> OffsetDeleteRespon
 
 
 API: Final = Api(OffsetDeleteRequest, CHECKED, _handle, _refuse)
+"""``CHECKED``: the handler checks the caller's permissions itself. ``_refuse`` builds the response
+if the handler raises a QuorumlogError, such as a ``Refusal`` with a code of Kafka."""

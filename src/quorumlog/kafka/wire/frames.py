@@ -5,6 +5,9 @@
 
 The *key* says which request it is. The client chooses the *correlation id*, and finds it again in
 the response. *Tags* are optional fields, which only the newer, *flexible* versions have.
+
+For each request, ``kafka/session.py`` calls ``read_header``, finds the class of the request by its
+key, and passes it as ``kind`` to ``read_request`` and ``response_frame``.
 """
 
 from struct import Struct
@@ -65,6 +68,6 @@ def response_frame(
     writer.add(_RESPONSE_HEADER.pack(correlation_id))
     # A client reads the answer to ApiVersions before it knows the versions of the node.
     if version >= kind.FIRST_FLEXIBLE and kind.KEY != ApiVersionsRequest.KEY:
-        writer.add(b"\0")
+        writer.add(b"\0")  # no tags
     response.write(writer, version)
     return writer.frame()

@@ -9,6 +9,10 @@ are two kinds:
   that only read.
 - A *reader* serves clients that may not write, while this process has no writer. It takes no lock,
   and changes no file.
+
+In the *shared mode*, which is the default of ``file:``, the node runs in a process of its own
+instead. ``serve_shared`` has nothing to do with that mode: it lets the clients of this process
+share one node.
 """
 
 import asyncio
@@ -179,6 +183,7 @@ def _in_use(path: str) -> LogLocked:
 
 
 async def _stop_moved_nodes() -> None:
+    """Stop the nodes that may not serve any more, for example because their directory was moved."""
     for node in list(node_thread().nodes.values()):
         if node.has_lost_its_place:
             await node.stop()

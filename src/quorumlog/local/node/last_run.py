@@ -1,7 +1,11 @@
 """``node.last-run``: what the node of a directory leaves to the next one (decision 0081).
 
+A *run* is the life of one node of a ``file:`` directory, from its start to its stop. ``LocalNode``
+reads and writes the file.
+
 The file is only a hint, and is not synced. Without it, a node opens all partitions at its start,
-and trusts less of the time that has passed.
+and not at their first use. It also trusts less of the time that has passed, so that retention may
+delete records later.
 """
 
 import json
@@ -23,7 +27,8 @@ class LastRun(NamedTuple):
 
     Attributes:
         clock: the readings of the wall clock and of the monotonic clock. With them, the next node
-            tells time that has really passed from a wall clock that has jumped.
+            tells time that has really passed from a wall clock that has jumped. Its *gaps* are the
+            periods that only the wall clock has seen.
         settled_index: the last index of the metadata's log, if the node has stopped *settled*: with
             all parts of transactions delivered to their partitions. Otherwise 0. Only after a
             settled stop may the next node leave partitions closed. Every start of every release

@@ -1,8 +1,9 @@
 """Collects the metrics of a node, and turns them into the response to a scrape.
 
-A *scrape* is a request of Prometheus for all metrics. A *collection* calls each part once, and may
-take a while on a node with thousands of partitions. It runs in the event loop that also serves
-clients. So requests share collections, and the scraper rests between two of them.
+A *scrape* is a request of Prometheus for all metrics. A *part* is a function that adds some of the
+metrics. A *collection* calls each part once, and may take a while on a node with thousands of
+partitions. It runs in the event loop that also serves clients. So requests share collections, and
+the scraper rests between two of them.
 """
 
 import asyncio
@@ -18,7 +19,7 @@ from quorumlog.runtime.time_slices import TimeSlices
 
 REST_FACTOR: Final = 4
 """After a collection, the next one waits this many times as long as that one took. So frequent
-scrapes take at most a fifth of the event loop."""
+scrapes take at most a fifth of the event loop, unless ``_MAX_REST_S`` shortens the rest."""
 _MAX_REST_S: Final = 4.0
 """The time limit of Prometheus is 10 s by default."""
 _LOG_INTERVAL_S: Final = 60.0
@@ -68,7 +69,11 @@ class Scraper:
         return await shielded(self.collect())
 
     def collect(self) -> "asyncio.Task[bytes]":
-        """Return the next collection, which sets ``latest``. It must not be cancelled."""
+        """Return the next collection, which sets ``latest``. It must not be cancelled.
+
+        The search for problems (``problems.py``) waits for it, and then reads ``latest``. The
+        result of the task is the text for a scrape, or empty if no scrape has asked for it.
+        """
         if self._next is None:
             self._next = self._tasks.start(self._collect_next(), "metrics")
         return self._next

@@ -8,6 +8,9 @@ the records are deleted for readers, but the files remain.
 
 So a ``LogStart`` has two parts. Readers get no record before its ``offset``, and no replica needs
 the batches through its ``free_index``. A segment is removed when it is before both.
+
+The controller of every node calls :meth:`RetentionReconciler.reconcile` in a loop. To *seal* or
+*roll* the active segment is to end it and begin a new one: only a sealed segment can be removed.
 """
 
 import asyncio
@@ -115,7 +118,8 @@ class RetentionReconciler:
         """The commands that have no outcome yet, at most one for each Raft group."""
 
     async def reconcile(self) -> float:
-        """Check every partition of this node; the next call is due soon if it deleted something."""
+        """Check every partition of this node, and return the seconds until the next call. That time
+        is short if this call took a step, or if the disk is almost full."""
         interval_s = self._config.interval_s
         has_stepped = await self.delete_due()
         self.is_busy = has_stepped or bool(self._proposed)
@@ -136,7 +140,9 @@ class RetentionReconciler:
         for partition in self.partitions:
             with self.partitions.isolated(partition.replica, "retention_failed"):
                 is_busy |= await self._delete_due_in(partition, deletions)
-        # Partitions accept records without the metadata's leader, but not with a full disk.
+        # A deletion normally waits until the metadata's leader confirms that the topic's limits are
+        # current. With a full disk, it goes ahead if that fails: otherwise the partitions would
+        # refuse records for as long as the metadata has no leader.
         is_full = self._host.space.is_low
         await self.partitions.propose_confirmed(deletions, "retention_failed", is_urgent=is_full)
         return is_busy
@@ -189,6 +195,8 @@ class RetentionReconciler:
             return False
         if not ages.should_roll(active, limits):
             if limits.age_s is not None and active.first_timestamp_ms is not None:
+                # The segment rolls at this fraction of the age limit. A node that sleeps while it
+                # is idle must wake up then.
                 self.ages.note_due(active.first_timestamp_ms, limits.age_s / ROLLS_PER_LIMIT)
             return False
         replica.trimmer.roll()
@@ -202,7 +210,7 @@ class RetentionReconciler:
         deletions: list[Deletion],
     ) -> bool:
         """At the leader: add a later start of the log to ``deletions``, or propose the removal of
-        more files, if due."""
+        more files, if due. Returns whether it has done either."""
         replica = partition.replica
         machine = partition.machine
         limits = partition.config.retention

@@ -1,7 +1,8 @@
-"""Chooses the nodes for replicas that the cluster adds to existing partitions by itself; pure.
+"""Chooses the nodes for replicas that the cluster adds to existing partitions by itself.
 
 :mod:`.growth` uses it to add replicas, and :mod:`.replacement` to replace those of a failed node.
-In both cases, ``kept`` are the nodes whose replicas of the partition stay.
+In both cases, ``kept`` are the nodes whose replicas of the partition stay. Both run at the leader
+of the metadata, and propose the result. This module does no I/O.
 """
 
 import math
@@ -66,7 +67,10 @@ class NewReplicas:
     ) -> tuple[NodeId, ...]:
         """``count`` of the :meth:`able` nodes, to join the replicas on ``kept``. Racks with fewer
         replicas of the partition come first, then nodes that ``pick`` prefers, then nodes with
-        fewer replicas in all."""
+        fewer replicas in all.
+
+        The caller must have checked that the able nodes are on at least ``count`` machines.
+        """
         able = self.able(topic, partition, kept)
         chosen: list[NodeId] = []
         in_rack = Counter(self._racks.get(node) for node in kept)
