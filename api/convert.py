@@ -1,8 +1,12 @@
 """Converts between messages of ``quorumlog.v1`` and values of the broker, and checks requests.
 
-The handlers in ``log_service.py`` and ``admin_service.py`` call these functions. A name that ends
-in ``_of`` decodes a part of a request. A name that ends in ``_message`` or ``_response`` encodes a
-result.
+The handlers in ``log_service.py``, ``admin_service.py`` and ``writing/produce_stream.py`` call
+these functions. A name that ends in ``_of`` decodes a part of a request. A name that ends in
+``_message`` or ``_response`` encodes a result.
+
+An *incarnation* is a random number that identifies one run of a node's process. The response to a
+keyed append has it, and the client sends it back with the offsets from that response. After a
+restore, other records can have the same offsets, so they are valid only for that incarnation.
 """
 
 from collections.abc import Iterable
@@ -169,7 +173,8 @@ def joinable_appends(
 def group_response(
     acks: Iterable[KeyedAck], incarnation: int
 ) -> quorumlog_pb2.AppendKeyedGroupResponse:
-    """The response to an ``AppendKeyedGroup`` whose appends have all succeeded."""
+    """The response to an ``AppendKeyedGroup`` whose appends have all succeeded. That request has
+    several keyed appends, and is not related to consumer groups."""
     response = quorumlog_pb2.AppendKeyedGroupResponse()
     for number, ack in enumerate(acks):
         entry = response.responses[number]
@@ -181,6 +186,7 @@ def group_response(
 
 
 def read_key_response(page: RecordPage) -> quorumlog_pb2.ReadKeyResponse:
+    # `has_stream` tells the client that it can make its next calls on a `ReadKeyStream`.
     response = quorumlog_pb2.ReadKeyResponse(has_more=page.has_more, has_stream=True)
     add = response.records.add
     for record, offset, timestamp_ms, version in page.records:
@@ -198,6 +204,8 @@ def settings_message(settings: ClusterSettings) -> quorumlog_pb2.ClusterSettings
 
 
 def plan_message(plan: "Plan") -> quorumlog_pb2.BalancePlan:
+    """Encode the moves that balancing would make. A move copies the partition once for each node
+    that does not have it yet."""
     message = quorumlog_pb2.BalancePlan(obstacle=plan.obstacle)
     for move in plan.moves:
         message.moves.add(

@@ -1,6 +1,8 @@
 """All services that a node offers to clients, without a transport (decision 0040).
 
-Importing this module loads neither gRPC, TLS nor gossip.
+Two owners create them: the server of a node with a network (``node/ports/server.py``), and the node
+that a program runs for a ``file:`` address (``local/node/lone_node.py``). For the latter, importing
+this module loads neither gRPC, TLS nor gossip.
 """
 
 from quorumlog.api.admin_service import AdminService, AskProblems
@@ -43,7 +45,8 @@ class Services(MethodTable):
     ) -> None:
         """``name`` and ``release`` are those of this node. With ``is_complete`` false, the owner
         calls :meth:`add_rare_services` when a client needs them. That lets the node of a directory
-        start sooner."""
+        start sooner. ``gate`` checks the permissions of callers, ``calls`` reaches other nodes, and
+        ``problems`` asks nodes for the conditions that need an operator."""
         tenants = Tenants(gate, broker.known_metadata)
         super().__init__(gate, requests, f"node {name} (release {release})", tenants)
         self._broker = broker

@@ -5,6 +5,9 @@ follow the batches that producers sent before. So a file reserves some space, an
 write finds the disk full. From then on producers are refused, until the file has its full size
 again.
 
+Replicas write through :meth:`SpaceReserve.covering`, and refuse producers while ``is_low`` is true.
+``space_monitor.py`` owns the reserve, and calls :meth:`SpaceReserve.restore` until it succeeds.
+
 The reserve of a node without a network grows with its data, so that a small directory is small
 (decision 0078). It grows before a batch is accepted. So half of it always covers what is unwritten.
 
@@ -32,11 +35,12 @@ _QUARTERS: Final = 4
 """The reserve is given up and restored in quarters, see :class:`Purpose`."""
 
 _BYTES_PER_GROUP: Final = 128 * 1024
-"""A growing reserve has this much for each group: for elections, new segments and saved states."""
+"""A growing reserve has this much for each Raft group: for elections, new segments and saved
+states."""
 _BYTES_PER_DATA_BYTE: Final = 2
 """Records may use only half of the reserve."""
 _STEP: Final = 4
-"""A reserve grows by this fraction more than is needed, as a divisor. So it rarely has to grow."""
+"""A reserve grows to the needed size plus that size divided by this number, so it rarely grows."""
 
 
 class Purpose(Enum):
@@ -82,7 +86,7 @@ class SpaceReserve:
         self._size_bytes = min(size_bytes, _BYTES_PER_GROUP) if grows else size_bytes
         """The size that the file should have at present. 0: there is no reserve."""
         self._needed_bytes = 0
-        """What the groups and data so far need of a growing reserve."""
+        """What the Raft groups and data so far need of a growing reserve."""
         self.is_growing = self._size_bytes < self._limit_bytes
         """Whether the calls of :meth:`add_group` and :meth:`add_data` are needed."""
         self._on_low = on_low
@@ -90,7 +94,7 @@ class SpaceReserve:
 
     def covering(self, function: Callable[[], T], purpose: Callable[[], Purpose] = _urgent) -> T:
         """Call ``function``. While the disk is full, release a part of the reserve and call it
-        again.
+        again. Its error is raised if nothing is left of the part that ``purpose`` may use.
 
         Args:
             function: may be called again after such an error.
@@ -107,8 +111,8 @@ class SpaceReserve:
                     raise
 
     def add_group(self, stored_bytes: int) -> None:
-        """Grow for a group that has been opened. If the disk has no space for that, ``is_low`` is
-        true until it has. Blocks."""
+        """Grow for a Raft group that has been opened. If the disk has no space for that, ``is_low``
+        is true until it has. Blocks."""
         self._needed_bytes += _BYTES_PER_GROUP + _BYTES_PER_DATA_BYTE * stored_bytes
         if self._needed_bytes > self._size_bytes:
             self._grow_for(self._needed_bytes)
@@ -147,7 +151,7 @@ class SpaceReserve:
         return 0 if space is None else min(self._size_bytes, space.total_bytes // _LARGEST_PART)
 
     def _give_up(self, to_bytes: int) -> bool:
-        """Shrink the file. Returns False if it is not larger."""
+        """Set ``is_low``, and shrink the file to ``to_bytes``. Returns whether that freed space."""
         if not self._size_bytes:
             return False
         with self._lock:

@@ -3,6 +3,10 @@
 A restore gets the batches of a log piece by piece, and calls :func:`extend_log` for each piece.
 Batches keep their indexes, terms and offsets. The first of them need not be batch 1: the *origin*
 says at which index and offset the log begins.
+
+The log is *closed* in that no replica has it open: each call opens it, appends, marks all batches
+as committed, and closes it again. The restore of a topic calls this at each node that gets a
+replica (``broker/backups/staging.py``), and that of a cluster for the logs that it downloads.
 """
 
 from collections.abc import Sequence
@@ -62,6 +66,7 @@ def _check_continues(log: Log, batches: Sequence[Batch]) -> None:
         header = batch.header
         is_next = header.index == index and header.base_offset == offset
         goes_back = header.term < term or header.timestamp_ms < timestamp_ms
+        # Only a gap, which replaces batches that compaction has removed, has several indexes.
         has_valid_length = header.index_count == 1 or header.kind is Kind.GAP
         if not is_next or goes_back or not has_valid_length:
             raise InvalidArgument(

@@ -26,6 +26,9 @@ def prepare_if_met(
     """Return ``prepare()``, which checks the keys, if the other conditions are met too.
 
     Args:
+        prepare: returns the batch for the caller to append, or raises ConditionFailed. Its other
+            errors pass through, such as ``KnownRecordId`` for an append that is a repetition.
+        expected_end: the offset that the first new record must get. None: any offset.
         end: the end of the log.
         checkpoint: set if the checkpoint of the append is not as expected.
 
@@ -65,7 +68,8 @@ def checked_versions(expected: object) -> ExpectedVersions:
 
 
 def shown_expectation(expected: Expectation) -> int | str:
-    """``expected`` as a ``FailedCondition`` has it."""
+    """``expected`` as a ``FailedCondition`` has it. A ``KeySpan`` is the condition that a key has
+    the same records as when its writer last saw it."""
     if isinstance(expected, KeySpan):
         return "unchanged"
     return expected.value if isinstance(expected, KeyState) else expected

@@ -110,6 +110,7 @@ def _nothing(kind: pa.DataType, value: Any) -> None:
 
 
 def _text(kind: pa.DataType, value: Any) -> str:
+    """A text type takes every value: one that is no string becomes its JSON."""
     return value if type(value) is str else dump(value)
 
 

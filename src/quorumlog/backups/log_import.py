@@ -5,13 +5,14 @@ with one partition, in the data directory of the cluster's first node.
 
 The files of an embedded log are those of a replica whose batches all have term 1. So they are
 copied as they are, with the key index. Only a command that repeats the start of the log is
-appended.
+appended, if the log does not begin at offset 0 or is a compacted table.
 
 A log that was restored from a partition also has the terms, members and producers of another
 cluster. Its records are written again without them.
 
-The number of an embedded table becomes that of its Raft group, so its tokens continue. The tables
-of further directories get greater numbers.
+Each table in a directory of ``open_tables`` has a number, and its fencing tokens begin at that
+number times ``TOKENS_PER_TABLE``. The number becomes that of the table's Raft group, so its tokens
+continue. The tables of further directories get greater numbers.
 """
 
 import shutil
@@ -326,7 +327,8 @@ def _prepare_for_replication(log: Log, start_offset: Offset, compaction: Compact
     """
     for segment in log.segments():
         if segment.cleaned_to or segment.horizon_ms:
-            # The topic may be compacted by other rules than the log was.
+            # Clear the notes on how far compaction has cleaned the segment, because the topic may
+            # be compacted by other rules than the log was.
             log.maintenance.set_cleaned(segment, 0, 0, 0)
     if start_offset > 0 or compaction != NOT_COMPACTED:
         command = StartCommand(
@@ -342,7 +344,7 @@ def _prepare_for_replication(log: Log, start_offset: Offset, compaction: Compact
 @contextmanager
 def _kept_closed(disk: Disk, source: str, way_out: str) -> Iterator[None]:
     """Let no other process open the log in ``source``: its new records would be missing in the
-    cluster."""
+    cluster. ``way_out`` is the advice in the error for a log that is open."""
     try:
         check_not_owned(disk, source)
     except OwnedByNode as error:

@@ -6,8 +6,10 @@
 4. It *takes over* each Raft group: it appends the new members, and what the repair requires.
 5. It writes the metadata and the identity of the node, and gives the directory its name.
 
-A recovery, and the restore from the backup of a cluster, present their logs as backups of nodes,
-and then use these steps too.
+Two other commands present their logs as backups of nodes, and then use these steps too:
+``quorumlog cluster recover``, which rebuilds a cluster from one surviving node, calls
+:func:`restore_survivor`. The restore from the backup of a whole cluster calls
+:func:`restore_copies`, for steps 2 to 4 and the metadata.
 
 A restore creates the data directory of one node of a *new* cluster, with new ids
 (:mod:`quorumlog.backups.new_cluster`). If a copy returned with its old id, it could vote twice in
@@ -115,7 +117,8 @@ def restore_node(
             the nodes had different ones, pass a list. The new node needs only the last of them.
         allow_missing: create partitions that are missing in all backups as empty ones, keep
             older segments whose key is missing, and restore even if records in object storage
-            cannot be read or a partition has only a partial copy.
+            cannot be read or a partition has only a partial copy, from a move of its replicas that
+            was not complete.
         keep_all: leave out no record and move no checkpoint back, even if the result is then not
             consistent.
         object_storage: the bucket of the old cluster, with which the new one has to run. The
@@ -173,7 +176,8 @@ def restore_survivor(
 ) -> RestoredNode:
     """Restore all records of a stopped node, with hard links to its sealed segments.
 
-    The links are safe because these files are changed only by a cut, or with several key files.
+    The links are safe because a restore changes these files only if it shortens a log, which
+    ``keep_all`` rules out, or if it gets several key files.
     """
     return _Restore(disk, clock, survivor, key_file, allow_missing=True, links=True).run(
         data_dir, object_storage, keep_all=True, removed=lost_nodes
@@ -290,7 +294,11 @@ class _Restore:
         removed: Sequence[NodeId] = (),
         deleted: Sequence[DeletedTopic] = (),
     ) -> tuple[RestoredNode, bool]:
-        """Write the directory of ``cluster``. Also return :attr:`Repair.went_back`."""
+        """Write the directory of ``cluster``. ``end`` is the end of the metadata's log.
+
+        Also return whether the restore *went back*: the backups have records or checkpoints that
+        the result lacks.
+        """
         disk = self._disk
         topics = metadata.topics()
         missing = self._find_missing(topics)
@@ -305,7 +313,7 @@ class _Restore:
                 self._copy_partition(group, cluster)
         open_log = partial(self._open, cluster)
         repair = Repair(disk, self._backups, metadata, cluster.path_of, open_log, keep_all=keep_all)
-        repair.cut()
+        repair.cut()  # step 3
         for group, topic in topic_of.items():
             if group in self._newest or topic.config.table:
                 self._take_over(group, topic, cluster, repair)
@@ -373,9 +381,11 @@ class _Restore:
     ) -> None:
         """Make the new nodes the only members of a Raft group, and append the repairs.
 
-        A table without a copy gets a log too, so that its revisions do not go back. A node that
-        gets no replica also does all this before it removes the log, because the id of the cluster
-        depends on the appended batches.
+        A table without a copy gets a log too, so that its revisions do not go back.
+
+        If several nodes restore the backup of a cluster, each does so on its own. The id of the new
+        cluster depends on the appended batches, so that nodes with different results refuse each
+        other. A node that gets no replica therefore also does all this, and then removes the log.
         """
         replicas = cluster.replicas_of(topic, group)
         self._disk.make_directory(cluster.path_of(group))

@@ -4,6 +4,10 @@ The metadata deletes topics, but only the leader of a table knows its state. So 
 *seals* the table: it checks the state and, in the same step, appends a command after which no
 leader appends rows. A committed seal cannot be undone. Every replica that sees it asks the metadata
 for the deletion, so a node that fails in between leaves no sealed table behind.
+``broker/tables.py`` calls :func:`seal` at the leader, and :func:`delete_sealed` at each replica.
+
+A transaction of a table can also write to other topics. These writes are its *parts*. They are
+committed in the table first, and the leader's *courier* then delivers them to their *targets*.
 """
 
 import asyncio
@@ -79,7 +83,7 @@ def _obstacle(name: str, replica: TableReplica) -> str | None:
         targets = [f"{part.topic}/{part.partition}" for part in oldest.parts]
         more = " and others" if len(targets) > _MAX_NAMED_TARGETS else ""
         return pending_parts(", ".join(targets[:_MAX_NAMED_TARGETS]) + more)
-    if state.queues:
+    if state.queues:  # the holders and waiters of each lock
         return (
             f"has the lock {min(state.queues)!r}, and a second process could get it while it is "
             "held: stop its holder first"
@@ -95,7 +99,8 @@ def _obstacle(name: str, replica: TableReplica) -> str | None:
 
 
 async def delete_sealed(name: str, group: RaftGroupId, propose: Propose) -> None:
-    """Propose the deletion of a table until it is gone."""
+    """Propose the deletion of a table until it is gone. ``group`` is its Raft group, which protects
+    a later table with the same name."""
     command = metadata_pb2.DeleteTopic(name=name, first_group=group)
     while True:
         try:

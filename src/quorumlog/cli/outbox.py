@@ -91,10 +91,11 @@ def relay(
     from quorumlog.node.main import configure_logging
     from quorumlog.outbox.database import Database, describe
 
-    context.creates_directory = True
+    context.creates_directory = True  # that of a `file:` address, if it does not exist
     schema, _, name = table.rpartition(".")
     source = Outbox(name=name, schema=schema or None)
     engine = _chosen_engine(database, settings, alias)
+    # The settings of Django may have configured logging already.
     has_logging = settings is not None and logging.getLogger().handlers
     if not (once or has_logging):
         configure_logging("info", "json" if context.json else "auto")
@@ -103,6 +104,7 @@ def relay(
         return AsyncRelay(source, engine, client, database_timeout_s=database_timeout)
 
     async def drain(client: "AsyncClient") -> "tuple[int, list[FailedRow]]":
+        """For ``--once``: return the number of appended records, and the rows that have failed."""
         appended = await relay_of(client).drain()
         limited = Database(engine, database_timeout)
         try:

@@ -3,6 +3,12 @@
 The functions at the end make them from the messages of a node. A node of an earlier release leaves
 out the fields that it does not know, which then are None or empty here. Fields that were added
 after a release have defaults, so that programs can still construct these classes.
+
+The *metadata* is the cluster's list of nodes and topics, which a Raft group of its own replicates.
+A node's ``role`` is voter or learner of that Raft group. *Gossip* is the protocol by which nodes
+find each other and notice failures, and its states are alive, suspect, failed and left. A *worker*
+is one process of a node. A *chunk* is records of one ``submit_many`` call that are acknowledged or
+fail together.
 """
 
 from collections.abc import Mapping
@@ -82,6 +88,7 @@ class ConsumedRecord(NamedTuple, Generic[V]):
     @property
     def event_time_ms(self) -> int:
         """The ``timestamp`` that the producer gave, or else ``timestamp_ms``."""
+        # A record with such a timestamp is of a subclass that overrides this (`with_event_time`).
         return self.timestamp_ms
 
     @property

@@ -10,6 +10,8 @@ selected record as *due*, and wakes the reader:
     has to read   | the reader skips this | has to read
 
 A watch may wake its reader for nothing, but never lets it skip a selected record.
+
+The writer is ``commit.py``, and the readers are ``record_reader.py`` and ``aio_record_reader.py``.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -98,7 +100,8 @@ class Watches:
             watch.note(batch.header.base_offset)
 
     def wake_all(self, offset: int) -> None:
-        """Let all readers look at each record from ``offset`` on."""
+        """Let all readers look at each record from ``offset`` on. The writer calls this after an
+        append has raised an error, because its batch may be in the log without being noted."""
         # A copy, because other threads add and remove watches.
         for watch in [*self.active]:
             watch.note(offset)

@@ -1,8 +1,16 @@
 """``EventStore``: an event store for threads.
 
-It has the methods of ``AsyncEventStore`` (``aio.py``), which explains how events are stored. Most
-of them are generated from that class, the constructor too. The methods before the mark are written
-by hand, because they behave differently:
+The events are records in one log, which is an embedded log or a topic. The key of a record is the
+name of its *stream*. The *version* of an event counts the records of its stream, and its *position*
+is its offset in the log. An event with a *subject*, the person whose data it has, is encrypted with
+the key of that subject.
+
+``opening.py`` creates the store for a directory. ``Client.event_store`` returns the subclass
+``TopicEventStore``. Both set ``_snapshots``, the place for the stored snapshots of aggregates.
+
+The class has the methods of ``AsyncEventStore`` (``aio.py``). Most of them are generated from that
+class, the constructor too. The methods before the comment that names ``tools/blocking.py`` are
+written by hand, because they behave differently:
 
 - ``read``, ``read_all`` and ``subscribe`` find their start in the call, so ``"latest"`` means the
   time of the call. For asyncio they are no coroutines, and can only find it later.

@@ -84,7 +84,8 @@ class Time(NamedTuple):
 
 
 class RepeatedTime(InvalidArgument):
-    """A local time occurs twice, because the clocks go back. ``RepeatedHours`` may know which."""
+    """A local time occurs twice, because the clocks go back. ``RepeatedHours``
+    (``repeated_hours.py``) tries to tell from the order of the rows which one is meant."""
 
     def __init__(self, time: Time, zone: tzinfo) -> None:
         super().__init__(
@@ -115,7 +116,8 @@ def parse_time(text: str, form: str | None, zone: tzinfo | None, fold: int | Non
     """Return the time that ``text`` spells. Raises InvalidArgument with the option that is missing.
 
     Args:
-        form: the value of ``--time-format``: a unit, an order, or a pattern of ``strptime``.
+        form: the value of ``--time-format``: a unit of ``NANOSECONDS`` for numbers, one of
+            ``ORDERS`` for dates such as 01/07/2013, or a pattern of ``strptime``.
         zone: the time zone for times that have none.
         fold: 0 for the first occurrence of a time that ``zone`` repeats, and 1 for the second.
             With None, such a time raises ``RepeatedTime``.

@@ -3,6 +3,10 @@
 A program cannot commit to its database and append to a topic in one step. So it inserts the record
 into an SQL table, the *outbox*, within its own transaction. A *relay* (:mod:`.relay`) later appends
 the committed rows to their topics, and deletes them.
+
+A second SQL table has the outbox's random *identity*, by which the relay finds its state in the
+cluster. The statements are in ``with_sqlalchemy.py``, and for Django and DB-API drivers in
+``with_cursor.py``.
 """
 
 import inspect
@@ -77,7 +81,7 @@ class Outbox(KeepsFormerNames):
             :meth:`create_tables`, or the Django app ``quorumlog.django``.
     """
 
-    _former_names = ("identity",)
+    _former_names = ("identity",)  # the name that `_identity` had in an earlier release
 
     def __init__(
         self,
@@ -243,8 +247,9 @@ class Outbox(KeepsFormerNames):
 
 
 def headers_and_time(data: bytes | None) -> tuple[Any, int | None]:
-    """Return the headers and the event time of a row. The transaction checks the types of the
-    headers. Raises InvalidArgument."""
+    """Decode the column ``record_headers`` for the relay: return the headers and the event time.
+    The relay's transaction in the cluster checks the types of the headers. Raises
+    InvalidArgument."""
     try:
         headers = msgpack.unpackb(data) if data else None
     except (ValueError, TypeError) as error:

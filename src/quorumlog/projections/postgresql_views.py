@@ -15,7 +15,8 @@ PostgreSQL binds a view to the objects that it reads, and not to their names. So
 Each name is SQL here: PostgreSQL has quoted it where that is necessary.
 
 :mod:`.views` calls this when a version of a projection takes over, or is dropped. Readers see a
-read model through views, so these have to move to the tables of the new version.
+read model through views, so these have to move to the tables of the new version. A *projection* is
+code that keeps SQL tables, its *read model*, up to date from records. A *runner* executes it.
 """
 
 from typing import Final, NamedTuple
@@ -82,7 +83,9 @@ def drop(database: Database, name: str) -> None:
 
 
 def clear(database: Database, name: str) -> None:
-    """Drop the view. If it has privileges or dependent views, keep it without rows instead."""
+    """Drop the view. If it has privileges or dependent views, keep it without rows instead.
+
+    The caller uses this instead of :func:`drop` if the projection is going to be rebuilt."""
     view = _own_view(database, name)
     if view is None:
         return

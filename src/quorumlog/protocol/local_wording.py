@@ -1,8 +1,10 @@
-"""Words errors for ``file:`` and ``memory:``, whose users have no cluster (decision 0077).
+"""Rewords errors for ``file:`` and ``memory:``, whose users have no cluster (decision 0077).
 
 Their node runs the code of any node, whose errors advise an operator. The client replaces these
 phrases, so that also works with a node of an earlier release. ``tests/local/test_wording.py`` finds
 messages that lack a replacement here, and replacements that no message needs.
+
+The new messages call the node *the store*. Only the text of an error changes, not its class.
 """
 
 import re

@@ -44,7 +44,7 @@ def notice_fork() -> None:
 
 
 def watch_forks_of_uwsgi() -> None:
-    """Under uWSGI, make its workers call :func:`notice_fork` before their first request.
+    """Under uWSGI, make its children call :func:`notice_fork` before their first request.
 
     uWSGI has one hook, which other libraries replace. So this can be called again.
     """
@@ -115,6 +115,8 @@ def forks() -> int:
 def exit_child(error: BaseException | None) -> NoReturn:
     """End a child that a handler has forked, as Python ends a program that raises ``error``.
 
+    A *handler* is a function of the program that quorumlog calls, such as that of a queue.
+
     The child must not return into the code that has called the handler: its threads do not exist,
     and its connections are those of the parent.
     """
@@ -183,6 +185,7 @@ class Affinity:
             )
 
     def _enter_process(self) -> None:
+        """At the first use, bind the object to this process. Later, raise in a child of it."""
         check_threads(self._subject)
         if self._forks is None:
             self._forks, self._process_id = _forks, os.getpid()

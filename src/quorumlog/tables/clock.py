@@ -3,6 +3,7 @@
 It counts milliseconds, and never runs ahead of real time: between any two records, it advances by
 no more than the time that has passed between their appends. The leader writes it into each record.
 A replica continues from the newest record that it has read, from the moment of reading.
+``TableReplica`` (``replica.py``) owns the clock, and tells it of each batch and each election.
 
 That moment can be much later than the append, as after a restart. So the first record of each batch
 also has a *stamp* of its writer's clocks. A machine's monotonic clock runs on while its processes
@@ -39,6 +40,8 @@ _STAMP: Final = struct.Struct("<Iqq")
 _AGREEMENT_MS: Final = 100
 """Two clocks have measured the same time if they differ by at most this, plus 0.1 %."""
 _ROUNDING_MS: Final = 2
+"""Stamps and readings are cut to whole milliseconds. This is subtracted from a recovered time, so
+that the rounding cannot put the clock ahead."""
 
 
 class Writers(NamedTuple):
@@ -121,6 +124,7 @@ class TableClock:
         if low_ms > 0 and high_ms - low_ms <= _AGREEMENT_MS + low_ms // 1000:
             base_ms = self._written_ms + low_ms - _ROUNDING_MS
             # Only if that is later than what this clock shows for the moment of the reading.
+            # `known_s` is a time of this node's monotonic clock that is not before that moment.
             if base_ms - self._base_ms > (reading.known_s - self._base_s) * 1000:
                 self._base_ms, self._base_s = base_ms, reading.known_s
 

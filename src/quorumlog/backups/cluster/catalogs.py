@@ -35,7 +35,7 @@ class Starts:
     Attributes:
         next_index: the first batch that the snapshot, with which the replay began, does not
             include.
-        last_index: the last start command after that snapshot. 0: there is none.
+        last_index: the index of the last start command after that snapshot. 0: there is none.
     """
 
     def __init__(self, state: StateSnapshot | None) -> None:
@@ -68,7 +68,8 @@ async def catalog_at_node(read: Read) -> Catalog | None:
     response = await read(0, True)  # the state, and no batches
     state = decode_snapshot(response.state, "the state from the node") if response.state else None
     starts = Starts(state)
-    # The state of a deleted topic is its last snapshot, which may be older than its log.
+    # The state of a deleted topic is its last snapshot, which may be older than its log. So the
+    # start commands after the snapshot are applied too.
     index = max(starts.next_index, response.origin.start_index)
     while index <= response.last_index:
         batches = list(iterate_batches((await read(index, False)).batches))
@@ -126,6 +127,7 @@ def last_command(machine: PartitionMachine, catalog: Catalog | None, origin: Log
         catalog: lists the new objects with those records. None: they count as deleted.
         origin: where the log begins.
     """
+    # The command lets a node remove the batches through this index, which the log does not have.
     free_index = origin.start_index - 1
     if catalog is None:
         return machine.start_draft(origin.base_offset, free_index)

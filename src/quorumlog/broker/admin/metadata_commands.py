@@ -3,6 +3,9 @@
 The client can therefore read its own change at the same node. A command without effect, such as
 ``BARRIER``, uses the same wait to bring this node's metadata up to date. The *feature level* is the
 oldest release that must be able to apply every command.
+
+The handlers of administrative requests call this on whichever node the client has reached.
+``Broker.propose_metadata`` passes the command to the metadata's leader.
 """
 
 from typing import Final
@@ -36,7 +39,8 @@ async def apply_command(broker: Broker, command: metadata_pb2.Command) -> int:
     """
     _check_level(broker.metadata, command)
     check_command(command)
-    # The leader checks that too, but it may run an earlier release.
+    # Leave out the nodes that lack file descriptors for more partitions. The leader does that too,
+    # but it may run an earlier release.
     command = within_capacity(broker.metadata, command, broker.descriptor_limits())
     result = raise_for(await broker.propose_metadata(command))
     metadata = broker.metadata

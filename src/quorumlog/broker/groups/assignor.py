@@ -84,10 +84,17 @@ class Assignor:
         await control(self._table, self._replica, self._step)
 
     async def _step(self) -> float | None:
+        """Append the next writes, if the keys or the topics have changed.
+
+        Returns the seconds until the next step. None: only a change of the table needs one. While
+        members have leases, the step is repeated, because a topic can get more partitions without
+        a change of the table. A *layout* is the identity of a topic and its number of partitions.
+        """
         replica = self._replica
         state = replica.state
         # Commits only replace values, which leaves the version of the keys as it is. Joining,
-        # leaving and releasing create or delete keys. Each leadership has a new courier.
+        # leaving and releasing create or delete keys. The courier, which delivers transactions,
+        # is compared only because each leadership has a new one.
         if self._settled != (replica.courier, state.keys.version, self._layouts()):
             topics = {topic for seated in _seated(state).values() for topic in seated.member.topics}
             # Until a topic has positions, its members are still joining and cannot read it.
@@ -115,6 +122,8 @@ def _seated(state: TableState) -> dict[str, _Seated]:
     """The member of each seat that has joined first, with its token.
 
     Tokens have another order, because a member gets its lease before it joins.
+    ``state.skipped.stop`` is the revision of the last restore, or 0. A lease up to it belongs to
+    the cluster that was backed up.
     """
     kafka = state.rows.get(keys.KAFKA_MEMBERS.encode())
     if kafka is not None and kafka.lease > state.skipped.stop:
@@ -177,6 +186,7 @@ def _review_seats(
             continue
         owner = owner_in(row.value)
         layout = layouts.get(source.topic)
+        # A topic that is created again under the same name has a greater number.
         is_recreated = layout is not None and layout.number > source.number
         if owner is None or is_recreated or (member is None and not owner.rejoin_ms):
             yield Write(key, None)

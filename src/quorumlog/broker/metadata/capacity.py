@@ -4,6 +4,10 @@ A node without free file descriptors accepts no connections, but continues to le
 it has. So partitions are refused before the descriptors run out. Every node publishes its limit in
 a gossip tag, and commands are checked against these limits before they are proposed. The state
 machine does not know the limits.
+
+A node computes its own limits, for partitions and for the connections of each port, with
+:class:`PartitionCapacity`. The node that receives a command, and then the metadata's leader
+(``proposer.py``), call :func:`within_capacity` with the limits of all nodes.
 """
 
 from collections import Counter
@@ -38,7 +42,8 @@ REMEDY: Final = (
 CHOOSING_NODES: Final = frozenset(
     {"create_topic", "alter_topic", "undelete_topic", "drain_node", "remove_node"}
 )
-"""The commands for which the state machine chooses among candidates."""
+"""The commands that list *candidates*: the nodes among which the state machine chooses those for
+new replicas."""
 _PLACING: Final = CHOOSING_NODES | {"assign_replicas", "add_replicas", "balance_replicas"}
 
 
@@ -55,14 +60,14 @@ class PartitionCapacity:
 
     @property
     def new(self) -> int:
-        """The descriptors of partitions up to which the node accepts new ones. It leaves a quarter
-        for connections and for itself."""
+        """The node accepts new partitions until all its partitions take this many descriptors. It
+        leaves a quarter for connections and for itself."""
         return max(self.descriptors - max(self.descriptors // 4, 96), 0)
 
     @property
     def stored(self) -> int:
-        """The descriptors of partitions up to which the node opens those that are on its disk. It
-        leaves an eighth for connections and for itself.
+        """The node opens the partitions that are on its disk until they take this many descriptors.
+        It leaves an eighth for connections and for itself.
 
         It is larger than :attr:`new`, because the limit may have been higher when the node got
         them."""
@@ -126,7 +131,8 @@ def within_capacity(
 ) -> metadata_pb2.Command:
     """``command`` without the candidates whose ``limits`` it would exceed.
 
-    Nodes without an entry have no limit. A node that is beyond its limit only takes nothing more.
+    ``limits`` has the descriptors that each node has for partitions. Nodes without an entry have no
+    limit. A node that is beyond its limit already is refused only if the command adds to its load.
 
     Raises:
         InvalidArgument: the command does not fit.

@@ -1,7 +1,9 @@
 """The quotas in the metadata, and the topics that each of them covers (decision 0055).
 
 A quota has a *subject* and some named *limits*. The subject is a principal, the default for all
-principals, or a prefix of names. A topic counts for its owner and for every prefix of its name.
+principals, or a prefix of names. They are written ``principal:NAME``, ``principal:*`` and
+``prefix:TEXT``. A *principal* is the identity of a caller. A topic counts for the principal that
+owns it, and for every prefix of its name.
 
 The metadata itself enforces only the limits on the numbers of partitions and of groups, when a
 topic is created or grows. *Group* here is a consumer group or a queue, never a Raft group.
@@ -61,8 +63,9 @@ class Quotas:
         return Quotas(changed)
 
     def limits_of(self, subject: str, policy: Policy) -> dict[str, int]:
-        """The limits that are in effect. The default leaves out operators, who must be able to
-        correct it."""
+        """The limits that are in effect. A principal's own limit replaces that of the default, and
+        ``NO_LIMIT`` cancels it. The default does not apply to principals that may manage the
+        cluster, because they must be able to correct it."""
         limits = self.by_subject.get(subject, {})
         if subject.startswith(PRINCIPAL) and DEFAULT in self.by_subject:
             principal = subject.removeprefix(PRINCIPAL)
@@ -71,8 +74,8 @@ class Quotas:
         return {name: limit for name, limit in limits.items() if limit != NO_LIMIT}
 
     def prefixes_of(self, name: str) -> list[str]:
-        """The subjects whose prefix a topic, a table or a group has. The tables of a group, and
-        that of the ids of a topic, count with its name."""
+        """The subjects whose prefix a topic, a table or a group has. The internal table of a group
+        counts under the group's name, and that for the message ids of a topic under the topic's."""
         for internal in (*GROUP_TABLES, IDS_TABLE):
             if name.startswith(internal):
                 name = name.removeprefix(internal)

@@ -2,6 +2,8 @@
 
 The code in ``tables/`` works on the interface ``TableLog``, which describes the members below. This
 is its implementation on a node, and ``coordination/embedded_log.py`` is the one without.
+``broker/tables.py`` creates it for leaders and followers alike. ``end`` is the first offset that is
+not committed, and ``term`` is 0 unless this replica leads and can append.
 
 Before a table is deleted, it is *sealed*, so that no transaction commits between the last check and
 the deletion. The seal is a checkpoint with a reserved name, so every later leader knows it.
@@ -30,7 +32,8 @@ class PartitionTableLog:
         cluster_id: str,
         report_damage: Callable[[RaftGroupId, Corrupt], bool],
     ) -> None:
-        """This node need not lead ``partition``."""
+        """This node need not lead ``partition``. ``report_damage`` returns whether the replica is
+        going to be repaired."""
         self.replica = partition.replica
         self._partition = partition
         self._seal = seal_checkpoint(cluster_id)
@@ -70,6 +73,7 @@ class PartitionTableLog:
             raise NotLeader("this node's replica of the table is damaged") from error
 
     def append(self, draft: Draft) -> "asyncio.Future[Any]":
+        # The latest state includes the commands that are appended and not committed yet.
         if self._seal in self._partition.machine.latest_client_state.checkpoints:
             raise NotLeader("the table is being deleted")
         return self._partition.append(draft)

@@ -4,6 +4,10 @@ The copy can be old for any time: after a restart, or while the node cannot reac
 leader. So a reconciler asks for a confirmation before it changes members or deletes data. The
 confirmation is a linearizable read: the node asks the leader for its index, and applies the log
 that far. One read serves all callers that asked before it began.
+
+The controller of each node has one :class:`MetadataFreshness`, and runs its ``reconcile`` in a
+loop. Retention awaits ``confirm``. The reconcilers that change members or delete replicas do not
+wait: they call ``is_confirmed``, and ask again after ``on_confirmed``.
 """
 
 import asyncio

@@ -78,7 +78,9 @@ class PurgeReconciler:
     def _now_ms(self) -> int | None:
         """The wall time by which topics expire; None: the other nodes' clocks are not known yet.
 
-        A purge cannot be undone, so it does not simply trust this node's clock.
+        A purge cannot be undone, so it does not simply trust this node's clock. It takes the time
+        on which the nodes agree. A node without other nodes subtracts the jumps of its clock that
+        it still doubts.
         """
         if (agreed := self._host.cluster_time) is not None:
             return agreed.wall_ms
@@ -108,9 +110,9 @@ class PurgeReconciler:
             await self._purge([largest], "disk_full")
 
     async def _without_uploaded(self, topics: list[DeletedTopic]) -> list[DeletedTopic]:
-        """The topics that have no local retention, and are known to have uploaded nothing.
+        """The topics that are not set to upload records, and are known to have uploaded none.
 
-        Their settings do not tell whether they once had one, and this node has the files of only
+        Their settings do not tell whether they once did, and this node has the files of only
         some partitions. So this also asks the cluster's bucket, once for each topic. A node
         without that bucket cannot rule out any."""
         access = self._bucket.access()
@@ -157,6 +159,8 @@ class PurgeReconciler:
 
 
 def purge_command(topics: list[DeletedTopic]) -> metadata_pb2.Command:
+    """The command names ``kept_until_ms`` too, so that it has no effect on a topic that was
+    brought back and deleted again meanwhile."""
     message = metadata_pb2.PurgeTopics()
     for deleted in topics:
         message.deletions.add(first_group=deleted.first_group, kept_until_ms=deleted.kept_until_ms)

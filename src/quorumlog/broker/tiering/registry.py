@@ -11,6 +11,9 @@ another bucket, or with a folder that only it can see, would take the only copy 
 The *token* is new for each start of a node, and gossip has it too. So an announcement with the
 present token shows that the running process writes to this bucket. The list of partitions lets the
 cluster find the objects of purged topics, which the metadata no longer has.
+
+The *keys* are the node's encryption keys, of which the announcement has only fingerprints. The
+reconcilers in ``broker/reconcilers/buckets/`` are the main callers.
 """
 
 import json
@@ -46,6 +49,7 @@ class Registry:
         keys = config.keys
         fingerprints = [fingerprint_of(keys, name) for name in keys.names] if keys else []
         announcement = _encoded(keys=fingerprints, token=config.token)
+        # Other writes wait until the bucket is known to be the cluster's. This one finds that out.
         await self._storage.put_unchecked(f"{self._nodes}/{node}", announcement)
 
     async def has_node(self, node: NodeId, token: str) -> bool:
@@ -54,7 +58,8 @@ class Registry:
 
     async def check_node(self, node: NodeId, name: str, token: str | None) -> None:
         """Raise ConfigError unless ``node`` can read what this node uploads. ``token`` is that of
-        its process, or None if it does not run."""
+        its process. With None, as for a node that does not run, an announcement of any of its
+        processes counts. ``name`` is that of the node, for the error."""
         fingerprints = await self._keys_of(node, token)
         if fingerprints is None:
             raise ConfigError(
@@ -75,6 +80,7 @@ class Registry:
         await self._storage.put(f"{self._partitions}/{group}", _encoded(partition=name))
 
     async def partitions(self) -> Sequence[RaftGroupId]:
+        """The Raft groups of the partitions that may have objects."""
         names = (each.rpartition("/")[2] for each in await self._storage.names_in(self._partitions))
         return [RaftGroupId(int(each)) for each in names if each.isascii() and each.isdigit()]
 

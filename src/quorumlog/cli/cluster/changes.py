@@ -5,7 +5,8 @@ Most of these commands only record a wish in the metadata, and the cluster carri
 background. With ``--wait``, a command polls until that is done. The end of the wait does not cancel
 the change.
 
-A node with several workers has an id for each of them, and replicas belong to these ids.
+A node with several workers (processes) has an id for each of them, and replicas belong to these
+ids. While a partition moves, its ``wanted`` has the ids that it moves to. Otherwise that is empty.
 """
 
 import asyncio
@@ -299,6 +300,7 @@ def cancel_moves(
         cancelled: list[str] = []
         for name, each in await find_moving(client):
             try:
+                # To assign a partition to its present nodes cancels its move.
                 await client.assign_replicas(
                     name, each.partition, each.replicas, pin=each.is_pinned
                 )
@@ -362,7 +364,7 @@ async def _wait(
 
 async def _wait_for(wait_s: float, is_done: Callable[[], Awaitable[Any]]) -> None:
     """Poll until ``is_done`` returns True. Raises Unavailable after ``wait_s``; the change itself
-    continues."""
+    continues. With a ``wait_s`` of 0, it returns at once and checks nothing."""
     from quorumlog.errors import Unavailable
 
     if not wait_s:

@@ -1,8 +1,11 @@
 """The course of an import (docs/decisions/0046).
 
+An *import* appends the rows of a file to a topic, for ``quorumlog produce`` (``produce.py``). The
+cluster stores its *progress*, so a repeated command appends only the rows that the topic lacks.
+
 1. Each file is read and checked, and its records are kept in a temporary file (``file_check.py``).
 2. The records are compared with the earlier imports into the topic (``import_plan.py``).
-3. Bad rows are set aside (``set_aside.py``).
+3. Bad rows are set aside (``set_aside.py``). Without ``--store-rejects``, they end the import.
 4. The records are appended (``file_import.py``, or ``sending.py`` with ``--no-resume``).
 
 Only step 4 changes the cluster, so an import that is refused leaves nothing there.
@@ -59,7 +62,8 @@ class ImportRun:
         first: Source,
         tally: Tally | ImportTally,
     ) -> None:
-        """``first`` is the first file, which is open. With an ImportTally, progress is stored."""
+        """``first`` is the first file, which is open. ``tally`` counts the records for the output.
+        Its class also selects the mode: progress is stored only with an ImportTally."""
         self._request = request
         self._format = format
         self._files = files
@@ -171,7 +175,12 @@ class ImportRun:
     def _look_for_earlier_readings(
         self, file: CheckedFile, source: Source, options: ReadOptions
     ) -> None:
-        """Fill ``file.reinterpreted`` while the file is still open."""
+        """Fill ``file.reinterpreted`` while the file is still open.
+
+        The rows that an earlier command has imported can give other records now, for example if a
+        new row has changed the type of a column. The import has to continue after them all the
+        same.
+        """
         if self._history is None:
             return
         candidates = [self._history.find(file.path_key), self._history.find(file.content_key)]

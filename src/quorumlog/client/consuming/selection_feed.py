@@ -56,7 +56,7 @@ class Slot:
     """The place of one reader in a feed. It gets the selected records from ``start`` on.
 
     Attributes:
-        start: None until the node knows the selectors.
+        start: None until the node knows the selectors. The reader fetches earlier records itself.
         end: the slot has ended, and lacks the records from this offset on.
         error: why the feed has ended.
     """
@@ -148,6 +148,7 @@ class Feed:
             self._long_poll = None
 
     def note_reader(self, slot: Slot, *, is_present: bool) -> None:
+        """Note that the reader begins or ends a read. A slot ends ``LINGER_S`` after the last."""
         self._absent_since_s.pop(slot, None)
         if not is_present and slot.end is None:
             self._absent_since_s[slot] = self._now_s()
@@ -239,7 +240,7 @@ class Feed:
     async def _poll(self, wait_s: float) -> None:
         """Fetch up to the present end. Without an open question, wait for a record first."""
         number = self.asked
-        self._changed.clear()
+        self._changed.clear()  # a fetch needs no selectors, and a new stream gets all of them
         try:
             async with asyncio.timeout(None) as limit:
                 self._long_poll = limit if wait_s and number == self.answered else None

@@ -1,7 +1,9 @@
 """Calls the ``async def`` handler of a queue, also if a decorator has made it a plain function.
 
-``Queue.work`` accepts a job when its handler has returned. If a wrapper only returned a coroutine
-or a future, the job would be accepted before its work is done. So this awaits these too.
+``Queue.work`` *accepts* a job, which marks it as done, when its handler has returned. If a
+wrapper only returned a coroutine or a future, the job would be accepted before its work is done. So
+this awaits these too. ``queue.py`` and ``django/jobs.py`` pass their handlers through
+:func:`awaiting`.
 """
 
 import asyncio
@@ -65,7 +67,8 @@ class _Decorated:
         except RuntimeError as error:
             if not any(each in text_of(error) for each in _NO_LOOP):
                 raise
-            return self._handler(job)  # the decorator creates a task
+            # The wrapper needs an event loop, for example to create a task. So call it again here.
+            return self._handler(job)
         for variable, value in context.items():
             variable.set(value)  # the decorator may have set it for the coroutine
         return result

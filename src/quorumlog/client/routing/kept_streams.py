@@ -1,6 +1,8 @@
 """Makes calls on streams that stay open, one call at a time on each.
 
-A new gRPC call costs both sides about three times as much as a message on an open stream.
+A new gRPC call costs both sides about three times as much as a message on an open stream. So
+``nodes.py`` has a :class:`KeptStreams` for each node, and makes the calls of ``STREAMS`` through it
+if it uses gRPC. A call is *in doubt* if the client cannot tell whether the node has carried it out.
 """
 
 import asyncio
@@ -73,7 +75,8 @@ class KeptStreams:
         return response
 
     def close(self) -> None:
-        """End the streams that are not in use. The node may come back with an older release."""
+        """End the streams that are not in use. Later calls still work. The node may come back with
+        an older release, so it has to offer the streams of ``_OFFERED`` again."""
         self._unary.update(_OFFERED)
         for idle in self._idle.values():
             while idle:

@@ -1,4 +1,9 @@
-"""Creates the two SQL tables of the outbox as SQLAlchemy does, and keeps those that exist."""
+"""Creates the two SQL tables of the outbox as SQLAlchemy does, and keeps those that exist.
+
+A program inserts records into ``quorumlog_outbox`` within its own transactions, and a relay appends
+them to their topics. ``quorumlog_outbox_identity`` has the random identity of this outbox, by which
+the relay finds its state in the cluster. Only the first table has a model.
+"""
 
 from typing import Any
 

@@ -2,6 +2,10 @@
 
 A Parquet file ends with a footer, without which no program reads it. Only ``rest`` returns the
 footer, as its last piece, so a failed export is never a valid file.
+
+``quorumlog consume`` uses one of the two outputs, the second with ``--fields``. It calls
+``add_batch`` for each batch that it reads. If the read succeeds, it then writes the pieces that
+``rest`` yields. ``Frames`` converts the batches of the log to record batches of Arrow.
 """
 
 import io
@@ -41,7 +45,7 @@ class ParquetOutput(Output):
 
 
 class ParquetFieldsOutput(Output):
-    """Writes a column for each field of the values.
+    """Writes a column for each field of the values, which are JSON objects.
 
     The last record can add a field or change its type, but a file has one schema. So all records
     wait in the file ``spool``. :meth:`rest` reads it to find the schema, and again to convert it.
@@ -69,7 +73,8 @@ class ParquetFieldsOutput(Output):
         yield encoder.finish()
 
     def _converted(self) -> Iterator[pa.RecordBatch]:
-        """Yield the rows of the file, and say where they differ from the values."""
+        """Yield the rows of the file. Tell the user of fields that are renamed or written as text,
+        and of types that were chosen for fields without values."""
         # This batch without rows gives the file its columns even if the read has no record.
         no_fields = pa.RecordBatch.from_struct_array(pa.nulls(0, pa.struct(self._columns.schema)))
         no_rows = with_fields(next(self._spool.read()).slice(0, 0), no_fields)

@@ -1,8 +1,11 @@
 """Reads a Parquet file in batches of a bounded size in memory. Needs pyarrow.
 
 The size of a file says little about its rows: with a dictionary or with run lengths, a few bytes
-stand for gigabytes. So the reader asks pyarrow for a few rows at a time, looks at their size, and
+can encode gigabytes. So the reader asks pyarrow for a few rows at a time, looks at their size, and
 joins them to batches. Besides a batch, pyarrow holds one page and the dictionary of each column.
+
+``reader.py`` uses this to import a file, and converts the rows to JSON. So the limit of a batch
+applies to its estimated size as JSON.
 """
 
 import base64
@@ -41,6 +44,7 @@ class Values:
 
     Spark and Hive write times of the type INT96. pyarrow reads them as nanoseconds in 64 bits,
     which silently overflow outside the years 1677 to 2262. So such a column is read twice.
+    ``cells.py`` computes the exact time from both readings.
 
     Attributes:
         array: the values as an array of Arrow.
@@ -169,6 +173,7 @@ class ParquetFile:
         for rows in file.iter_batches(1, use_threads=False):
             coarse = next(coarse_reads) if coarse_leaves else None
             piece = _Piece(rows, coarse, rows.get_total_buffer_size())
+            # How many rows of this size a batch can hold.
             fitting = rows.num_rows * self._batch_bytes // max(piece.size_bytes, 1)
             next_count = max(min(fitting, 2 * rows.num_rows, _MAX_READ_ROWS), 1)
             file.reader.set_batch_size(next_count)

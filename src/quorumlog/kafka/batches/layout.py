@@ -1,4 +1,4 @@
-"""Kafka's record batch with magic 2, and the varints of both formats.
+"""Kafka's record batch with magic 2, and the varints of that format and of quorumlog's own.
 
 A batch is a header and the records, which may be compressed. A record is its length, a byte of
 attributes, the deltas of its time and offset, its key, its value and its headers. Numbers in a
@@ -27,6 +27,7 @@ LENGTH_END: Final = 12
 
 MAGIC: Final = 2
 MAGIC_AT: Final = 16
+"""The byte position of the magic in a batch."""
 NO_TIME: Final = -1
 
 CODEC_MASK: Final = 0x07
@@ -37,6 +38,7 @@ CONTROL: Final = 0x20
 
 _MAX_VARINT_BYTES: Final = 10
 _MAX_KNOWN: Final = 1 << 14
+""":class:`Encodings` keeps the numbers whose absolute value is below this."""
 
 
 def varint(number: int) -> bytes:

@@ -16,8 +16,10 @@ Each completed round of joins begins a new *generation*, and requests of an olde
 (``group.instance.id``). It can restart and keep its partitions, and its former self is then
 *fenced*.
 
-The coordinator calls :class:`Group` with the time. A request that waits for other members leaves a
-``Reply``, which a later call answers.
+The *coordinator* (``coordinator.py``) is the node that serves the group. It calls :class:`Group`
+with the time, for each request and regularly for ``expire``, and stores the group when its
+``version`` has changed. A request that waits for other members leaves a ``Reply``, which a later
+call answers. The leader here is a client, and not the leader of a partition.
 """
 
 from collections import Counter
@@ -324,7 +326,8 @@ class Group:
     def _keeps_generation(self, known: Member, member: Member) -> bool:
         """Whether ``member`` can replace ``known`` without a rebalance."""
         if known.id != member.id:
-            # The rest of a subscription differs after a restart, for example by its partitions.
+            # A static member has restarted. Only its protocols and topics are compared, because the
+            # rest of a subscription differs after a restart, for example by its partitions.
             is_same = list(known.protocols) == list(member.protocols)
             is_same = is_same and self.topics_of(known) == self.topics_of(member)
             return is_same and self.state is State.STABLE

@@ -5,8 +5,9 @@ and settings under Kafka's names. -1 asks for the default. The cluster chooses t
 replicas, so a request with its own assignment is refused. With ``validate_only``, the request is
 checked and nothing is created.
 
-The node makes the native call with the caller's permissions. The response waits until this node
-knows the topics, and a short time for their first leaders, so that the client can use them at once.
+The node makes the *native call*, ``create_topic`` of quorumlog's own client, with the caller's
+permissions. The response waits until this node knows the topics, and a short time for their first
+leaders, so that the client can use them at once.
 """
 
 from dataclasses import replace
@@ -43,6 +44,7 @@ from quorumlog.protocol.workers import machines_of
 
 _DEFAULT: Final = -1
 _RULE: Final = rule_of(ADMIN_SERVICE + "CreateTopic")
+"""The permissions that the native call needs."""
 
 
 async def _handle(call: Call, request: CreateTopicsRequest) -> CreateTopicsResponse:
@@ -98,6 +100,7 @@ async def _create(call: Call, topic: CreatableTopic, validate_only: bool) -> Cre
             result.topic_id = topic_uuid(metadata.topic_id(name))
     result.num_partitions = partitions
     result.replication_factor = replicas
+    # The response shows the settings only to a caller that may describe the topic.
     if call.checked.allows((DESCRIBE, STORED, name)):
         result.configs = [
             CreatableTopicConfigs(
@@ -121,6 +124,7 @@ def _wanted_replicas(call: Call, factor: int) -> int:
             f"the replication factor must be at least 1, or -1 for the default, not {factor}",
         )
     broker = call.node.broker
+    # The workers of one node count once.
     nodes = machines_of([*broker.alive_nodes(), *(node.id for node in broker.metadata.nodes())])
     try:
         check_replica_count(factor, len(nodes))

@@ -4,6 +4,9 @@ Admin clients send it with a list of *resources*, each a type and a name. Only t
 here. Each edit sets a value, deletes it so that the default applies, or adds to or removes from a
 list. The only list is ``cleanup.policy``. With ``validate_only``, the request is checked and
 nothing changes. Each resource has its own error code in the response.
+
+``change_each`` takes the resources one after the other, and turns an error into its code. It
+refuses a resource that the request names twice. ``API`` declares the request for the Kafka port.
 """
 
 from typing import Final

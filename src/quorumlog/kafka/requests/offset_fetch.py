@@ -70,6 +70,7 @@ async def _check_missing(call: Call, positions: Positions, missing: set[tuple[st
     for source in await positions.sources():
         if (source.topic, source.partition) not in missing:
             continue
+        # This node's metadata lacks either the topic, or a partition that was added to it.
         is_newer_topic = source.number >= metadata.next_group
         has_grown = metadata.group(RaftGroupId(source.number)) is not None
         # Otherwise the position is that of a deleted topic.
@@ -81,7 +82,7 @@ async def _all(call: Call, positions: Positions) -> _Results:
     sources = [source for source in await positions.sources() if _is_visible(call, source)]
     results: _Results = {}
     for source, commit in (await positions.read(sources)).items():
-        if commit != Commit():
+        if commit != Commit():  # the default means that there is no commit
             result = _result(source.partition, commit)
             results.setdefault(source.topic, {})[source.partition] = result
     return results
@@ -129,6 +130,7 @@ def _response(results: _Results, code: Code = Code.NONE) -> OffsetFetchResponse:
 
 
 def _refuse(request: OffsetFetchRequest, error: QuorumlogError) -> OffsetFetchResponse:
+    """The response if ``_handle`` raises ``error``: the group and each partition get its code."""
     code = group_code(error)
     return _response(_without_commits(request, code), code)
 

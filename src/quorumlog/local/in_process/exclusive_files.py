@@ -10,6 +10,9 @@ ordinary key indexes. They solve three problems that a node with its own process
 - **A directory that is moved or deleted.** Its path is not used again, because another store may be
   there by now. All calls that need the path raise OSError.
 
+``exclusive.py`` creates the disk when a program connects to a ``file:`` address with that option.
+It calls :meth:`ExclusiveDisk.give_back` when the node has been idle for some seconds.
+
 The objects belong together like this::
 
     _Process                 one: counts the descriptors of all holders, and has the fork hooks
@@ -185,7 +188,8 @@ class ExclusiveDisk:
         return not self._has_moved
 
     def give_up_files(self) -> None:
-        """Refuse the open files too, because a copy may have been written into them."""
+        """Refuse the open files too. ``exclusive.py`` calls this before the node closes, if a copy
+        of a directory was written over its files. Closing the logs would damage that copy."""
         self._has_moved = self.has_lost_files = True
 
     def check(self) -> None:
@@ -359,7 +363,7 @@ class _File:
 
     def __enter__(self) -> SystemFile:
         if self._disk.has_lost_files:
-            self._disk.check()
+            self._disk.check()  # always raises then
         with self._mutex:
             file = self.system_file or self._open()
             self._users += 1

@@ -11,6 +11,10 @@ to that:
 - ``idle.py`` stops the timers while nothing happens.
 - ``due_work.py`` does retention and compaction before the node stops.
 - ``last_run.py`` keeps what the next start needs to know for these.
+
+A transaction of a table can also write to other partitions. These writes are its *parts*, which are
+delivered after the commit. A node stops *settled* if it has delivered all of them. Only then may
+the next node *defer* the partitions, which means to leave them closed until their first use.
 """
 
 import asyncio
@@ -60,7 +64,8 @@ _OWN_LOOP_FLUSH_S: Final = 0.004
 """Without peers, a flush in the event loop delays no heartbeat. And while the programs keep all
 cores busy, even a flush to a fast disk takes more than the usual limit (decision 0080)."""
 _SCRUB_AFTER_S: Final = 60.0
-"""A node begins to check its files for corruption after this time, so a script's never does."""
+"""A node begins to check its files for corruption after this time, so that the node of a short
+script never does."""
 _PARTITIONS_S: Final = 0.5
 """How long a start waits for its partitions to open. After that, the calls of clients wait."""
 _FIRST_SETTINGS: Final = metadata_pb2.SetCluster(balance=True)
@@ -228,6 +233,8 @@ class LocalNode:
         controller = self.core.controller
         last_run = self._last_run
         found_index = controller.first_last_index - 1  # this start has elected the node already
+        # A settled stop has saved the last index of the metadata's log. Every start appends to that
+        # log, so the index matches only if no other node has run since.
         is_settled = last_run is not None and 0 < last_run.settled_index == found_index
         if is_settled and not controller.has_bucket:
             held = controller.metadata.groups_of(controller.node_id)

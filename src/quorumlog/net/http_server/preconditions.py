@@ -4,6 +4,9 @@ An *ETag* names one version of a resource. With ``If-Match``, a request is carri
 resource has one of the given tags, which keeps a write from replacing a change that its caller has
 not seen. With ``If-None-Match``, only if it has none of them. ``*`` is any tag, so it asks whether
 the resource exists. A *weak* tag begins with ``W/``, and counts only for ``If-None-Match``.
+
+``http/gateway.py`` parses the headers of each request. For a read, it checks them against the
+finished response, with ``applied_to``. For a write, ``http/etags.py`` has to check them before.
 """
 
 import re
@@ -30,14 +33,15 @@ class Preconditions(NamedTuple):
 
     @staticmethod
     def of(method: str, headers: Mapping[str, str]) -> "Preconditions":
-        """Raises Refusal."""
+        """Parse ``headers``, whose names are in lower case. Raises Refusal for a malformed one."""
         match = _tags(headers, IF_MATCH)
         try:
             return Preconditions(match, _tags(headers, IF_NONE_MATCH))
         except Refusal:
             if method not in ("GET", "HEAD"):
                 raise
-            # Some callers send an empty one, or any text to pass caches. It can only save a body.
+            # Some callers send an empty If-None-Match, or any text to pass caches. A read can
+            # ignore it, because its only effect would be a response without the body.
             return Preconditions(match, ())
 
     def failing(self, tag: str | None) -> str:
@@ -63,7 +67,8 @@ class Preconditions(NamedTuple):
             )
 
     def applied_to(self, response: Response) -> Response:
-        """Return what a GET or HEAD gets instead of ``response``. Raises Refusal."""
+        """Return what a GET or HEAD gets instead of ``response``: 304 without a body if
+        If-None-Match is false. Raises Refusal, with 412, if If-Match is false."""
         if response.status is not HTTPStatus.OK or not any(self):
             return response
         tag = dict(response.headers).get(ETAG, "")

@@ -4,6 +4,9 @@ The *tags* of a node are names and values that gossip spreads about it, such as 
 Two host names of 253 bytes exceed that limit by themselves. So a node leaves out the tags that do
 not fit, and publishes their digest instead. Other nodes ask it for them with the call ``Identify``.
 Tags that fit are published unchanged, so nodes of release 0.3 see all that they saw before.
+
+``node.py`` wraps its gossip in :class:`LongTags`, and ``peer_port.py`` answers ``Identify`` with
+its ``left_out``.
 """
 
 import asyncio
@@ -55,6 +58,9 @@ def split_tags(tags: Mapping[str, str]) -> SplitTags:
 
 class LongTags:
     """A ``Membership`` whose members have all their tags, as soon as they have answered.
+
+    Until then, a member appears with only its published tags. The handlers of ``on_change`` are
+    called again when the others have arrived.
 
     Attributes:
         left_out: the tags of this node that gossip does not carry.

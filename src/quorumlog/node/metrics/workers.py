@@ -33,8 +33,8 @@ _WITHOUT_LABELS: Final = re.compile(rb"^(\w+) ", re.MULTILINE)
 
 
 async def merged(texts: Mapping[int, bytes]) -> bytes:
-    """Return one scrape. ``texts`` has that of each worker by its number, or is empty for a worker
-    that has not responded."""
+    """Return one scrape. ``texts`` has the text of each worker by its number. The text is empty if
+    the worker has not responded, which the family ``WORKER_UP`` then shows."""
     slices = TimeSlices()
     by_worker: dict[int, dict[bytes, bytes]] = {}
     for number, text in sorted(texts.items()):

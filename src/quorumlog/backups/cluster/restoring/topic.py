@@ -12,6 +12,10 @@ each replica gets the log itself:
 
 On the way, the batches lose the ids of their producers, and fencing tokens may be lowered. Both
 belong to the cluster that was backed up.
+
+This code runs in the process of the command, as a client of the cluster. The *point* is the time to
+which the topic is restored, with the backups that cover it. A *catalog* lists the objects that a
+partition has in object storage.
 """
 
 import asyncio
@@ -86,11 +90,13 @@ async def restore_topic(
         TopicExists, InvalidArgument, Unavailable, Corrupt
     """
     metadata, _ = await point.metadata()
+    # A topic of an earlier release does not store how many replicas it should have.
     topic = with_target(_find(metadata, name, point), count_machines(metadata.nodes()))
     sources = [
         PartitionAtPoint(point, partition.group, f"{name}/{partition.partition}")
         for partition in topic.partitions
     ]
+    # The survey only reads the backup, so the restore can refuse before it changes the cluster.
     await for_each(sources, PartitionAtPoint.survey)
     check_complete(point, sources)
     on_deleted = [] if metadata.has_topic(name) else point.notes_on_deleted(topic)
@@ -204,6 +210,7 @@ async def _upload_objects(
     none. They go through a node, which has the bucket and the keys of the running cluster.
     """
     catalog = None
+    # A piece is one old object. A gap covers the offsets of records that the backup lacks.
     for piece_or_gap in source.history():
         blocks = [piece_or_gap] if isinstance(piece_or_gap, Block) else await piece_or_gap.blocks()
         batches = [
@@ -236,6 +243,7 @@ def _without_producer(batch: Batch) -> Batch:
         return Batch(header, header.encode(), body)
     if (command := start_command_in(batch)) is None:
         return batch
+    # A command that moves the start of the log also repeats what the partition knows of producers.
     return with_command(batch, replace(command, forgotten_through=0, producers={}))
 
 

@@ -7,6 +7,10 @@ begin again if it may have missed a tombstone, because it would keep the older r
 A copy consists of *chunks*, which are stored runs of batches, and a snapshot of the state. Each
 pass of a backup calls :meth:`LogCopy.update`, which appends chunks. A *tombstone* is a record that
 deletes its key, and which compaction removes after a while.
+
+The passes are in ``backup.py``, which repeats them over all logs until one pass is short. Its
+function ``read(index, wants_state)`` asks a node for the batches from ``index`` on, or with True
+for the snapshot of the state instead.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -88,7 +92,8 @@ class LogCopy:
             # Chunks that retention has removed from the log leave the copy too.
             chunks = tuple(each for each in old.chunks if each.end.next_index > start.next_index)
             entry = replace(old, start=max(old.start, start), chunks=chunks, kept_until_ms=0)
-        # The beginning of the log is gone, and it is not known since when.
+        # The beginning of the log is gone, and it is not known since when. So a restore to a time
+        # before `exact_ms` must not begin with this copy.
         if entry.start.next_index > 1:
             entry = replace(entry, exact_ms=response.last_timestamp_ms)
         return replace(
@@ -140,7 +145,11 @@ class LogCopy:
 
 
 def _continues(entry: LogEntry, end: Boundary, response: ReadLogResponse) -> bool:
-    """Whether the log has the same batch before ``end``, and all tombstones that the copy needs."""
+    """Whether the log has the same batch before ``end``, and all tombstones that the copy needs.
+
+    Compaction has removed the tombstones before ``tombstones_before``. That is harmless if the copy
+    has passed them, or if they are before ``horizon_offset``: the copy has no older records for
+    those."""
     is_same = response.HasField("prev_term") and response.prev_term == end.term
     return is_same and response.tombstones_before <= max(end.next_offset, entry.horizon_offset)
 

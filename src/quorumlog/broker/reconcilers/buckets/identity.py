@@ -28,6 +28,9 @@ A node begins without a verdict. A failed request to the bucket changes no verdi
 The results have two uses. Each upload or deletion first passes ``_check_may_change``, which needs
 this node to be confirmed and without a fault. The placement of replicas asks
 :meth:`BucketIdentity.access` about all nodes.
+
+Every node runs this reconciler. A *catalog* lists the objects of one partition. A *key* here is an
+encryption key, and its *fingerprint* tells two keys with the same name apart.
 """
 
 import asyncio
@@ -89,7 +92,8 @@ class BucketIdentity:
 
     Attributes:
         kept: the catalogs of the deleted topics on this node.
-        keys_in_use: returns what ``BucketReport.keys`` has for this node.
+        keys_in_use: returns the keys of the objects that this node has checked, by name, with their
+            fingerprints. ``object_check.py`` replaces this function, which at first returns none.
     """
 
     def __init__(
@@ -105,7 +109,8 @@ class BucketIdentity:
         on_change: Callable[[], None],
     ) -> None:
         """``requeue`` triggers :meth:`reconcile`. ``on_change`` is called after each new verdict
-        about a node."""
+        about a node. ``is_caught_up`` tells whether this node has applied the metadata that was
+        committed before its start."""
         self.kept = KeptCatalogs(host, metadata, storage, self.hurry)
         self.keys_in_use: Callable[[], Mapping[str, str]] = dict
         self._host = host
