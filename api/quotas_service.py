@@ -4,6 +4,9 @@ Quotas are stored in the metadata. A *subject* is the principal or the prefix of
 applies to. Each node knows only its own rates and connections. So the node that serves
 ``ListQuotas`` or ``ListClients`` asks all others with ``NodeUse`` or ``NodeClients``, which only
 nodes may call, and combines their responses.
+
+The quota with the subject ``DEFAULT`` gives limits to principals, and has no use of its own. The
+permissions of ``caller`` are checked before a handler runs (``broker/access/call_rules.py``).
 """
 
 import asyncio

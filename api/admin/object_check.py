@@ -8,6 +8,11 @@ A whole check can take much longer than a call may. So the client drives it:
 3. The node checks the partitions that it is responsible for, page by page, for a few seconds. It
    returns one *part* for each page, with the lost objects and the number of the next page.
 4. The client repeats that until no partition has a next page.
+
+An *object* holds old records of a partition in object storage, the *bucket*. A node is
+*responsible* for the partitions that it leads, and for those of deleted topics of which it has the
+newest files. Positions of other partitions get no part, and neither do those that the node has not
+reached in time. The caller is ``quorumlog cluster check-objects``.
 """
 
 import asyncio
@@ -39,10 +44,12 @@ async def check_objects(broker: Broker, request: pb.CheckObjectsRequest) -> pb.C
             f"a request must have at most {_MAX_POSITIONS} positions, not {len(request.positions)}"
         )
     if not request.positions:
+        # The barrier changes nothing. It brings this node's metadata up to date.
         await apply_command(broker, BARRIER)
         topics = broker.metadata.topics_with_records()
         groups = (partition.group for topic in topics for partition in topic.partitions)
         return pb.CheckObjectsResponse(all_groups=groups)
+    # A node that has just started may not know yet whether its bucket is that of the cluster.
     if not broker.bucket.is_confirmed:
         await broker.bucket.settled_access()
         # A cluster without any bucket has had no reason to read the files of its deleted topics.

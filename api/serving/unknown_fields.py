@@ -3,6 +3,9 @@
 Protobuf ignores such fields, so a node would carry out only a part of what a later client asks for.
 Walking through every request in Python would be too slow. So the request is encoded again without
 its unknown fields, and the fields are searched only if that makes it shorter.
+
+``methods.py`` decodes each request of a ``quorumlog.*`` service with :func:`decode_known`, before
+the handler runs.
 """
 
 from collections.abc import Callable
@@ -19,8 +22,9 @@ FIRST_HINT: Final = 1000
 """A field with this number or a higher one is a hint: a node may ignore it."""
 
 MAX_FIELDS: Final = 20_000
-"""A request with more fields, counting those of nested messages, can have no unknown hints.
-Looking at them takes about 50 ms."""
+"""The search for unknown fields gives up after this number of fields, counting those of nested
+messages, which takes about 50 ms. The request is then refused, even if its unknown fields are only
+hints."""
 
 _LARGE_BYTES: Final = 128 * 1024
 _BYTES_PER_FIELD: Final = 8192
@@ -41,7 +45,8 @@ def decode_known(decode: Callable[[bytes], M], encoded: bytes, node: str) -> M:
         return request
     kind = request.DESCRIPTOR
     size_bytes = len(encoded)
-    # Most large requests are a few long strings of bytes, which need not be copied.
+    # Most large requests are a few long strings of bytes, which need not be copied. So their fields
+    # are searched first, but only for as long as encoding the request would take.
     if size_bytes > _LARGE_BYTES and _check(encoded, kind, size_bytes // _BYTES_PER_FIELD, node):
         return request
     request.DiscardUnknownFields()

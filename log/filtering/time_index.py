@@ -20,8 +20,11 @@ offset  size  field       meaning
 232     48n   ranges      the six fields of :class:`TimeRange`, signed, in the order of offsets
 ======  ====  ==========  ======================================================================
 
-The file counts only if the segment has both headers. So it is ignored after the segment was
-rewritten or truncated, even by a release that does not know of it.
+The file counts only if the segment still has both headers, ``segment`` and ``head``. So it is
+ignored after the segment was rewritten or truncated, even by a release that does not know of it.
+
+Appends do not fill the index. The *scanner* (:mod:`.scanner`), which carries out filtered reads,
+adds the batches whose times it has parsed, and loads and saves the file.
 """
 
 import struct
@@ -63,7 +66,7 @@ class TimeRange(NamedTuple):
         start, end: the batches have the offsets ``[start, end)``.
         min_ms, max_ms: no event time in them is outside of ``[min_ms, max_ms]``.
         size_bytes: their size in the segment file.
-        last_index: the index of the last batch.
+        last_index: the Raft index of the last batch.
     """
 
     start: int

@@ -7,6 +7,10 @@ each append, or testing each selector, would make appends slow.
 So the selectors are the keys of a dictionary. For each new record, :class:`SelectorIndex` forms the
 few selectors that could select it, and looks them up. With prefixes of the lengths 2 and 5 in use,
 the key ``order-7`` takes three lookups: the key itself, and the prefixes ``or`` and ``order``.
+
+The index only names the readers, and its caller wakes them. Nodes use it for subscriptions and for
+the watches of tables, embedded logs for their watches, and clients to pass on the records that a
+node has sent.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Sequence

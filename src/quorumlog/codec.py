@@ -1,4 +1,10 @@
-"""Codecs convert the values of a program to the bytes of records, and back."""
+"""Codecs convert the values of a program to the bytes of records, and back.
+
+To *read back* a value is to decode its bytes and compare the result with the value. ``Misfit`` is
+the internal error for a difference, which :func:`encoded` turns into InvalidArgument. The subclass
+``RecordCodec`` (``client/consuming/consumed.py``) makes a value of a whole record, also of one that
+has no value.
+"""
 
 import json
 import re
@@ -66,11 +72,13 @@ def encoded(codec: Codec[V], value: V | None) -> bytes | None:
 
 
 def encoded_item(codec: Codec[V], item: Any) -> RecordLike:
-    """Encode the value of a ``ValueItem``. Raises InvalidArgument."""
+    """Encode the value in a ``RecordData``, in a pair ``(key, value)``, or a bare value. The result
+    has the same form. Raises InvalidArgument."""
     if isinstance(item, RecordData):
         return replace(item, value=encoded(codec, item.value))
     if isinstance(item, tuple) and len(item) == 2:
         key, value = item
+        # A subclass of tuple, such as a named tuple, may be meant as one value.
         if type(item) is not tuple and isinstance(key, str):
             raise InvalidArgument(
                 f"a {type(item).__name__} could be a value or (key, value): pass a RecordData"
@@ -142,6 +150,7 @@ def _from_json(data: bytes) -> Any:
         # Takes half the time of `json.loads(data)`, which first finds out the encoding.
         return json.loads(data.decode())
     except ValueError:
+        # The bytes may have a byte order mark, or be UTF-16 or UTF-32.
         return json.loads(data)
 
 

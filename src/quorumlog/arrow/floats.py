@@ -4,6 +4,10 @@ Almost no decimal fraction is exactly a float, not even 0.1. So a float *holds* 
 be printed as that number again: either with the fewest digits, or with as many digits as the number
 has. 0.1 and 0.10000000000000001 are held by the same float64. 99999999999999.99 is held by none:
 the nearest one prints as 99999999999999.98.
+
+The conversion of JSON values to Arrow columns must not change a number silently. It calls
+:func:`float64_holds` when it infers the type of a column, and :func:`to_float` for a value whose
+column has a float type. ``text`` is always the number as the JSON has it.
 """
 
 import math
@@ -49,6 +53,8 @@ def to_float(text: str, bits: int) -> float | None:
 
 
 def _prints_as(number: float, shortest: str, text: str) -> bool:
+    """Whether ``text`` has the value of ``shortest``, which is a printed form of ``number``, or of
+    ``number`` rounded to as many digits as ``text`` has."""
     if not math.isfinite(number):
         return text in NOT_FINITE
     try:
@@ -62,9 +68,12 @@ def _prints_as(number: float, shortest: str, text: str) -> bool:
 
 
 def _may_be_a_printed_float(text: str) -> bool:
-    """Some printers of floats, such as those that use Grisu2, choose a last digit that identifies
+    """Whether another program may have printed a float64 as ``text``, which no float64 holds.
+
+    Some printers of floats, such as those that use Grisu2, choose a last digit that identifies
     the float but is not the nearest one. pandas prints further digits, and may round the last one
-    the wrong way. Only the user can tell such a number from an amount."""
+    the wrong way. Only the user can tell such a number from an amount.
+    """
     if text.lstrip("-").isdigit():
         return False
     if not sys.float_info.min <= abs(float(text)) <= sys.float_info.max:

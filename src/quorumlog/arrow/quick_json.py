@@ -5,6 +5,10 @@ caller converts the values in Python, which also finds the value that does not f
 
 pyarrow's parser changes some values without an error. So it gets a wider type (:func:`parsed_as`),
 and its result is checked and then cast to the wanted type.
+
+The caller is :mod:`.json_columns`. A *value* is the value of one record: a JSON object, as bytes.
+*Exact* means that no value is changed, and for floats :mod:`.floats` defines that. A number is
+*doubtful* if it has so many digits that the parser may have rounded it.
 """
 
 import re
@@ -124,6 +128,7 @@ def _lines(values: pa.Array) -> pa.Buffer | None:
         values = pc.ascii_trim(values.view(pa.string()), " \t\r\n").view(pa.binary())
         if not _has_braces(values):
             return None
+    # This replaces the last byte of each value. The data buffer of the result is then the text.
     lines = pc.binary_replace_slice(values, -1, 2**31 - 1, b"}\n")
     _, _, content = lines.buffers()
     content = content[: lines.total_values_length]
@@ -161,6 +166,8 @@ def _may_overflow(times: pa.ChunkedArray) -> bool:
 def _are_exact_floats(
     floats: pa.ChunkedArray, kind: pa.DataType, texts: "_NumberTexts", is_given: bool
 ) -> bool:
+    """Whether the parsed ``floats`` can become ``kind`` without changing a number. With
+    ``is_given``, the user has named the type, and the more lenient rule of ``to_float`` applies."""
     # So large a float may have been an integer with more digits, or have overflowed.
     if pc.max(pc.abs(floats)).as_py() >= MAX_EXACT_INTEGER or texts.has_tiny_exponent:
         return False

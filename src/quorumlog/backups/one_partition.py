@@ -76,6 +76,8 @@ def restore_partition(
         if ring is not None:
             check_keys(disk, source.path, ring)
         restore = _PartitionRestore(disk, partition, ring, allow_missing=allow_missing)
+        # The copied log has the catalog, the list of its objects in the bucket. Records that are
+        # before the log and not in the catalog are unexplained: they were deleted, or uploaded.
         uploads = find_uploads(disk, source.path, ring, source.last_index)
         unexplained = uploads.unexplained(
             partition, source.start_offset, had_bucket=source.had_bucket
@@ -88,6 +90,7 @@ def restore_partition(
             restore.leave_out([*uploads.listed(partition), *unexplained])
             copied = LogCopy(disk, source.path, destination.path).run()
             if ring is not None:
+                # Segments that only an earlier key file can read get the active key.
                 ring.adopt(disk, destination.path)
         destination.finish()
         return replace(copied, left_out=tuple(restore.left_out))

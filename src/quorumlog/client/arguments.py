@@ -4,6 +4,9 @@ Without it, a wrong type would fail deep inside protobuf, or in a background tas
 :func:`checks_arguments` wraps each public method of a class, and chooses the check of a parameter
 by its annotation (``_CHECKS``). A check also converts, for example the numbers of numpy to those of
 Python. So every parameter of type ``float`` counts as a duration in seconds.
+
+A parameter with another annotation is not checked here. If that annotation includes a number or a
+time, the argument is still converted.
 """
 
 import inspect
@@ -117,7 +120,7 @@ def _starts(name: str, value: Any) -> Any:
 
 
 def _seconds(name: str, value: Any) -> Any:
-    # The sign makes a number of a bool, which these calls have always accepted.
+    # The unary plus turns a bool into an int. These calls have always accepted a bool.
     return checks.seconds(name, +checks.number_of_seconds(name, value))
 
 

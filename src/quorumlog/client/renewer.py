@@ -13,6 +13,10 @@ process. It reads JSON lines from its input, and writes to memory that both proc
 Each lease has a *slot* in the shared memory, with two 64-bit integers: its serial, and when its
 last confirmed renewal was sent, in ms. Slots are used again, so the *serial*, a number that is
 never repeated, shows which lease the time belongs to.
+
+The process renews a lease only while the program uses the processor, and while the client reports
+that its event loop runs. So a program that hangs still loses its leases. A lease calls
+``Renewals.sent_s`` to learn of the renewals that the process has made for it.
 """
 
 import asyncio
@@ -129,7 +133,11 @@ class Renewer:
             self.process.remove(renewals)
 
     async def prepare(self, more_threads: int) -> None:
-        """Return when the leases are safe from this number of further threads."""
+        """Return when the leases are safe from this number of further threads.
+
+        A queue consumer calls this before it starts its threads. It also returns, without an error,
+        if the process cannot start or is not ready within ``_READY_S``.
+        """
         self._start_for(threading.active_count() + more_threads)
         for _ in range(int(_READY_S / _POLL_S)):
             if self.process is None or all(each.shared_ms() is not None for each in self._leases):

@@ -13,6 +13,11 @@ An append takes one of three ways:
 
 In the last two ways, appends that have no key in common become one batch, which is cheaper. If that
 is not possible, each gets its own batch, and they still share one flush.
+
+A *draft* is an encoded batch that has no offsets yet. ``GroupCommit.submit`` checks its conditions,
+appends it, and returns a *ticket*, which gets the outcome of the flush. The *store* is where the
+index keeps its entries. If a record has an id that the log has already, the check raises
+``KnownRecordId``, and the append gets the result of the earlier one.
 """
 
 from collections import deque
@@ -151,7 +156,8 @@ class KeyedLog:
     def submit(
         self, draft: Draft, expected_end: int | None, conditions: ExpectedVersions | None
     ) -> Ticket:
-        """As :meth:`GroupCommit.submit`, also while the index has to be rebuilt."""
+        """Append ``draft`` without flushing it, also while the index has to be rebuilt. The caller
+        then commits the ticket, or flushes."""
         if self._appends.held_records > _MAX_HELD_RECORDS:
             self._advance()
         for _ in range(_ATTEMPTS):
@@ -166,7 +172,10 @@ class KeyedLog:
     def append(
         self, draft: Draft, expected_end: int | None, conditions: ExpectedVersions
     ) -> Ticket | KeyedAppend:
-        """Implement :meth:`EmbeddedLog.append_keyed`. The returned append has succeeded."""
+        """Implement :meth:`EmbeddedLog.append_keyed`. The returned append has succeeded.
+
+        It is a ticket if this thread has appended its own batch, and otherwise a ``KeyedAppend``.
+        """
         is_busy = self._of_threads or self._appending.locked() or self._commits.flush_mutex.locked()
         # A signal handler may interrupt the main thread, so no other append may depend on it.
         if is_busy and get_ident() != main_thread().ident:
@@ -311,7 +320,8 @@ class KeyedLog:
             self._commits.commit(self.submit(command.draft(), None, None))
 
     def forget_compacted(self, changed: Sequence[tuple[Batch, Batch | None]]) -> None:
-        """See :meth:`KeyIndex.forget_compacted`."""
+        """Remove from the index the records that compaction removes. ``changed`` has each batch
+        with what remains of it."""
         self._query(partial(self._index.forget_compacted, changed))
 
     # -- queries -------------------------------------------------------------------------------
@@ -344,11 +354,13 @@ class KeyedLog:
             page = min(2 * page, _MAX_PAGE)
 
     def version_at(self, key: bytes, offset: int) -> int:
-        """See :meth:`EmbeddedLog.version_at`."""
+        """The version of the first record of ``key`` that is not before ``offset``, or else the
+        version that its next record gets."""
         return self._query(partial(self._index.version_at, key, offset))
 
     def keys(self, prefix: bytes) -> Iterator[bytes]:
-        """See :meth:`EmbeddedLog.list_keys`."""
+        """The keys that begin with ``prefix``, sorted, without those whose newest record is a
+        tombstone."""
         after: bytes | None = None
         while True:
             found = self._query(partial(self._index.keys, prefix, after, _MAX_PAGE))

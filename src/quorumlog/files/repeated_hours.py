@@ -8,6 +8,10 @@ are a *run*. A run is decided if the rows before and after it have ordered times
 
 The same holds in reverse for a file whose newest row comes first. Any other run, such as a single
 row or one whose times have not gone back yet, is left to ``--ambiguous-time``.
+
+The readers of files call :meth:`RepeatedHours.fold_of` when the time of a row raises
+``RepeatedTime``, and convert that time again with the result. The *fold* is 0 for the first
+occurrence and 1 for the second.
 """
 
 from collections import Counter

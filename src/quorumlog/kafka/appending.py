@@ -7,6 +7,10 @@ passes, as it does in Kafka, and TCP slows the producer down (decision 0064).
 An *idempotent* producer has an id, and gives each batch a sequence number. Its batches can still be
 refused for other reasons, such as a change of the leader. Those behind a refused batch are then
 refused too, until the producer has gone back to it.
+
+Each connection has one :class:`Appender`, which ``requests/produce.py`` calls for the batch of each
+partition. A *sender* is one idempotent producer in one partition. A *transfer* hands the leadership
+of the partition to another node.
 """
 
 import asyncio
@@ -99,6 +103,7 @@ class Appender:
             # An unknown producer may begin anywhere. But its first batch may be on its way back
             # from an earlier leader, and could not be stored after this one.
             _, term, _ = self._broker.leader_epochs(topic, partition, ANY_TOPIC)
+            # In the first term of the partition, there was no earlier leader.
             is_early = term > 1
         if is_early:
             raise Refusal(
@@ -124,6 +129,7 @@ class Appender:
     ) -> "asyncio.Future[ProduceAck]":
         """Call ``append`` until it succeeds, or until waiting has no use."""
         while True:
+            # Kafka's clients must not append to the log of a table.
             if self._broker.metadata.topic(topic).config.table:
                 raise UnknownTopic(topic)
             try:

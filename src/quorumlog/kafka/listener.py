@@ -154,6 +154,8 @@ class Listener:
         reader.on_end = session.on_hangup
         try:
             await session.run()
+        # This node may know less about the cluster than others. It ends the connection, so that the
+        # client asks another node.
         except* CannotVouch:
             if not has_answered:  # a reset may discard the answers that the client has not read
                 _reset_at_close(transport)

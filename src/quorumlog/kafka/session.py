@@ -13,6 +13,10 @@ connection:
 A caller is *admitted* once a request has shown that its credentials are accepted. If the node needs
 credentials, a connection gets only small requests and a few seconds until then, so that strangers
 cannot use up the node's memory or connections.
+
+:mod:`.listener` creates one :class:`Session` for each connection. The node's *gate* checks
+credentials, and ``is_open`` while permissions are known to be off. The requests before
+authentication have the rule ``OPEN``, and admit no caller.
 """
 
 import asyncio
@@ -112,7 +116,9 @@ class Session:
                 try:
                     await self._serve()
                 except CannotVouch:
-                    # Without the answers to its earlier batches, a producer would repeat them.
+                    # This node may know less about the cluster than others. It ends the connection,
+                    # so that the client asks another node. It sends the queued responses first,
+                    # because a producer would repeat the batches that have none.
                     await self._answers.join()
                     await asyncio.sleep(LINGER_S)
                     raise
@@ -160,6 +166,7 @@ class Session:
                 f"a request must have at most {MAX_REQUEST_BYTES} bytes, not {size_bytes}: check "
                 "that the client speaks Kafka's protocol, and uses TLS only if the node does"
             )
+        # Check the credentials before a large frame is read. Its request has no name yet.
         if size_bytes > MAX_OPEN_REQUEST_BYTES and not self._may_stay():
             self._admit("/kafka", CHECKED)
 
@@ -246,6 +253,7 @@ class Session:
             requests.durations[api.path].observe(perf_counter() - arrived_s)
             return response_frame(api.request, header.version, header.correlation_id, response)
 
+        # `Later` is a response that is not ready yet, and for which the next request need not wait.
         if not isinstance(outcome, Later):
             return encoded(outcome)
 

@@ -1,4 +1,9 @@
-"""Reports the state of a node to systemd, in the protocol of sd_notify(3)."""
+"""Reports the state of a node to systemd, in the protocol of sd_notify(3).
+
+``quorumlog serve`` runs a :class:`SupervisedNode`. If the node has several workers, their
+supervisor calls :func:`report_to_systemd` itself. The health check ``startup`` passes when the node
+has opened the partitions on its disk, which does not depend on other nodes.
+"""
 
 import asyncio
 import os

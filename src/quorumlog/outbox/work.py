@@ -15,6 +15,11 @@ pause. The lock of the relays only keeps them from doing the same work.
 A row that cannot be appended is *marked* with the error, in its column ``error``; that has nothing
 to do with the marker. If its topic or partition may accept it later, the row *waits*
 (:mod:`.waiting`). Otherwise it is *refused*, and stays until the program retries or discards it.
+
+An *outbox* is an SQL table, into which a program inserts records as a part of its own transactions.
+A *relay* runs in a client, and creates one :class:`Work` at each start. It calls ``step`` for ever,
+with a pause after each False, or it calls ``drain``. The *identity* is stored with the SQL tables,
+and names the outbox's table in the cluster.
 """
 
 import asyncio
@@ -45,14 +50,16 @@ _log = get_logger(__name__)
 _MARKER: Final = "last-batch"
 _BATCH_ROWS: Final = 400
 _MARKER_ROWS: Final = 900
-"""A stalled relay can have locked a batch, and a full one still fits beside that."""
+"""The limit of the rows in the marker. A stalled relay can have locked a batch, and a full one
+still fits beside that."""
 
 
 class Work:
     """The state of a relay from one start to its next error, and the steps that it takes.
 
     Attributes:
-        is_current: False after the SQL tables were created again. They have another marker then.
+        is_current: False after the SQL tables were created again. They have another marker then,
+            so the relay continues with a new ``Work``.
     """
 
     def __init__(self, name: str, rows: Rows, identity: str, table: AsyncTable) -> None:
@@ -211,6 +218,7 @@ class Work:
         result = await transaction._decide()
         self._revision, self._undeleted = result.revision, marked
         self._appended += len(batch)
+        # The transaction is committed, but some partitions have not received their records yet.
         if result.has_pending_parts:
             self._waiting.add_delayed(result, len(batch))
 
@@ -218,7 +226,10 @@ class Work:
         self, batch: Sequence[Row], topics: Set[str], error: QuorumlogError
     ) -> None:
         """Let all rows of ``topics`` wait, so that none overtakes a row with an event time. Relay
-        the others."""
+        the others.
+
+        The cluster has refused the event times, which need a higher feature level.
+        """
         for topic in topics:
             if not self._waiting.add_topic(topic, error):
                 raise error

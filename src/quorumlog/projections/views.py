@@ -5,6 +5,9 @@ stored table ends with its version, so it never is one.
 
 For example, version 2 of a projection writes to the table ``orders_v2``, and readers query the view
 ``orders``. :mod:`.stored_state` moves the view when a version takes over.
+
+A *projection* fills SQL tables from events, and *readers* are the programs that query them. A new
+version is built beside the live one, and *takes over* when it has caught up.
 """
 
 from collections.abc import Sequence
@@ -64,7 +67,11 @@ def drop_tables(database: Database, tables: Sequence[str]) -> None:
 
 
 def drop_tables_if_unused(database: Database, tables: Sequence[str]) -> bool:
-    """False: a view or foreign key of the program needs one of ``tables``, so some remain."""
+    """Drop the ``tables`` of a replaced version.
+
+    False: a view or foreign key of the program needs one of them, so some remain. The caller then
+    only logs a warning.
+    """
     if tables and database.dialect == "postgresql":
         return postgresql_views.drop_tables_if_unused(database, ", ".join(tables))
     if database.dialect == "sqlite" and _is_referred_to(database, tables):
@@ -73,6 +80,7 @@ def drop_tables_if_unused(database: Database, tables: Sequence[str]) -> bool:
     try:
         drop_tables(database, tables)
     except Exception as error:
+        # A code means that the database itself has failed, for example its connection.
         if failure_code(error) is not None:
             raise
         return False

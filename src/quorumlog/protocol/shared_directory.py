@@ -16,16 +16,20 @@ LOCK_NAME: Final = "shared.lock"
 """The serving process locks it, and writes its :func:`signature` into it."""
 WRITERS_SOCKET: Final = "write.sock"
 READERS_SOCKET: Final = "read.sock"
+"""The socket for the programs that only read. All others use ``WRITERS_SOCKET``."""
 LOG_NAME: Final = "quorumlog-messages.txt"
 SETTINGS_NAME: Final = "quorumlog.toml"
 
 SURROUNDINGS_VARIABLE: Final = "QUORUMLOG_SURROUNDINGS"
-"""Tells the serving process the ``Surroundings`` of the program that has started it."""
+"""Tells the serving process the ``Surroundings`` of the program that has started it: its user,
+limits and priority."""
 SUCCESSOR_OPTION: Final = "successor"
-"""The process replaces the node to which ``PREDECESSOR_DESCRIPTOR`` is connected."""
+"""An argument of the serving process: it replaces the node to which ``PREDECESSOR_DESCRIPTOR`` is
+connected."""
 PREDECESSOR_DESCRIPTOR: Final = 3
 EARLY_OPTION: Final = "early"
-"""The process only imports the node, until its connection receives ``GO_ON``."""
+"""An argument of the serving process: it only imports the node, until its connection receives
+``GO_ON``."""
 GO_ON: Final = b"g"
 
 
@@ -50,6 +54,7 @@ class Signature(NamedTuple):
 def sign(directory: str) -> None:
     """Name this process in the lock, and make :func:`is_served` true until it ends or closes any
     descriptor of that file."""
+    # The descriptor is never closed, because that would release the lock.
     descriptor = os.open(f"{directory}/{LOCK_NAME}", os.O_RDWR)
     with suppress(OSError):  # on macOS, the flock conflicts with this lock, and is seen instead
         # Each process locks the byte at its own id, so two of them do not conflict.

@@ -19,8 +19,8 @@ class Idleness:
     """Whether one node is idle. Only a node without a network ever is.
 
     A *routine* timer only repeats a check whose result cannot change while nothing is written. It
-    does not fire while the node is idle. The owner calls :meth:`begin`, and must call :meth:`end`
-    when something is due by the time alone.
+    does not fire while the node is idle. The *owner*, ``local/node/idle.py``, calls :meth:`begin`,
+    and must call :meth:`end` when something is due by the time alone.
     """
 
     def __init__(self) -> None:

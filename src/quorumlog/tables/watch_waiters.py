@@ -3,6 +3,10 @@
 A *watch* asks for the changes of a key, or of a prefix, from a *revision* on. When it has reached
 the end of the log, the server lets it wait here. It gets no rows from this module, only the
 revision from which it has to read again.
+
+The revision of a change is the offset of its first row in the table's log, plus one. So
+``log.end``, the first offset that is not committed, is also the highest revision that a committed
+change can have. The server is ``server.py``, and all this runs in the event loop of its node.
 """
 
 import asyncio
@@ -36,6 +40,7 @@ class WatchWaiters:
 
         Raises what reading the log raises.
         """
+        # The log has rows that the watch has not read yet.
         if revision <= self._log.end:
             return revision
         loop = asyncio.get_running_loop()

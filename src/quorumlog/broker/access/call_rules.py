@@ -6,6 +6,10 @@ names. ``needs.py`` decides whether the caller has that permission.
 
 Only nodes may call a method that is missing here, so a forgotten row opens nothing to clients.
 ``make pages`` generates ``docs/reference/permissions.md`` from the table.
+
+``costs.py`` defines the costs. A *vital* request is one on which leases, consumer groups or
+operators depend, so it does not wait behind other requests. The ``PROGLOG`` costs are those of the
+service ``log.v1.Log``.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -181,6 +185,7 @@ def _subscription(request: Any) -> Sequence[Need]:
 
 def _checkpoint(request: Any) -> Sequence[Need]:
     needs = [(READ, STORED, request.topic), (WRITE, GROUP, request.name)]
+    # Only some of the requests with this rule have the field.
     if getattr(request, "fencing_token", 0):
         # The token raises the fence of the partition, which stops its producers.
         needs.append((WRITE, STORED, request.topic))
@@ -211,7 +216,8 @@ def _table_write(request: Any) -> Iterator[Need]:
 
 
 def _transaction(table: str, transaction: Any) -> Iterator[Need]:
-    """A comparison with a value reveals that value, so it needs the permission to read."""
+    """The needs of a transaction beyond writing to ``table``. Its *parts* write to other tables or
+    topics. A comparison with a value reveals that value, so it needs the permission to read."""
     yield from _queue_changes(table, transaction.changes)
     if any(comparison.HasField("value") for comparison in transaction.comparisons[:]):
         yield READ, TABLE, table

@@ -1,11 +1,17 @@
 """Reads the objects of a partition from the node's bucket, for the command that backs up a cluster.
 
 That command may have neither the credentials of the bucket nor the keys of the nodes. So a node
-lists the objects for it, and then either checks an object, which the store copies, or returns its
-decrypted *blocks*. The blocks bypass the cache, so that a backup does not evict those of consumers.
+lists the objects for it, and then either checks an object, so that the command can have the store
+copy it unchanged, or returns its decrypted *blocks*. The blocks bypass the cache, so that a backup
+does not evict those of consumers.
 
 The command sends the partition's *catalog*, which lists the objects, with each request, because a
 deleted topic has no open replica that would know it.
+
+``api/backup_service.py`` calls this for ``ListObjects`` and ``ReadObject``, and turns
+``UNREADABLE`` into a response that names the failure. An object is a *head*, which lists its
+blocks, followed by the blocks of batches. An *extent* has the offsets, size and checksum of an
+object or a block. A *page* is a part of the catalog's list.
 """
 
 from collections.abc import Callable
@@ -57,7 +63,8 @@ class ObjectReading:
     async def find(
         self, group: RaftGroupId, catalog: Catalog, number: int, extent: Extent
     ) -> ListedObject:
-        """Return the object with this number, or the one that an erasure has put in its place."""
+        """Return the object with this number, or the one that has replaced it because deleted
+        records were erased from it."""
         self._check_folders(group, catalog)
         name = catalog.object_name(number, extent)
         return await self._reader.located(ListedObject(number, name, extent))

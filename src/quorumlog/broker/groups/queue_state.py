@@ -37,6 +37,11 @@ one suspect at a time, so that a further crash makes a dead letter of only that 
 
 All this runs in the event loop. So the methods that could meet many records count *steps*, and stop
 or yield after ``_STEPS``.
+
+:mod:`.queue_server` calls these methods, and commits the written keys before it
+answers a queue consumer. A reader for each lane fills ``Lane.fresh``. A *dead letter* is a record
+that goes to the queue's dead-letter topic, and a *redrive* delivers those records again. A consumer
+is *lost* if its lease ends while it holds records. These get the flag ``WAS_LOST``.
 """
 
 import heapq
@@ -125,7 +130,8 @@ class Lane:
         chunks: the unfinished records that are not in ``delayed``. ``count`` is their number.
         ready: a heap of the offsets that can be delivered again.
         contents: of some records in ``delayed``, by offset.
-        is_reported: whether the table has its key ``blocked``.
+        is_reported: whether the table has its key ``blocked``, which tells operators that the lane
+            is at a limit. The queue's server writes that key.
     """
 
     source: Source
@@ -271,7 +277,8 @@ class QueueState:
         return given
 
     def delivered(self, holder: int, sequence: int) -> list[Pending]:
-        """The records of one delivery that its consumer still has."""
+        """The records of one delivery that its consumer still has. A repeated request gets these
+        again."""
         return [record for record in self.held.get(holder, ()) if record.sequence == sequence]
 
     def _available(self, holder: int, wall_ms: int) -> Iterator[Pending]:
@@ -350,7 +357,11 @@ class QueueState:
             self._keep(lane, record.offset, record.content)
 
     def pass_time(self, now_ms: int, wall_ms: int) -> float:
-        """Make the records available whose time has come. Returns the seconds until the next."""
+        """Make the records available whose time has come. Returns the seconds until the next.
+
+        A record that its producer has scheduled is due by ``wall_ms``. The delay after a failed
+        attempt is by ``now_ms``, the clock of the table.
+        """
         times = self._times = now_ms, wall_ms
         next_ms, steps = float("inf"), _STEPS
         # Partitions that have nothing to deliver come first.

@@ -1,8 +1,9 @@
 """What the metadata's leader does before it raises the feature level (decision 0037).
 
-The release in the metadata may be out of date: a node may just have gone back. So each node first
-marks its directory, which earlier releases then refuse, and only after that is the command
-proposed. Even a refused command would be in the log, where it stops a node of an earlier release.
+A node's release in the metadata may be out of date: the node may just have been downgraded. So each
+node first marks its data directory with the level, and earlier releases then refuse that directory.
+Only after that is the command proposed. Even a refused command would be in the log, where it stops
+a node of an earlier release.
 
 The *feature level* names the oldest release that can read what the cluster stores (:mod:`.levels`).
 :mod:`.proposer` calls :func:`mark_directories` for each command that raises it.
@@ -54,7 +55,7 @@ async def mark_directories(metadata: MetadataState, level: Level, require: Requi
     # Further nodes can register while these are asked, so repeat until none is left.
     while nodes := [node.id for node in metadata.nodes() if node.id not in marked]:
         check_releases(metadata, level)
-        # A first round without effect, so that a node that is down leaves the way back open.
+        # A first round without effect, so that no directory is marked while some node is down.
         for is_trial in (True, False):
             asked = (_objection(metadata, node, require(node, level, is_trial)) for node in nodes)
             objections = "; ".join(filter(None, await asyncio.gather(*asked)))

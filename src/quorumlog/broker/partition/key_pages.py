@@ -1,7 +1,8 @@
 """The records of the keys that were read last.
 
-A program loads a stream before each append, and each of its records is usually a batch of its own.
-With the result of the last read, the node has to find and parse only the records after it.
+An event store reads a *stream*, the records of one key, before each append to it. Each of these
+records is usually a batch of its own. With the result of the last read, the node has to find and
+parse only the records after it.
 
 The result of one read of a key is a *page*. :mod:`.key_index` keeps the pages here.
 """
@@ -31,9 +32,10 @@ class KnownPage:
     """All records that a read of a key has found, oldest first.
 
     Attributes:
-        start: where the read began.
-        deleted: what the index had deleted before the read. While that stays the same, another
-            read from ``start`` begins with the same records.
+        start: the version and the lowest offset at which the read began.
+        deleted: a value that changes whenever the key index deletes records, taken before the
+            read. While it stays the same, another read from ``start`` begins with the same
+            records. The caller compares both fields, and this cache does not.
         size_bytes: the memory that the page takes.
     """
 

@@ -3,6 +3,9 @@
 The metrics for the lag of consumer groups use this. The node that leads a group's table knows the
 positions, but only the leaders of the partitions know their ends and the times of their records.
 ``backlogs_at`` asks such a leader, and ``backlogs_here`` answers.
+
+``api/peers/reports.py`` serves that call, with ``backlogs_reply``. The metrics for the lag of
+checkpoints call ``backlogs_here`` directly.
 """
 
 from collections.abc import Mapping, Sequence
@@ -40,7 +43,8 @@ class Backlog(NamedTuple):
 
 
 async def backlogs_here(host: GroupHost, positions: Sequence[Position]) -> dict[Position, Backlog]:
-    """The backlogs in those partitions that this node leads and can read."""
+    """The backlogs in those partitions that this node leads and can read. The result lacks all
+    other positions."""
     backlogs, slices = {}, TimeSlices()
     for group, offset in positions:
         await slices.pause_if_due()
@@ -49,7 +53,7 @@ async def backlogs_here(host: GroupHost, positions: Sequence[Position]) -> dict[
             continue
         start, end = start_of(replica), replica.high_watermark.value
         first = max(offset, start)
-        # Consumers and the scrubber report damage.
+        # A damaged record only leaves its position out. Consumers and the scrubber report damage.
         with suppress(QuorumlogError, OSError):
             age_ms = host.clock.wall_ms() - timestamp_of(replica, first) if first < end else 0
             backlogs[group, offset] = Backlog(start, end, max(age_ms, 0))

@@ -1,11 +1,13 @@
 """Finds the tombstones and truncations in a log, and removes what they delete from batches.
 
 A *tombstone* is a record that deletes all earlier records of its key. A *truncation* is a command
-that deletes those before a given offset. Erasure uses this module in each of its rounds: it first
+that deletes those before a given offset. *Erasure* (``reconcilers/buckets/erasure.py``) removes
+such records from a partition's objects in the bucket, at its leader. In each round it first
 collects the deletions of a part of the log, and then passes the batches of old objects through
 them.
 
-The rules are those of local compaction with ``keeps_history``. Nothing here makes a request.
+The rules are those of local compaction with ``keeps_history``: all other records stay, and so do
+the tombstones. Nothing here makes a request.
 """
 
 from collections.abc import Iterable, Sequence
@@ -33,7 +35,8 @@ class Deletions:
 
     Attributes:
         next_offset, next_index: where the part ends.
-        is_full: the next deletion does not fit.
+        is_full: the next deletion does not fit. The caller then stops adding, and its next round
+            continues where this part ends.
     """
 
     def __init__(self, offset: Offset, index: Index, most_keys: int) -> None:
@@ -94,6 +97,8 @@ class Deletions:
         Raises:
             StorageError, InvalidBatch, CodecUnavailable
         """
+        # With these three offsets at 0, the filter removes neither tombstones nor records before
+        # the start of the log. Only the map of keys decides.
         none = Offset(0)
         rules = FilterRules(self._keys, NewestBatches(0), none, none, none, _KEEPS_COMMANDS)
         remaining = []

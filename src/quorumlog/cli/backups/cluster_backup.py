@@ -399,6 +399,9 @@ async def _examine(
         try:
             neighbour, manifest = manifest, await archive.load(backup)
             document |= _document(manifest)
+            # A mark is an empty object in the archive, which says that a part was found damaged.
+            # `with_copies` reads the lists of the parts that came from object storage, except those
+            # that the previous manifest has already.
             if verify or damage_search.has_marks:
                 manifest = await archive.with_copies(manifest, neighbour, skips_damage=True)
             if verify:
@@ -411,6 +414,7 @@ async def _examine(
         except Corrupt as error:
             document["damage"] = document["damage"] or [error.damage]
         documents.append(document)
+    # This is the reason why a mark could not be written or removed.
     if damage_search.unmarked:
         advice = "If the newest backup is damaged, take one with --full"
         print_note(f"the result was not stored: {damage_search.unmarked}. {advice}", context.json)

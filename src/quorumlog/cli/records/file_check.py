@@ -2,6 +2,11 @@
 
 The checked records go to a temporary file, from which they are appended. So the file is parsed only
 once, and nothing that happens to it after the check can reach the topic.
+
+An *import* is ``quorumlog produce`` with a file, and :mod:`.import_run` calls this in the process
+of that command. Its *progress* is the number of imported records and their digest. The cluster
+stores it in the *history* (:mod:`.import_history`), in one transaction with the records, so that a
+repeated command continues. A *bad row* is one that cannot become a record.
 """
 
 import hashlib
@@ -105,7 +110,10 @@ class CheckedFile:
         records: their number.
         bad_rows: their number.
         unit: ``line`` or ``row``.
-        ends_with_newline, has_waiting_line: as in ``Details``.
+        sample: some hashes of its records, by which a changed copy of the file is recognized.
+        excerpt: how to write some of its rows to a file that gives the same records.
+        ends_with_newline: whether the last imported line has its end. None if that is unknown.
+        has_waiting_line: a half-written last line is left for the next import.
         reinterpreted: for an import whose records came from another reading of the same rows, by
             its id: how many of the present records it has covered.
     """

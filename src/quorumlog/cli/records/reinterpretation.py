@@ -2,6 +2,11 @@
 
 A new row can change the type of a column, and release 0.3 has left out rows of empty cells. The
 hash of the progress then differs, although the imported rows are still at the start of the file.
+
+An *import* is ``quorumlog produce`` with a file. Its *progress* is the number of records that it
+has appended, and their hash. A *reading* is one way to turn the rows into records.
+:mod:`.import_run` calls :func:`reinterpret` after it has checked the file, for each earlier import
+that the command may continue.
 """
 
 import hashlib
@@ -36,7 +41,11 @@ def reinterpret(
     partition: int | None,
     progress: Progress,
 ) -> Reinterpretation | None:
-    """Return None if the present reading has ``progress``, or if no earlier one has it."""
+    """Find the earlier reading whose first records have the hash of ``progress``.
+
+    None: the present reading has that hash itself, or no earlier one has it. ``partition`` is the
+    value of ``--partition``, which is part of the hash.
+    """
     if progress.digest in digests_of(file.blocks(), {progress.records}).values():
         return None
     for reading in earlier_readings(source, options, progress.records):
@@ -50,7 +59,8 @@ def reinterpret(
 def _last_imported_line(
     blocks: Iterable[Block], partition: int | None, progress: Progress
 ) -> int | None:
-    """Return None unless ``blocks`` begin with the records of ``progress``."""
+    """Return the line of the last record of ``progress``. None: ``blocks`` do not begin with its
+    records."""
     digest, count = hashlib.sha256(), 0
     for block in blocks:
         for line, record in zip(block.numbers, block.records, strict=True):

@@ -70,6 +70,8 @@ def early_start(address: DirectoryAddress) -> Iterator[None]:
         with closing(process), ExitStack() as undo:
             undo.enter_context(process.connection)
             yield
+            # The child of this program ends as soon as it has left the detached process behind.
+            # Collect its exit status now, so that the program never sees that child.
             deadline_s = time.monotonic() + _DETACH_S
             while not process.has_ended() and time.monotonic() < deadline_s:
                 time.sleep(_POLL_S)  # `waitpid` has no time limit
@@ -104,8 +106,11 @@ def _take_turn(path: str, turn: ExitStack) -> None:
 
 
 def use_early_process(address: DirectoryAddress) -> socket.socket | None:
-    """Tell the process to lock the directory, and return the connection to it. None: there is no
-    such process, or the program has forked or changed its user since it was started."""
+    """Tell the process to lock the directory, and return the connection to it.
+
+    None: there is no such process, or it was started for another address, or the program has forked
+    or changed its user since. The caller then starts a process as usual.
+    """
     waiting = _take_waiting()
     if waiting is None:
         return None

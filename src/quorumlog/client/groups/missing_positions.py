@@ -27,6 +27,10 @@ The newest note of the topic decides which rule applies::
                                                    member has committed since
 
 The position is stored at once, so that a later member of either kind continues there.
+
+A *position* is the next offset that the group reads in a partition. It is a key in the group's
+table, where a *source* names the partition. ``start`` is the consumer's option for where to begin.
+A *tool* is a client of Kafka that commits without being a member, for example to reset offsets.
 """
 
 import asyncio
@@ -66,7 +70,8 @@ def keys_of(sources: Sequence[Source]) -> list[str]:
 def position_in(entries: Entries, source: Source) -> int | None:
     """Return the position of ``source``, or None if it has none.
 
-    A position whose note has no offset does not count. It only holds the place (``joining.py``).
+    A position whose note has no offset does not count. It only *holds the place*: the
+    group's leader assigns a topic only if it has a position (``joining.py``).
     """
     position = entries.get(position_key(source))
     stored_note = entries.get(note_key(source))

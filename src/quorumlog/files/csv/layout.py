@@ -2,6 +2,11 @@
 
 The options decide what they name. The first lines decide the rest, except for the quoting of a
 file with tabs or bars, which only the whole file shows.
+
+The CSV reader calls :func:`layout_of` before it reads the rows, and ``notify`` tells the user what
+was concluded. A *dump* is a file with tabs or bars in which quotes are ordinary characters. A
+*declaration* is a line such as ``sep=;``. A *title* is a line of text above the header. The *width*
+of a row is its number of cells.
 """
 
 import csv
@@ -116,6 +121,7 @@ def layout_of(source: Source, options: ReadOptions, notify: Notify) -> Layout | 
         notify(f"line {number} has a space after each separator, so no cell begins with spaces")
     dialect = Dialect(separator, quote, is_spaced)
     may_be_dump = options.quote is None and separator in _SEPARATORS_OF_DUMPS
+    # This reads the rest of the file, to find out whether its quotes are quoting.
     if may_be_dump and (options.header_line == 0 or not _header_needs_quoting(sample, dialect)):
         from_first_line = enumerate(chain(sample, lines), number)
         width = dialect.width_without_quoting(line)

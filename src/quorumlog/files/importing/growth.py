@@ -9,6 +9,11 @@ or the first half of ``7,1234``. So a last line without its end waits in these c
 
 A file that no program has open, and that has not changed for an hour, is finished. Its last line is
 then a row like any other.
+
+An *import* is ``quorumlog produce`` with a file, and a repeated one continues after the imported
+rows. The command creates a :class:`LastLine` before it reads the file. For CSV and plain text it
+calls ``wait_if_growing``, and it passes all that it reads through ``without_half_row``. A *bad row*
+is one that cannot become a record.
 """
 
 import os
@@ -38,6 +43,7 @@ class LastLine:
         status = source.status()
         self._size_bytes = status.st_size
         self._line_ends = tuple(_encoded(end, encoding) for end in "\n\r")
+        # A line end has at most four bytes, in UTF-32.
         self.is_whole = source.bytes_before(self._size_bytes, 4).endswith(self._line_ends)
         self.is_waiting = False
         self._has_writer = not self.is_whole and _has_writer(source.path)

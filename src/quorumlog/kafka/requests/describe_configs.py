@@ -103,3 +103,5 @@ def _entry(setting: Setting, read_only: bool, synonyms: bool) -> DescribeConfigs
 
 
 API: Final = Api(DescribeConfigsRequest, CHECKED, _handle)
+"""The session finds the handler by this. With ``CHECKED``, it checks only the caller's
+credentials, and the handler checks the permissions, for example with ``call.topic``."""

@@ -1,7 +1,7 @@
 """ListOffsets: the start or the end of a partition, or its first record from an event time on.
 
 Consumers send it to the leader to learn where to begin, and tools to compute the lag. The request
-has a time for each partition, and two negative times stand for the start and the end. The leader
+has a time for each partition, and two negative times mean the start and the end. The leader
 first confirms that it still leads, because a deposed one would report an old end.
 
 Event times need not grow with the offsets, so a search for a time goes through the log from its
@@ -140,3 +140,5 @@ class _Listing:
 
 
 API: Final = Api(ListOffsetsRequest, CHECKED, _handle)
+"""The session finds the handler by this. With ``CHECKED``, it checks only the caller's
+credentials, and the handler checks the permissions, for example with ``call.topic``."""

@@ -129,6 +129,7 @@ class Access(NamedTuple):
     @property
     def directory_mode(self) -> int:
         """The mode of folders. Each user who may read the files may enter the folders."""
+        # The shift turns each permission to read into that to execute.
         may_enter = (self.file_mode & 0o444) >> 2
         mode = self.file_mode | may_enter
         if self.file_mode & stat.S_IWGRP:
@@ -145,6 +146,7 @@ def access_of(path: str) -> Access | None:
     """
     with suppress(FileNotFoundError):
         identity = os.stat(f"{path}/{shared.IDENTITY_NAME}")
+        # No file is executable, and its owner may always read and write it.
         return Access(identity.st_mode & 0o666 | 0o600, identity.st_gid)
     directory = os.stat(path)
     if directory.st_mode & stat.S_ISGID and directory.st_mode & stat.S_IWGRP:

@@ -4,6 +4,9 @@ A process may run hundreds of nodes for exclusive directories, which share their
 (``in_process/node_thread.py``). A node must not release the lock of its directory while a thread
 still writes for it. It cannot close the shared executor to be sure of that, so it closes its
 *share*.
+
+An *exclusive* directory is served by a node inside the program's own process. That node gets shares
+in the place of its executors. ``run`` is called in its event loop, and ``close`` blocks.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
 """Tells the failures of a cloud's store apart, and says what to do about them.
 
-obstore has the status and the provider's error code only in the text of an exception. Its classes
-differ between calls: a refused list is a ``GenericError``, and a missing bucket is a
-``FileNotFoundError``.
+obstore, the library that makes the requests, has the HTTP status and the provider's error code only
+in the text of an exception. Its classes differ between calls: a refused list is a ``GenericError``,
+and a missing bucket is a ``FileNotFoundError``.
 
 So :meth:`Failure.of` reads that text, and ``cloud.py`` decides by the result. The constants below
 are the codes of S3, Google and Azure for each kind of failure.
@@ -78,19 +78,24 @@ class Failure:
 
     @property
     def is_final(self) -> bool:
-        """Whether the store has answered, and would answer the same again."""
+        """Whether the store has answered, and would answer the same again. After such a failure of
+        a copy within the store, ``cloud.py`` reports that the store cannot copy the object."""
         is_busy = self.status in (408, 429)
         return self.status == _NOT_IMPLEMENTED or (300 <= self.status < 500 and not is_busy)
 
     @property
     def refuses_checksum(self) -> bool:
-        """Whether an upload may have failed because the provider does not know its
-        checksum header."""
+        """Whether an upload may have failed because the provider does not know its checksum header.
+        ``cloud.py`` then repeats the upload without it."""
         names_it = "checksum" in self.cause.lower()
         return self.status == _NOT_IMPLEMENTED or (self.status == 400 and names_it)
 
     def as_error(self, verb: str, url: str) -> QuorumlogError:
-        """Return the error that :class:`~quorumlog.ports.Bucket` raises for it."""
+        """Return the error that :class:`~quorumlog.ports.Bucket` raises for it.
+
+        ``BucketRefused`` lasts until an operator acts. It is a subclass of ``Unavailable``, which
+        is the result for all failures that are not recognized here.
+        """
         what = f"cannot {verb} {url}: {self.cause}"
         if self.code in _ARCHIVED and verb == "read":
             return ObjectArchived(

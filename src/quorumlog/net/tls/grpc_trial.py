@@ -4,6 +4,8 @@ The server of a trial has no services, and only this machine can reach it. The f
 
 gRPC does not say in advance whether it can use a certificate: its connections just fail. So
 ``certificates.py`` starts a server here and connects to it, before it uses new files.
+``authority.py`` tries certificates here too. A ``Pem`` has a certificate, its key, and the trusted
+authorities.
 """
 
 import secrets
@@ -25,7 +27,8 @@ _ABSTRACT: Final = "unix-abstract:"
 _OPTIONS: Final = (
     ("grpc.enable_http_proxy", 0),
     ("grpc.use_local_subchannel_pool", 1),
-    # The time limit of the attempt to connect. Reaching it would look like a refusal.
+    # The time limit of the attempt to connect. Reaching it would look like a refusal, so it is
+    # twice that of the call.
     ("grpc.min_reconnect_backoff_ms", int(2000 * _TIMEOUT_S)),
 )
 _REFUSED: Final = "the handshake fails"

@@ -3,6 +3,9 @@
 Some problems show only in a change, such as "more than five elections in 15 minutes". A node must
 find them without Prometheus (``conditions.py``), so it keeps a reading of these metrics every 30 s,
 for an hour. A *family* is one metric, with a *series* for each combination of its labels.
+
+``problems.py`` owns the one :class:`History` of a node, and calls ``add`` after each collection of
+the metrics. The *present* values are those of the last such call.
 """
 
 from bisect import bisect_right
@@ -33,6 +36,7 @@ class History:
         """All counters were 0 at ``started_s``."""
         self._families = families
         self._present = _Reading(started_s, {})
+        # Two more than fit into `KEPT_S`, so that the oldest reading is at least that old.
         self._past = deque([self._present], maxlen=int(KEPT_S / INTERVAL_S) + 2)
 
     def add(self, samples: Samples, now_s: float) -> None:

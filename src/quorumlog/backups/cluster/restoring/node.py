@@ -12,6 +12,11 @@
 Every node does all this by itself, and computes the same batches from the backups and the *plan*,
 which the operator passes to each. So the nodes start with equal replicas, and copy nothing from
 each other.
+
+This runs in the process of the command, not in a node. ``to_directory.py`` uses it too. A *piece*
+is one object with records that were in object storage, and so come before the downloaded log. A
+:class:`Point` has the last backup that had ended by its time (``earlier``), and the backups that it
+needs for the rest (``later``). Without ``later``, the result is exactly one backup.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -239,7 +244,10 @@ def _add_catalog(
     clock: Clock,
     catalog: Catalog | None,
 ) -> None:
-    """Append the command that tells what became of the records before the log."""
+    """Append the command that tells what became of the records before the log.
+
+    The *catalog* lists their objects in the new bucket. None: no objects were written.
+    """
     config = _log_config(settings, keys)
     # The command repeats the state of the partition, so the log is replayed for it first.
     max_batches = remembered_batches(settings, config.segment_bytes, is_disk_full=False)
@@ -284,6 +292,7 @@ class _Downloaded(Backups):
             self.newest[group] = self.newest[group]._replace(created_ms=log.reached_ms)
 
     def is_new(self, partition: PartitionInfo) -> bool:
+        """Whether a partition without a copy is newer than the backup, and so begins empty."""
         return True  # a backup is complete only with all partitions that existed before its point
 
 

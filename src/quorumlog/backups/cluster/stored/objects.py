@@ -5,6 +5,11 @@ that encrypts segments also encrypts backups. A snapshot of a state machine is c
 of COMMAND batches, and so is encrypted in the same way.
 
 The copies from object storage have another format (:mod:`quorumlog.broker.tiering.objects`).
+
+A *part* is the unit in which a backup of a cluster is stored: a whole object in the backup's
+location, or a range of one. Taking a backup encodes the parts, and a restore decodes them. A
+``Boundary`` is the place between two batches of a log. A *gap* is a batch without records that
+takes the place of batches which compaction has removed.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -66,7 +71,11 @@ def state_in(batches: Iterable[Batch], name: str) -> StateSnapshot:
 
 
 def has_active_key(head: bytes, keys: KeyRing | None) -> bool:
-    """Whether an object of the bucket with this ``head`` is encrypted as ``keys`` would do it."""
+    """Whether an object of the bucket with this ``head`` is encrypted as ``keys`` would do it.
+
+    The *active* key is the one with which ``keys`` encrypt new data. Only an object that has it can
+    be copied unchanged.
+    """
     name = "" if keys is None else keys.active
     key = keys.key(name) if keys is not None and name else None
     only_active = None if key is None else KeyRing(name, {name: key})

@@ -12,6 +12,12 @@ leave objects that no catalog lists, but never a catalog whose objects are missi
 
 Age alone seals and uploads fewer than ``min_upload_bytes`` only in the partition's *turn*
 (:mod:`quorumlog.broker.tiering.small_uploads`), or if the disk is short of space.
+
+The catalog itself has only the newest objects (``recent``). Older ones are listed in *pages*, which
+are stored in the bucket too. *Erasure* (:mod:`.erasure`) writes objects again without the records
+that cleanup ``scavenge`` has deleted, which gives the catalog a new *generation*. The *holders* of
+a partition are the nodes with its replicas. A replica is ``serving`` if it leads, and has applied
+all that was committed before its term.
 """
 
 import asyncio
@@ -207,8 +213,10 @@ class UploadReconciler:
         return progress.erasure.status(catalog, self._metadata.topic_of(group).config.cleanup)
 
     async def reconcile(self) -> float | None:
-        """Visit each partition that has local retention or objects, and start the work that
-        is due."""
+        """Visit each partition that has local retention or objects, and start the work that is due.
+
+        Returns the seconds until the next call. None: the usual interval of the reconcilers.
+        """
         self._ages.update()
         # A task stays the only one of its Raft group until it ends. And an open replica keeps its
         # writer, also while its topic is deleted: a second lock would not hold an erasure back.
@@ -280,6 +288,7 @@ class UploadReconciler:
         machine = partition.machine
         limits = partition.config._local_retention
         active = replica.log.maintenance.active()
+        # Called for its effect: every replica follows the ages of its records, not only the leader.
         self._ages.is_older(replica, _LOCAL, limits.age_s)
         self._roll_if_due(partition, progress)
         if progress.log_start != machine.log_start:
@@ -416,7 +425,8 @@ class UploadReconciler:
             # The commands between two objects belong to the history too.
             index = max(before.recent[-1].next_index, log.start_index)
         catalog = before or Catalog.before_first(start, config.page_objects)
-        # Erasure removes what was not committed, so such a name must not come again.
+        # The attempt is stored in each object, and changes the checksum in its name. Erasure
+        # removes what was not committed, so such a name must not come again.
         attempt = 0 if catalog.erasure == NOT_ERASED else writer.attempt
         folder = partition_folder(self._metadata.cluster_id, replica.group)
         # A page may list only committed objects. So one command adds no more than fill a page.

@@ -23,6 +23,8 @@ Steps 3 and 4 have the same form. With 9, 6 and 3 replicas on the nodes A, B and
 - ``_find`` returns some replicas of the source that *fit*, which means that the move is allowed.
 - The aim (``_by_count``) moves the best of them, which leaves 8, 6 and 4.
 - ``_pursue`` repeats this until no aim finds a move, here at 6, 6 and 6.
+
+Each worker counts as a node here. The workers of one *machine* share its disk.
 """
 
 import math
@@ -155,7 +157,8 @@ class BalancePlanner:
         bucket: BucketAccess = ALL_NODES,
     ) -> None:
         """Only the nodes in ``usage`` give and take replicas. ``limits`` are the file descriptors
-        that nodes have for partitions. No partition may be moving."""
+        that nodes have for partitions. ``bucket`` tells which nodes can serve a topic that needs
+        object storage. No partition may be moving."""
         self._topics = topics
         self._usage = usage
         self._nodes = sorted(usage)
@@ -281,6 +284,8 @@ class BalancePlanner:
         return sum(self._racks.get(other) == rack for other in placed.nodes)
 
     def _free_share(self, node: NodeId, more_bytes: int = 0) -> float:
+        """The share of the node's disk that is free, with ``more_bytes`` added to the free bytes. A
+        node that has not reported its disk counts as empty."""
         space = self._usage[node].space
         if space is None or not space.total_bytes:
             return 1.0
