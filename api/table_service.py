@@ -6,10 +6,15 @@ itself. For any other request, this node finds the leader, marks the request, an
 request is forwarded at most once.
 
 A node that forwards a write repeats it as a client would, and keeps a ``Doubt``: whether an earlier
-attempt may have taken effect. If so, it must not report a definite failure.
+attempt may have taken effect. If so, it must not report a definite failure. Each attempt names a
+*leader epoch*, a Raft term or a part of one, and is valid only in that epoch. A doubt is *fenced*
+if the epoch of the last attempt makes all earlier attempts invalid (``protocol/doubt.py``).
 
 A transaction can also write to other topics and tables. These writes are its *parts*. After the
 commit, the table's leader sends them to the leaders of their targets with ``Deliver``.
+
+The methods with capital letters are the calls of ``table.proto``. ``api/services.py`` creates the
+service. The handlers ignore ``caller``, because permissions are checked before a handler runs.
 """
 
 import asyncio
@@ -148,10 +153,12 @@ class TableService:
         return response
 
     async def _write(self, server: "TableServer", request: pb.WriteRequest) -> pb.WriteResponse:
-        """Carry out ``request`` at this node, which leads the table."""
+        """Carry out ``request`` at this node, which leads the table. If the request names a stale
+        epoch, nothing is written, and the response tells only the present epoch."""
 
         async def write(admission: Admission | None) -> pb.WriteResponse:
             commands = request.commands[:]
+            # This raises if the commands would exceed a quota of stored bytes.
             self._broker.storage.admit_commands(request.table, commands)
             if len(commands) <= _SHARED_COMMANDS and all(map(_can_share, commands)):
                 target = (server, admission)
@@ -218,7 +225,8 @@ class TableService:
         return pb.DeliverResponse()
 
     async def Seal(self, request: pb.SealRequest, caller: Caller) -> pb.SealResponse:
-        """Begin the deletion of a table (``broker/table_deletion.py``). Only nodes call this."""
+        """*Seal* a table, so that no leader appends rows to it again. That is the first step of its
+        deletion (``broker/table_deletion.py``). Only nodes call this."""
         return await self._serve("Seal", request, self._seal, doubt=Doubt())
 
     async def _seal(self, server: "TableServer", request: pb.SealRequest) -> pb.SealResponse:
@@ -226,7 +234,9 @@ class TableService:
         return pb.SealResponse()
 
     async def prepare_deletion(self, table: str, topic_id: TopicId) -> None:
-        """Return if the table can be deleted without harm. Raises UnsafeChange otherwise."""
+        """Seal the table if it can be deleted without harm, and raise UnsafeChange otherwise.
+        ``TopicGuard`` calls this before it deletes a table. Below feature level 0.3, this only
+        checks that the table has no undelivered parts."""
         from quorumlog.broker.table_deletion import pending_parts, refusal
 
         if self._broker.metadata.has_level(LEVEL_0_3):
@@ -303,7 +313,9 @@ class TableService:
 
 
 def _can_share(command: pb.Command) -> bool:
-    """Whether the command can be repeated, and does not wait for other partitions."""
+    """Whether the command may share a batch with those of other clients. It must be safe to
+    repeat (see ``_write_all``), and must not wait for other partitions, which would delay the
+    other clients. The renewal and the revocation of a lease are safe to repeat without an id."""
     can_repeat = command.request_id or command.renew or command.revoke
     return bool(can_repeat) and not (command.await_parts or command.transaction.parts)
 

@@ -1,6 +1,9 @@
 """Puts sizes and rates into the responses of ``Admin``, for the command line and the console.
 
 The figures come from the ``Usage`` reports of the nodes (``broker/reports/usage.py``).
+``api/admin_service.py`` collects the reports for a request, and then calls this module. The reports
+name each partition by its Raft group, and count traffic in *intervals* of ``INTERVAL_S`` seconds.
+The size of a partition is that of its largest replica, and not the sum of its replicas.
 """
 
 from collections.abc import Mapping
@@ -38,6 +41,7 @@ class TopicUsage:
             for report in self._reports
             for group, size_bytes in report.uploaded.items()
         }
+        """The bytes that each partition has in object storage."""
         self._intervals = intervals
 
     def fill(self, message: quorumlog_pb2.Topic, topic: Topic) -> None:
@@ -47,6 +51,7 @@ class TopicUsage:
         if all(group in self._sizes for group in groups):
             message.size_bytes = sum(self._sizes[group] for group in groups)
             message.object_bytes = sum(self._uploaded.get(group, 0) for group in groups)
+            # The reports name a topic by the Raft group of its first partition.
             _fill_rates(message.rates, rates_of_topic(self._reports, groups[0], self._intervals))
 
 

@@ -12,6 +12,9 @@ its client has room. Three offsets tell it what to read::
 
 A request may carry a rising *number*. The response with that number tells the client that it has
 all selected batches that were committed when the request arrived.
+
+``LogService`` creates one stream for each call. The stream sends nothing before the one request
+that has an offset, so the client can first send its selectors in several requests.
 """
 
 import asyncio
@@ -47,8 +50,10 @@ class SelectionStream:
         self._begin: pb.ConsumeSelectedRequest | None = None
         """The request that has told the partition and the first offset."""
         self._offset = 0
+        """The stream has sent or skipped all batches before this offset."""
         self._read_until = 0
-        """From here up to the offset of the partition, no batch is selected."""
+        """From here up to ``partition.offset``, the end of the applied batches, no batch is
+        selected."""
         self._asked = 0
         """The highest number in a request."""
         self._answered = 0
@@ -98,6 +103,8 @@ class SelectionStream:
         self._wakeup.notify()
 
     def interrupt(self) -> None:
+        """End the call with NotLeader. The replica calls this if it has lost the leadership, or
+        if the stream may have missed a batch, as after the installation of a snapshot."""
         self._is_interrupted = True
         self._wakeup.notify()
 
@@ -195,7 +202,8 @@ class SelectionStream:
             self._offset = max(self._offset, offset)
 
     async def _wait(self) -> None:
-        """Return when there is something to send, which can be a heartbeat."""
+        """Return when there is something to send, or after ``heartbeat_s``. In the second case
+        the client gets a *heartbeat*: a response that has only the next offset and the number."""
         is_idle = self._offset >= self._read_until and self._asked == self._answered
         if is_idle and not self._is_interrupted:
             with suppress(TimeoutError):

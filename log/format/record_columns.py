@@ -3,6 +3,10 @@
 Protobuf creates a Python object for each record that is read, which takes longer than everything
 else. That is not needed if all records have the same fields: then the body is parsed as one record
 with repeated fields (``_pb/columns.proto``), and iterating takes less than half the time.
+
+The client uses this when a program reads the records of a consumed batch
+(``client/consuming/consumed.py``). The *merged* form of a batch is the result of that second parse.
+Its lists omit missing fields, so they match the records only if all have the same fields.
 """
 
 from bisect import bisect_left
@@ -111,7 +115,8 @@ def _merged(data: bytes) -> Columns | None:
     try:
         return MergedBatch.FromString(data).records
     except DecodeError:
-        # Bytes with the number of the time are an unknown field of a record, but packed times here.
+        # A record may have a field of bytes with the field number of the event time. ``Record``
+        # skips it as unknown, but ``Columns`` reads it as a packed list of times, which can fail.
         return None
 
 
@@ -124,5 +129,5 @@ def _is_uniform(merged: Columns, data: bytes, batch: RecordBatch) -> bool:
     if merged.times:
         batch.DiscardUnknownFields()  # `merged` may have taken them for packed times
     # An encoder may repeat a field in a record. The counts would then hide that another record
-    # lacks it. Protobuf's own encoding has each field at most once.
+    # lacks it. Protobuf's own encoding has each field at most once, so equal bytes rule that out.
     return batch.SerializeToString() == data

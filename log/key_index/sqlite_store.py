@@ -1,5 +1,10 @@
 """The store of a key index in a SQLite file.
 
+A *key index* finds the records of a key, or the record with an id, without a scan of the log. Nodes
+and embedded logs keep one file for each indexed log. ``KeyIndex`` (``index.py``) reads the log and
+writes the store. The *version* of a record is its number among the records of its key. A
+*tombstone* is a record without a value, which deletes the earlier entries of its key.
+
 The file is written in WAL mode, and SQLite syncs it only at its checkpoints. After a power failure
 it contains the transactions up to some point, and the rest comes from the log again.
 
@@ -133,7 +138,8 @@ class SqliteKeyStore:
         self._is_closed = False
         self._writes = 0
         self._unused_ids = _UnusedIds(0, b"", b"")
-        """Most ids begin with the time. So the next ones need no query until the next write."""
+        """The gap between stored ids that ``offset_of`` has found last. Most ids begin with the
+        time, so the next new ids are in the same gap, and need no query until the next write."""
         try:
             self._ensure_open()
         except DamagedIndex:
@@ -200,7 +206,7 @@ class SqliteKeyStore:
         code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)
         if code in _NO_SPACE:
             return DiskFull(f"the key index {self._path} cannot be written: the disk is full")
-        # A block that cannot be read stays so, until the file is written again.
+        # A read error counts as damage: a bad disk block stays so until the file is written again.
         is_intact = (
             code & _PRIMARY_CODE_MASK in _OF_THE_SURROUNDINGS and code != sqlite3.SQLITE_IOERR_READ
         )
@@ -336,6 +342,7 @@ class SqliteKeyStore:
             writer.execute("DELETE FROM record_ids WHERE offset < ?", (start_offset,))
 
     def may_have_deleted(self, offsets: range) -> bool:
+        # Without the table ``deleted``, the store cannot tell, so the answer is True.
         return not self._rows(_TRACKS_DELETED) or bool(
             self._rows(
                 "SELECT 1 FROM deleted WHERE offset >= ?1 AND offset < ?2 UNION ALL "
@@ -390,7 +397,8 @@ class SqliteKeyStore:
             yield
 
     def disconnect_if_unused(self, then: Callable[[], None]) -> None:
-        """Close the file until the next call, and call ``then``. Does nothing during a call."""
+        """Close the file until the next call, and call ``then``. Does nothing during a call.
+        ``local/in_process/exclusive_files.py`` uses this to free file descriptors."""
         with ExitStack() as locks:
             for lock in (self._write_lock, self._read_lock):
                 if not lock.acquire(blocking=False):

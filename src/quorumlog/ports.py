@@ -18,8 +18,8 @@ T = TypeVar("T")
 
 
 class Clock(Protocol):
-    """The two clocks of a node: ``monotonic_s`` for all timers, and ``wall_ms`` only for the
-    timestamps of records.
+    """The two clocks of a node: ``monotonic_s`` for all timers, and ``wall_ms`` for times that are
+    stored or shown, such as the timestamps of records and the expiry of tokens.
 
     ``monotonic_s`` never decreases, and also advances while the machine is suspended. Leases depend
     on this.
@@ -131,7 +131,8 @@ class Disk(Protocol):
         ...
 
     def file_stamps(self, paths: Sequence[str]) -> list[int]:
-        """Return two numbers for each file: its size, and the time of its last change.
+        """Return two numbers for each file, all in one flat list: its size, and the time of its
+        last change.
 
         If both are the same as before, the file was not written, truncated or replaced. Raises
         ``FileNotFoundError`` if a file does not exist.
@@ -250,8 +251,8 @@ class Bucket(Protocol):
     async def list(self, folder: str) -> Sequence[StoredObject]:
         """Return all objects whose names begin with ``folder/``, sorted. ``""`` means all.
 
-        A folder also lists the temporary files of writes, which may still be running, as
-        ``NAME.RANDOM.partial``. Deleting one makes its write fail.
+        A bucket in a local folder (``FolderBucket``) also lists the temporary files of writes,
+        which may still be running, as ``NAME.RANDOM.partial``. Deleting one makes its write fail.
         """
         ...
 

@@ -10,6 +10,7 @@ rows. The records pass through these stages::
 A *chunk* collects about ``CHUNK_BYTES`` of records, so that numpy decodes many of them in one
 call. For JSON, a chunk is divided into *pieces* whose columns are small enough. The *sample* is
 the first ``SAMPLE_BYTES`` of the read, from which the names and types of the fields are learned.
+A later value that does not fit them raises ``UndecodableValue``.
 """
 
 import asyncio
@@ -188,7 +189,8 @@ class _Piece:
         return self.chunk_rows[self.start : self.stop]
 
     def parsed(self) -> pa.RecordBatch | None:
-        """Wait for the fields. None: Python has to look at the values."""
+        """Wait for the fields. None: pyarrow could not parse the values or was not asked to, so
+        the caller has to read them in Python."""
         return None if self.parsing is None else self.parsing.result()
 
 
@@ -201,6 +203,8 @@ class _JsonStage:
     """
 
     def __init__(self, schema: Any, *, infers: bool) -> None:
+        """``schema`` has the columns that the caller has named, or is None. With ``infers``, the
+        other fields of the sample become columns too. Without it, there is no sample."""
         self._columns = JsonColumns(schema, infers=infers)
         self._thread_count = min(pa.cpu_count(), _MAX_THREADS)
         self._threads = ThreadPoolExecutor(self._thread_count, "quorumlog-json")
@@ -249,9 +253,9 @@ class _JsonStage:
     def _learn_sample(self) -> None:
         """Learn the schema from the whole queue.
 
-        Python reads the pieces that are sparse, or that pyarrow cannot parse with the schema so
-        far. The columns of the others are kept, up to a limit, so that an ordinary sample is parsed
-        only once.
+        Python reads the pieces that are *sparse* (their values lack most fields of the schema), or
+        that pyarrow cannot parse with the schema so far. The columns of the others are kept, up to
+        a limit, so that an ordinary sample is parsed only once.
         """
         first = self._queue[0]
         self._learn(replace(first, stop=min(first.stop, FIRST_ROWS)))

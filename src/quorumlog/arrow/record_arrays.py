@@ -21,6 +21,9 @@ of a header that a record has twice, and damage. Then protobuf checks each recor
 the usual way, and the steps run again.
 
 Positions in Arrow's arrays have 32 bits, so the records of one call must have less than 2 GiB.
+
+``frames.py`` calls :func:`decode` for each chunk of a read. ``Messages`` is one buffer with the
+start and the end of each encoded record (``record_bounds.py``).
 """
 
 from collections.abc import Sequence

@@ -9,7 +9,11 @@ pass, and a restore can go back to that moment (:mod:`.cut`).
 
 Each pass copies the metadata after the partitions. So a partition that the metadata names and the
 backup lacks was not deleted: it is new. A backup has no ``node.json``, so a node cannot start on
-it. The backup of each further worker is in ``workers/<number>``, as its data is.
+it. A node can run several processes, its *workers*, each with replicas of its own. The backup of
+each *further* worker, which is any but number 0, is in ``workers/<number>``, as its data is.
+
+The *manifest* describes a backup. Its ``point_ms`` is the start of the last pass, and the
+``point_index`` of a log is the last batch that was copied before that pass.
 """
 
 from collections.abc import Mapping
@@ -264,8 +268,9 @@ class _Copies:
             self._update(group)
 
     def recovering(self) -> list[RaftGroupId]:
-        """The ``skipped`` groups, without those that have moved away, or are only moving back. They
-        have the marker of a recovery too, but their partitions do not count on this worker."""
+        """The ``skipped`` Raft groups, without those that have moved away, or are only moving back.
+        Those have the marker of a recovery too, but their partitions do not count on this worker.
+        """
         return [group for group in self.skipped if not self._has_moved_away(group)]
 
     def _has_moved_away(self, group: RaftGroupId) -> bool:
@@ -290,7 +295,7 @@ class _Copies:
         names = _names_in(self._disk, target, clock, keys)
         if not names:
             return [each for records in by_group.values() for each in records]
-        # A group without a name belongs to a deleted topic, which no restore brings back.
+        # A Raft group without a name belongs to a deleted topic, which no restore brings back.
         return [
             replace(each, partition=name)
             for name, group in names.items()

@@ -4,6 +4,10 @@ The directory of a replica looks like an embedded log, so ``quorumlog log``, ``b
 ``restore`` accept it. But its older records may be in object storage. The log's *catalog* lists
 those. If the log begins later than the readable commands explain, the records before it *may* be
 there: they are *unlisted*. A directory that belongs to no node has neither kind.
+
+The commands meant here are the *start commands* in the log. Each moves the start of the local log
+after an upload or a deletion, and carries the catalog. A command is not readable if it is damaged,
+or if its key is missing. No function here needs the bucket (:mod:`.uploads`).
 """
 
 import os
@@ -24,7 +28,8 @@ if TYPE_CHECKING:
 
 
 def uploaded_records(directory: str, log_start: int, keys: "KeyRing | None") -> list[LeftOut]:
-    """The records before ``log_start`` that are in object storage, or may be."""
+    """The listed and the unlisted records before ``log_start``, the first offset in the files.
+    Each ``LeftOut`` is a range of offsets. ``keys`` decrypt the commands of an encrypted log."""
     node = node_of(os.path.realpath(directory))
     if node is None or not log_start:
         return []
@@ -67,7 +72,7 @@ def left_out_of_restore(
     """What the backup of a replica lacks. Raises UnusableDirectory, unless ``allow_missing``."""
     left_out = [LeftOut(**each) for each in manifest.get("left_out", ())]
     if not left_out:
-        # Release 0.3 did not record that.
+        # Release 0.3 did not write ``left_out``, so look for a catalog in the backup's files.
         left_out = find_uploads(SystemDisk(), backup, keys).listed(backup)
     if left_out and not allow_missing:
         raise UnusableDirectory(

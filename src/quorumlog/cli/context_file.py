@@ -96,7 +96,8 @@ def load_contexts() -> Contexts:
 
 @contextmanager
 def changing_contexts() -> Iterator[Contexts]:
-    """Yield the contexts under a lock, and then replace the file atomically."""
+    """Yield the contexts under a lock, for the caller to change, and then replace the file
+    atomically. If the block raises, the file stays as it was."""
     # The target of a link is replaced, because many users link their settings to a repository.
     path = Path(os.path.realpath(contexts_path()))
     try:

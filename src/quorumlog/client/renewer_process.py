@@ -7,6 +7,11 @@ memory. There the parent sees that its lease is still valid.
 It renews a lease only while its parent uses the processor. An idle parent renews its leases itself,
 and a parent that has ended, is suspended or hangs must lose them. So must a parent whose event loop
 has stopped while other code runs, because it could not release them any more.
+
+The shared memory has a *slot* of two integers for each lease: its *serial*, and the time in ms at
+which its last confirmed renewal was sent. Slots are used again, so the parent trusts the time only
+if the slot has the serial of its lease. The line ``runs`` reports that the event loop of a client
+has had a turn. ``RENEW_AFTER`` is the fraction of the time to live between two renewals.
 """
 
 import asyncio
@@ -89,6 +94,7 @@ async def main(parent: int) -> None:
                     )
                 case "end", slot:
                     renewing.pop(slot).cancel()
+        # The parent has closed the input. Leaving the task group would wait for the tasks.
         os._exit(0)
 
 
@@ -123,7 +129,9 @@ async def _renew(
 
 async def _is_busy(process: int, sample_s: float) -> bool:
     """Measure for ``sample_s`` whether ``process`` uses the processor."""
-    clock = ~process << 3 | 2  # clock_getcpuclockid(3), which Python lacks
+    # This is how Linux numbers the clock of a process's CPU time. Python lacks the function for it,
+    # clock_getcpuclockid(3).
+    clock = ~process << 3 | 2
     try:
         used_s = time.clock_gettime(clock)
         await asyncio.sleep(sample_s)

@@ -76,7 +76,8 @@ _LAZY: Final = {
     "Transaction": "quorumlog.coordination.transactions",
     "Watch": "quorumlog.coordination.blocking.table",
 }
-"""A client imports this package, but needs neither all of it nor the embedded tables."""
+"""The module of each name, which ``__getattr__`` imports at the first use of that name. A client
+imports this package, but needs neither all of it nor the embedded tables."""
 
 
 def __dir__() -> list[str]:

@@ -48,7 +48,8 @@ class LogRead(chain[Record[V]]):
     Polars, DuckDB and pandas take it as an Arrow stream, with the columns of :meth:`to_arrow`.
     """
 
-    # The base class passes `next` on without running Python code.
+    # The base class is `itertools.chain` only because it passes `next` on to the records without
+    # running Python code. It has no constructor for further fields, so `log_read` sets them.
     __slots__ = ("_parts", "_records")
     _records: Any
     _parts: Callable[[], Iterator[list[Part]]] | None

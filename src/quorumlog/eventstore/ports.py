@@ -2,6 +2,11 @@
 
 An embedded log with a key index has these methods. A topic of a cluster can have them through a
 client. Streams are keys, positions are offsets, and versions are those of the keys.
+
+``EmbeddedLog`` and ``AsyncLog`` implement the two log protocols, and so do ``TopicLog`` and
+``AsyncTopicLog`` in the client. The methods with a leading underscore belong to the protocols: they
+are only hidden from the users of these classes. A *version* is the number of a record among those
+of its key. A ``Selector`` names records by a key, a prefix of keys, or a header.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
@@ -168,7 +173,8 @@ class AsyncEventLog(Protocol):
 
 
 class SnapshotStore(Protocol):
-    """A place for the newest snapshot of each stream and name. It may lose them at any time."""
+    """A place for the newest snapshot of each stream and name. It may lose them at any time,
+    because a snapshot is only a state that an aggregate can compute from the events again."""
 
     def get(self, stream: bytes, name: str) -> bytes | None: ...
 

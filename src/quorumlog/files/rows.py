@@ -1,4 +1,10 @@
-"""What all readers of files take and return."""
+"""What all readers of files take and return.
+
+A *reader* turns one format, such as CSV or Parquet, into records for ``quorumlog produce``. It gets
+:class:`ReadOptions` and a ``Notify``, and yields a :class:`Block` for each few rows. To *set aside*
+a bad row is to write it to a file of its own instead of the topic. The user can correct that file
+and import it, for which the command prints the options of an :class:`Excerpt`.
+"""
 
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -3,6 +3,9 @@
 Metadata, DescribeCluster and DescribeGroups include them on request, and consoles use them to hide
 what a user cannot do. Each function maps Kafka's operations to the permissions that they need here.
 Nothing is enforced here: each request checks its own permissions.
+
+A ``Need`` is one permission, as ``(operation, kind, name)``. The kind ``STORED`` means the topic or
+table with that name, and ``SOME_TOPIC`` means at least one topic.
 """
 
 from enum import IntEnum

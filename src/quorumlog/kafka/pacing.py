@@ -37,7 +37,8 @@ class Pacing:
         pause with a new connection.
 
         Raises:
-            Overloaded: it ``is_large``, so other connections would wait for its memory.
+            Overloaded: it is the first of its kind, would wait longer than ``HOLD_S``, and
+                ``is_large``, so that other connections would wait for its memory.
         """
         principal = call.checked.principal
         cost = _cost_of(call, request, size_bytes)
@@ -45,7 +46,9 @@ class Pacing:
         if type(request) not in self._kinds:
             self._kinds.add(type(request))
             await turn.wait_or_refuse(HOLD_S if is_large else math.inf)
+        # A turn waits only for earlier requests. The next turn also waits for this one's cost.
         self._pause = turn.next()
+        # A Fetch gets at most the bytes of one second, so that the pause after it is short.
         if isinstance(request, FetchRequest):
             for name, _ in cost.parts:
                 request.max_bytes = self._rates.read_size(principal, name, request.max_bytes)
@@ -72,7 +75,10 @@ class Pacing:
 
 
 def _cost_of(call: Call, request: Any, size_bytes: int) -> Cost:
-    """Return what a request is charged, by topic. The name "" stands for no topic.
+    """Return what a request is charged, by topic. With the name "", only the quota of the
+    principal applies. ``charged`` returns it for a topic that the caller may not use, so that
+    the caller cannot use up the quota of another tenant. A *vital* request, such as a heartbeat of
+    a group, has a rate of its own, and does not wait behind records.
 
     The records of a Fetch are charged when they are known. Requests that change topics become calls
     of gRPC's methods, which have their own costs.

@@ -7,12 +7,17 @@ kinds here:
 
 - ``cleanup.policy`` follows from our ``cleanup`` and the limits of retention.
 - ``_NUMBERS`` are settings of ours under another name.
-- ``_FIXED`` have one value here. A request may name them with a value that is true.
+- ``_FIXED`` have one value here. A request may name them with a value that is *true*: the topic
+  already behaves as that value asks.
 - ``_FLUSH`` and ``_WITHOUT_EFFECT`` are accepted and not stored, because programs set them by
   habit. ``_FLUSH`` is accepted only for a topic with ``fsync`` always.
 - ``_NATIVE`` are settings of ours that Kafka lacks. They are shown, but cannot be changed.
 
 Any other name is refused, so that no program relies on a setting that does nothing.
+
+A topic's ``cleanup`` is ``delete``, ``compact`` or ``scavenge``. Kafka lacks the last one, which
+removes only the records of deleted and truncated keys, so its clients see ``delete`` for it.
+``UNSET`` is our value for a setting without a limit.
 """
 
 import re
@@ -281,7 +286,8 @@ def changes(
     """Return our settings that ``edits`` change, with their new values.
 
     Args:
-        resets_others: the settings that Kafka's clients see get their defaults first.
+        resets_others: the settings that Kafka's clients see get their defaults first. That is
+            what AlterConfigs does, unlike IncrementalAlterConfigs.
 
     Raises:
         Refusal: a setting is unknown, is named twice, or cannot have its value.

@@ -3,6 +3,10 @@
 Most drivers wait forever on a silent connection, and the runner of a projection would wait with
 them. So a second thread watches each transaction. If no event begins for too long, it shuts the
 socket down. The driver then raises an error, and the runner connects again.
+
+A *projection* applies the events of a store to a SQL database, and its *runner* is the thread that
+does so (``projection_loop.py``, ``session.py``). The watchdog's thread takes no lock: it only
+checks ``has_progress`` and the socket, ten times in each time limit and at least once a second.
 """
 
 import threading
@@ -42,7 +46,9 @@ class Watchdog:
 
     @contextmanager
     def watching(self, socket: DriverSocket | None) -> Iterator[None]:
-        """Watch a transaction on ``socket``, and release that. None: there is no server."""
+        """Watch the block, which runs a transaction on ``socket``, and release the socket after it.
+        None: the database has no server, so there is nothing to shut down. If the block fails
+        after ``timeout_s`` or more, that limit doubles."""
         begin_s = self._clock.monotonic_s()
         try:
             if socket is not None:
@@ -61,7 +67,8 @@ class Watchdog:
                 socket.release()
 
     def applied(self, elapsed_s: float) -> None:
-        """A transaction has applied events in this time, so a longer limit is no longer needed."""
+        """A transaction has applied events in this time. Lower a doubled limit to twice that time,
+        but not below the first limit."""
         self.timeout_s = max(self._least_s, min(self.timeout_s, 2 * elapsed_s))
 
     def close(self) -> None:

@@ -5,6 +5,10 @@ directory. If that program has an old release, runs under ``nice``, or may open 
 others would suffer from it. So the node tells each client its *surroundings*, as a part of its
 ``Terms``. A client whose own surroundings outrank them can start a better node, and the old one
 *hands over* the directory.
+
+The client decides that in ``client/directory/connector.py``, when it connects. If the node neither
+*stands in* for the client's surroundings nor is outranked by them, the client uses it, and tells it
+that it would prefer a node of its own.
 """
 
 import os
@@ -19,7 +23,7 @@ from quorumlog.errors import ProtocolError
 from quorumlog.protocol.releases import release_of
 
 _PACKAGE: Final = sys.modules["quorumlog"]
-"""Not by an import, which would point upwards."""
+"""Not by an import, because this layer must not import the top-level package."""
 
 _ENOUGH: Final = {
     resource.RLIMIT_FSIZE: 1 << 40,
@@ -49,6 +53,7 @@ CLOUD_LIBRARY: Final = "obstore"
 """Only a node that needs this module uses credentials."""
 
 Stamp = list[object]
+"""The result of :func:`stamp_of_files`. It is only compared."""
 
 
 class Surroundings(NamedTuple):
@@ -90,7 +95,8 @@ class Surroundings(NamedTuple):
         return self.rank > other.rank
 
     def can_stand_in_for(self, other: "Surroundings") -> bool:
-        """Whether a node in these surroundings is in every aspect as good as one in ``other``."""
+        """Whether a node in these surroundings is in every aspect as good as one in ``other``. If
+        so, the client with ``other`` just uses the node."""
         aspects = zip(self.rank, other.rank, strict=False)
         is_alike = self.origin == other.origin and self.credentials == other.credentials
         return is_alike and all(own >= others for own, others in aspects)

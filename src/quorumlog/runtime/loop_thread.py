@@ -1,7 +1,10 @@
 """An event loop with a thread of its own, from its start to its end.
 
 A blocking client runs its asyncio twin in such a thread (``background_loop.py``), and the nodes of
-exclusive directories share one. The end is the hard part, because it must not hang a program.
+*exclusive* directories, which run inside the program's process, share one. A blocking client of
+such a node has a :class:`BorrowedThread`.
+
+The end is the hard part, because it must not hang a program.
 :meth:`LoopThread.end` takes three steps, each with a time limit:
 
 1. Run the owner's *last* coroutine, which closes the client.
@@ -26,8 +29,10 @@ CLOSE_TIMEOUT_S: Final = 5.0
 """Time limit for the last coroutine of :meth:`LoopThread.end`."""
 
 _PAUSE_S: Final = 5.0
-"""Longer than the end of an interpreter takes to begin."""
+"""How long :func:`_pause_loops` lets each thread sleep. That is longer than the end of an
+interpreter takes to begin."""
 _PAUSE_TIMEOUT_S: Final = 1.0
+"""How long the end of the program waits for all threads to begin that sleep."""
 
 _running_loops: Final[dict[asyncio.AbstractEventLoop, int]] = {}
 """The loops of all these threads, each with the id of its process. The child of a fork inherits the

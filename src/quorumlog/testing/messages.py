@@ -3,6 +3,9 @@
 ``testing.Cluster`` controls its helper processes, such as the one that cuts the network, over Unix
 sockets. A message is a pickle after its size in four bytes. Each request has a number, which its
 response repeats.
+
+The tests' process uses a :class:`Requester`. A helper process loops over :func:`receive_request`,
+and answers with :meth:`Request.respond`.
 """
 
 import pickle
@@ -18,7 +21,8 @@ _SIZE_BYTES: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class Routes:
-    """The addresses at which a node reaches the others, by the addresses that those advertise."""
+    """The addresses at which a node reaches the others, by the addresses that those advertise.
+    They let a test send the traffic between nodes through the process that can cut it."""
 
     grpc: dict[str, str] = field(default_factory=dict)
     gossip: dict[tuple[str, int], tuple[str, int]] = field(default_factory=dict)

@@ -1,4 +1,9 @@
-"""What a caller shows: a token, a certificate, or both. Also how a node shows that it is one."""
+"""What a caller shows: a token, a certificate, or both. Also how a node shows that it is one.
+
+The handler of each call gets a :class:`Caller`. The gate of the node (``gate.py``) asks it for its
+:class:`Credentials`, finds the *principal* (the authenticated name) for them, and checks the
+permissions. *Metadata* here means the headers of a gRPC call.
+"""
 
 import hmac
 import json
@@ -14,7 +19,8 @@ ON_BEHALF: Final = "quorumlog-on-behalf"
 """Metadata with the credentials of the caller for which a node makes a call."""
 
 FORWARDED: Final = "quorumlog-forwarded"
-"""Metadata of the other calls of a node. It proves nothing."""
+"""Metadata of the other calls of a node. It keeps a forwarded call from counting as a connection
+of a client (:meth:`Caller.is_forwarded`). It proves nothing, because any sender can set it."""
 
 _MAX_FORWARDED_CHARACTERS: Final = 512
 """A forwarded token is cut to this length. A longer one is invalid anyway, and gRPC limits the
@@ -36,6 +42,7 @@ class Credentials(NamedTuple):
     Attributes:
         token: not verified yet.
         subject: that of its verified certificate, or None without one.
+        is_node: the caller has proved that it is a node, and so may do everything.
         origin: the address of a caller of the HTTP port.
     """
 
@@ -77,8 +84,12 @@ class NodeTokens:
 
 
 class Caller:
-    """The sender of a call. A protocol whose credentials are costly to read overrides the methods,
-    because most calls need none of them."""
+    """The sender of a call. This class is for credentials that are already known.
+
+    ``GrpcCaller`` (``api/serving/grpc_caller.py``) overrides all methods. It reads the call only on
+    demand, because that is slow, and most calls need none of them. ``_OnBehalf``
+    (``node/ports/own_clients.py``) overrides :meth:`is_forwarded`.
+    """
 
     __slots__ = ("_credentials",)
 
@@ -93,7 +104,8 @@ class Caller:
         return self._credentials
 
     def authorization(self) -> str:
-        """Return the unparsed header that has the caller's own token, or ``""``."""
+        """Return the unparsed header that has the caller's own token, or ``""``. The gate
+        remembers the permissions of the caller under this text."""
         return ""
 
     def certificate(self) -> Certificate | None:
@@ -106,11 +118,13 @@ class Caller:
 
     def connection(self, principal: str, node_tokens: NodeTokens) -> str:
         """Return the ``HOST:PORT`` of the client's own connection to the gRPC port, or ``""``.
+        With ``""``, the call does not count towards a quota of connections.
         ``principal`` is empty unless the caller has authenticated as a client."""
         return ""
 
     def is_forwarded(self, principal: str, node_tokens: NodeTokens) -> bool:
-        """Whether a node makes the call, for itself or for a client that it responds to.
+        """Whether a node makes the call, for itself or for a client that it responds to. If so,
+        the responses do not count as read bytes here, because that node counts what it passes on.
         ``principal`` is as in :meth:`connection`."""
         return False
 

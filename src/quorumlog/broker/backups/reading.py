@@ -6,6 +6,10 @@ replicas, so any of its nodes reads the files instead.
 
 With each response the command learns enough to decide whether the log still continues its copy: the
 term before the requested index, and how far compaction has come.
+
+``api/backup_service.py`` calls :class:`LogReading` on the node's event loop. The *state* is a
+snapshot of the state machine of the Raft group. A deleted topic is *kept* for some time, during
+which its deletion can be undone.
 """
 
 from collections.abc import Callable
@@ -78,6 +82,8 @@ class LogReading:
 
     @property
     def is_encrypted(self) -> bool:
+        """Whether this node encrypts new data. The responses are not encrypted, so the command
+        then requires a key of its own for the backup."""
         keys = self._log_config(TopicConfig()).keys
         return keys is not None and bool(keys.active)
 
@@ -114,7 +120,8 @@ class LogReading:
             size_bytes = sum(each.size_bytes for each in segments)
         read = partial(_read, replica.log, index, replica.applied_index, not wants_state)
         part = await self._host.executor.run(read)
-        # After the read, so that they cover the compaction that the batches have been through.
+        # The state and ``compaction`` are taken after the read, so that they cover the compaction
+        # that the batches have been through.
         return replace(
             part,
             last_index=replica.applied_index,

@@ -7,6 +7,11 @@ leader of the table reads them in two ways:
   that have no state yet are *fresh*.
 - A :class:`Rereader` reads single records again whose contents are no longer in memory, for another
   attempt or for the dead-letter topic.
+
+``queue_server.py`` runs one ``LaneReader`` task for each lane, and the queue delivers the
+records in ``lane.fresh``. A ``Source`` names a partition, and a ``Pending`` is one unfinished
+record. A *dead letter* is a record that was rejected or ran out of attempts. To *redrive* dead
+letters is to deliver them again: the queue then reads its dead-letter topic as a further lane.
 """
 
 import asyncio
@@ -59,9 +64,11 @@ class LaneReader:
         on_beyond_end: Callable[[Source, int], Awaitable[None]],
     ) -> None:
         """``end`` is for dead letters: it returns the offset up to which they are redriven.
+        ``on_read`` is called after ``lane.fresh`` has grown.
         ``on_beyond_end`` gets the next offset to read, if the partition ends before it."""
         self.has_begun = asyncio.Event()
-        """Set when the first fetch, which does not wait for new records, has ended."""
+        """Set when the first fetch, which does not wait for new records, has ended. A queue that is
+        being loaded waits briefly for this, so that its first delivery can use every lane."""
         self._lane = lane
         self._topics = topics
         self._end = end
@@ -143,6 +150,7 @@ class LaneReader:
                         await asyncio.sleep(0)  # a batch can have 100,000 records
             self._skip_to(min(batch.header.next_offset, end))
         if added:
+            # The number of records of the average size that fit into ``_FETCH_BYTES``.
             self._ahead = min(_AHEAD_RECORDS, 1 + _FETCH_BYTES * added // (size_bytes + 1))
             self._on_read()
 
@@ -188,7 +196,11 @@ def _due_ms(record: Record, timestamp_ms: int) -> int:
 
 
 class Fetched:
-    """Consecutive batches. Each is parsed when one of its records is needed."""
+    """Consecutive batches. Each is parsed when one of its records is needed.
+
+    ``offsets`` is the range for which :meth:`content` is final: a record in it that the batches
+    lack was removed. Without batches, the range has only ``start``.
+    """
 
     def __init__(self, batches: Sequence[Batch], start: int) -> None:
         self.offsets = range(start, batches[-1].header.next_offset if batches else start + 1)

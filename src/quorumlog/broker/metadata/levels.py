@@ -87,8 +87,9 @@ FIELDS: Final[dict[str, dict[Level, str]]] = {
     "TrimLog": {LEVEL_0_1: "free_index"},
     "UndeleteTopic": {LEVEL_0_3: "first_group name candidates"},
 }
-"""For each message of ``metadata.proto``, the fields that each level has added. A node stops at a
-command with a field that it does not know, so no command above the cluster's level is proposed."""
+"""For each message of ``metadata.proto``, the names of the fields that each level has added,
+separated by spaces. A node stops at a command with a field that it does not know, so no command
+above the cluster's level is proposed."""
 
 _LEVEL_OF: Final = {
     (message, field): level
@@ -123,6 +124,7 @@ def check_level(command: metadata_pb2.Command, level: Level) -> None:
         needed = level_of(message, field)
         if needed > level:
             raise too_low(level, field, needed)
+    # A further worker is an additional process of a node, and registers with an id of its own.
     # Earlier releases would take it for a machine, and give it a second replica of a partition.
     if level < LEVEL_0_3 and is_further_worker(command.register_node.node.id):
         raise too_low(level, "a further worker", LEVEL_0_3)

@@ -1,5 +1,10 @@
 """The producer table of a partition as bytes, little-endian, ordered by each producer's last batch.
 
+The *producer table* (``producers.py``) lets a partition recognize a batch that an idempotent
+producer sends again, and answer with its first offset. A *sequence* numbers the records of one
+producer in one of its *epochs*. The bytes are part of the partition's snapshots
+(``snapshot.py``), and of the commands that move the start of its log (``start_command.py``).
+
 ======  ===================================================================================
 size    field
 ======  ===================================================================================
@@ -16,8 +21,7 @@ size    field
 ======  ===================================================================================
 
 The caller that stores the bytes adds a checksum. In memory, a table stores each producer as the
-same bytes, its *entry*. So a snapshot of 10,000 producers is fast, and none needs more than 300
-bytes.
+same bytes, its *entry*. So a snapshot of 10,000 producers is fast. An entry has at most 164 bytes.
 """
 
 import struct
@@ -35,6 +39,7 @@ _HEAD = struct.Struct("<4sI")
 _PRODUCER = struct.Struct("<QQII")
 _BATCH = struct.Struct("<QIQQ")
 _KEPT_BYTES = (REMEMBERED_BATCHES - 1) * _BATCH.size
+"""The size of the earlier batches that stay in an entry when a batch is added."""
 
 MAX_PRODUCERS: Final = 10_000
 """Limit of producers per partition. Beyond it, the one with the oldest last batch is evicted."""
@@ -87,7 +92,8 @@ def recent_batches_before(entry: bytes, offset: int, since_ms: int) -> bytes:
 
 
 def merged(entry: bytes, other: bytes) -> bytes:
-    """The entry of a producer that has the batches of two of its entries."""
+    """The entry of a producer that has the last batches of two of its entries. If their epochs
+    differ, it is the entry with the later last batch."""
     older, newer = sorted((entry, other), key=next_offset_of)
     if epoch_and_next_sequence(older)[0] != epoch_and_next_sequence(newer)[0]:
         return newer

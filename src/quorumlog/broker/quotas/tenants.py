@@ -2,6 +2,9 @@
 
 The gRPC services, the Kafka port and HTTP use one ``Tenants``, so a client cannot multiply its
 quota by using several protocols. A *subject* is a principal or a prefix of names that has a quota.
+
+A *limit* is one kind of quota, such as ``requests_s``. ``api/quotas_service.py`` calls the two
+``use_`` methods to show how much of each limit is in use.
 """
 
 import asyncio
@@ -26,7 +29,11 @@ class Tenants:
         self.gate = gate
 
     def connect(self, peer: Peer, call: str, *, is_limited: bool = True) -> None:
-        """Begin a request with :meth:`Connections.enter`, and write a refusal to the audit log."""
+        """Count the connection ``peer`` for one request. Call ``connections.leave`` after it.
+
+        Raises QuotaExceeded if the principal has too many connections, and writes that to the
+        audit log under the name ``call``. Without ``is_limited``, the connection is only counted.
+        """
         try:
             self.connections.enter(peer, is_limited=is_limited)
         except QuotaExceeded as error:
@@ -39,7 +46,8 @@ class Tenants:
         used = {
             (bucket.subject, bucket.name): bucket.used(now_s)
             for bucket in self.rates.buckets()
-            if bucket.name in LOWEST  # leaves out the internal rate of vital requests
+            # ``LOWEST`` names all limits that an operator can set. This leaves out internal rates.
+            if bucket.name in LOWEST
         }
         for principal, count in self.connections.busy.items():
             if principal:
@@ -47,7 +55,7 @@ class Tenants:
         return used
 
     def use_in_cluster(self, stored: Counter[str]) -> dict[tuple[str, str], int]:
-        """The partitions, groups and ``stored`` bytes, by subject and limit."""
+        """The partitions, consumer groups and ``stored`` bytes, by subject and limit."""
         used = Counter({(subject, STORED_BYTES): size for subject, size in stored.items()})
         for subject, name, count in self.metadata.quotas.counts(self.metadata.topics()):
             used[subject, name] += count

@@ -6,6 +6,11 @@ for a *margin* that other writes need. The code does no input or output.
 
 All leaders apply this to the same metadata and the same reports. So they agree on which moves get
 the room of a disk, and no node has to store a reservation.
+
+``reconcilers/placement/move_room.py`` uses :attr:`DiskRoom.shortages` to make moves wait. Code that
+chooses nodes for new replicas uses :meth:`DiskRoom.pick`. A *report* (``Usage``) tells the free
+space of a node and the sizes of its replicas. The ``pending_replicas`` of a partition are its nodes
+after the move.
 """
 
 from collections import Counter
@@ -33,7 +38,8 @@ _SMALL_REPLICA_MARGIN_BYTES: Final = 128 * _MIB
 def margin_of(space: Space, replica_bytes: int) -> int:
     """The bytes that the move of a replica must leave free for other writes, if it is to begin.
 
-    A small replica needs less. It hardly fills the disk, and its partition may need a repair."""
+    That is an eighth of the disk, and at most 1 GiB. A small replica needs only 16 times its size,
+    or 128 MiB if that is more. It hardly fills the disk, and its partition may need a repair."""
     for_replica = max(_MARGIN_IN_REPLICAS * replica_bytes, _SMALL_REPLICA_MARGIN_BYTES)
     return min(space.total_bytes // _MARGIN_DIVISOR, _MAX_MARGIN_BYTES, for_replica)
 

@@ -17,6 +17,7 @@ offset  size  field     meaning
 
 In an object with records, the extents describe the blocks that follow the head. A block consists of
 whole batches of the log. A page of the catalog is only a head, whose extents describe objects.
+The *catalog* is the list of the objects of a partition (``catalog.py``).
 
 With a key, the extents and each block are encrypted by themselves (``SegmentCipher.seal``).
 """
@@ -45,7 +46,8 @@ _OF_EXTENTS: Final = b"extents"
 """What the extents are sealed with. A block is sealed with its byte position, so that no encrypted
 part can take the place of another one."""
 _ALL_TIMES: Final[Bounds] = NO_TIMES[1], NO_TIMES[0]
-"""The bounds of a batch that cannot be decoded: no read by time skips it."""
+"""The bounds of a batch that cannot be decoded: no read by time skips it. ``NO_TIMES`` is the
+highest and the lowest integer, so swapping them gives the widest range."""
 _BATCH: Final = struct.Struct("<8xII16xQ28xB")
 """``body_length``, ``record_count``, ``base_offset`` and ``kind`` of a header."""
 
@@ -143,8 +145,11 @@ def encode_object(
     """Return the bytes of an object with ``batches``, at least one, and its extent.
 
     ``attempt`` has 32 bits. Objects that differ only in it have different checksums, and so
-    different names. It cannot be in the segment header: that ends with a CRC of its own, so a CRC
-    over all of it is the same for every header.
+    different names. Erasure removes objects that were never committed, so a later attempt to write
+    the same batches must not use their names again. Before the first erasure, uploads pass 0.
+
+    The attempt cannot be in the segment header: that ends with a CRC of its own, so a CRC over all
+    of it is the same for every header.
     """
     first, *others = map(_block_of, _in_blocks(batches, block_bytes))
     marked = Block(first.extent._replace(head_bytes=attempt), first.batches)
@@ -195,7 +200,8 @@ def encode_page(objects: Sequence[Extent], keys: "KeyRing | None") -> bytes:
 
 
 def decode_head(raw: bytes, name: str, keys: "KeyRing | None", crc: int | None = None) -> Head:
-    """Decode a page, or the head of the object with this ``crc``.
+    """Decode a page, or the head of the object with this ``crc``. ``raw`` is exactly the page or
+    the head. Here and below, ``name`` is the name of the object, for errors.
 
     Raises:
         StorageError: it is damaged, or it is another object.

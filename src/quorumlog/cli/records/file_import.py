@@ -6,6 +6,8 @@ file, and stores that progress in a table. Both happen or neither does, so a com
 killed at any moment loses no record, and its repetition appends none twice.
 
 A ``Step`` is one file, with the number of its records that an earlier command has appended.
+It ``is_stored`` if an earlier command has finished this very file. The *history* is the table with
+the progress. Its leader *delivers* the records to the topic after the commit, as *parts*.
 """
 
 import hashlib

@@ -79,6 +79,7 @@ async def _produce(
             pass
         raise
     finally:
+        # Not ``close``, which would wait for the records that are still unacknowledged.
         producer.abort()
     if tally.error is not None:
         raise tally.error

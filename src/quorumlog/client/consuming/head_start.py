@@ -2,6 +2,10 @@
 
 Without it, the partition that is asked first, or whose leader is nearest, would come first in each
 run. A program that takes a few records and ends would never get to the others.
+
+A consumer that starts offers partitions that probably have records. A consumer without a group
+ranks them at random, and a member of a group prefers the partition that has waited longest. Before
+the consumer takes a batch from any reader, it asks :meth:`HeadStart.admits`.
 """
 
 import asyncio
@@ -22,6 +26,7 @@ class HeadStart:
     """
 
     def __init__(self, on_timeout: Callable[[], None]) -> None:
+        """``on_timeout`` wakes the consumer, so that it looks at the other readers again."""
         self._on_timeout = on_timeout
         self._chosen: PartitionReader | None = None
         self._rank = inf
@@ -35,7 +40,8 @@ class HeadStart:
             self._timer = asyncio.get_running_loop().call_later(HEAD_START_S, self._time_out)
 
     def admits(self, reader: PartitionReader) -> bool:
-        """Whether the consumer may take the batch of ``reader``. If so, it has to."""
+        """Whether the consumer may take the batch of ``reader``. If so, it has to, because this
+        call has ended the head start."""
         chosen = self._chosen
         if chosen is not None and chosen is not reader:
             is_coming = self._timer is not None and not chosen.ended and chosen.error is None

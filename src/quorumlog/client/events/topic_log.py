@@ -4,6 +4,9 @@ An event store only needs the calls of ``eventstore/ports.py``. ``AsyncTopicLog`
 a client, so the same store works on a cluster. A stream of events is a key, and its *versions*
 count the records of that key. All calls carry the id that the topic had at the first use, so a
 store never continues in another topic of the same name.
+
+``eventstore/ports.py`` describes the methods of both classes. An event store for threads reaches
+them through ``client/blocking/topic_log.py``.
 """
 
 import asyncio
@@ -242,7 +245,8 @@ class AsyncTopicLog:
 
 
 class _Place(NamedTuple):
-    """Where a reader continues: at an offset, or while it reads one key, at a version."""
+    """Where a reader continues: at an offset, or while it reads one key, at a version.
+    ``max_records`` is then the size of the next page, as the last page has suggested it."""
 
     offset: int
     version: int = 0
@@ -258,6 +262,11 @@ class TopicReader:
     - A reader that waits for certain records gets them from a *slot* in the feed that all such
       readers of the client share (``consuming/selection_feed.py``).
     - Otherwise it fetches all batches. It also does so to catch up with the start of its slot.
+
+    The slot has the selected records from ``slot.start`` on, which is None until the node knows the
+    selectors. ``slot.end`` is set when the slot has ended, for example because its reader was away
+    for too long. A *question* is a number that the feed sends to the node. When it is answered, the
+    feed has all selected records that were committed before it was asked.
 
     The place moves only at the end of ``read``, or past records that are not wanted. So a cancelled
     ``read`` loses nothing.
@@ -427,7 +436,8 @@ class TopicReader:
     def _page(
         self, place: _Place, max_wait_s: float
     ) -> Awaitable[tuple[Sequence[VersionedRecord], _Place]]:
-        """Read one page at ``place``. A call that the node answers at once waits for its turn."""
+        """Read one page at ``place``. A call that the node answers at once waits for its *turn*:
+        ``_turns`` limits the number of such calls that the topic's readers make at one time."""
         if self._key is not None and place.offset < self.end_offset:
             return self._turns.run(partial(self._read_key, self._key, place))
         fetch = partial(self._fetch, place, max_wait_s)

@@ -2,6 +2,11 @@
 
 A group keeps its members, positions and assignments as keys of a table
 (``protocol/group_keys.py``). A ``Source`` is a partition as these keys name it.
+
+A member has a lease, whose id is its *token*. Partitions are assigned to its *seat*: the name of a
+static member after ``@``, or else the token. A queue stores the states of its unfinished records in
+*chunks* of consecutive offsets, one key for each. A partition of a queue is *blocked* while the
+queue is at a limit.
 """
 
 from collections.abc import Container, Iterator
@@ -30,7 +35,7 @@ class StoredGroup:
     table are from different moments. ``generation`` is read before the members.
 
     Attributes:
-        redriven: a queue's positions in the dead letters that are delivered again.
+        redriven: the offset up to which a queue delivers its dead letters again.
         owners: the lease of the member that has each partition.
         generation: the revision of the key that each member writes when it joins.
         deaths: the number of keys for records that are becoming dead letters.
@@ -124,7 +129,8 @@ class StoredGroup:
             yield f"{keys.BLOCKED}{source}"
 
     def keys_of(self, topics: Container[str]) -> list[str]:
-        """The keys of these topics, also of earlier ones with their names.
+        """The keys to delete so that the group forgets these topics, and also earlier topics with
+        their names.
 
         The positions of partition 0 come first: without them, the next member stores all positions
         again. So a deletion that ends early skips no record.

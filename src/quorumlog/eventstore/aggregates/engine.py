@@ -15,6 +15,14 @@ takes the usual way (decision 0048).
 
 With a *command id*, the ids of the events are derived from it. The log recognizes known ids, so a
 command that the program repeats appends nothing.
+
+The *fold* is the program's function that applies one event to a state. A ``Snapshot`` is a state
+with the last record that it includes. A ``KeySpan`` is the condition of a presumed append: the
+stream still has the same first and last record. A version would not show that old events were
+deleted.
+
+The store for threads uses these coroutines too. Each call that can wait goes through
+``self._calls``, which blocks in a thread, so that no event loop is needed (``calls.py``).
 """
 
 import time
@@ -279,7 +287,8 @@ class Engine(Generic[S]):
         *,
         is_only_writer: bool,
     ) -> Aggregate[S]:
-        """The result of a command whose events the log has accepted."""
+        """The result of a command whose events the log has accepted. With ``is_only_writer``, the
+        next command on this stream may presume the state."""
         appended = AppendedEvents(*receipt.appended)
         # With fresh random ids, a duplicate can only be from an attempt of this call whose response
         # was lost.

@@ -6,6 +6,10 @@
 
 Both passes work on a block of rows at a time, column by column. Most cells repeat, and those take
 no step in Python: the first pass skips them with a set, and the second one looks them up.
+
+``files/formats.py`` calls :func:`read_csv` for ``quorumlog produce``. ``history.py`` uses the two
+passes to find the types that an earlier import of a shorter file has had. A *bad row* cannot become
+a record: the reader reports it and goes on. The *shape* of a cell is a class such as "integer".
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -31,7 +35,7 @@ _ENTRY_BYTES: Final = 150
 
 
 def read_csv(source: Source, options: ReadOptions, notify: Notify) -> Iterator[Block]:
-    """Yield the records of a stored ``source``."""
+    """Yield the records of ``source``. It must be *stored*: it can be read more than once."""
     layout = layout_of(source, options, notify)
     if layout is None:
         return
@@ -165,6 +169,7 @@ class Converter:
     def __init__(self, file: CsvFile, types: Sequence[ColumnType], notify: Notify) -> None:
         self._file = file
         self._names = [column.name for column in types]
+        # There is one cache for each field, one for the key, and one for the event time.
         cache_bytes = _CACHE_BYTES // (len(types) + 2)
 
         def part(position: int, convert: Callable[..., Any]) -> _Part:
@@ -217,8 +222,9 @@ class Converter:
     def _convert_singly(
         self, part: _Part, cells: Sequence[str], numbers: Sequence[int], reasons: dict[int, str]
     ) -> list[Any]:
-        """Convert cells among which is a bad or a repeated time. A bad one gives None, and an
-        entry in ``reasons``."""
+        """Convert cells among which is a bad or a *repeated* time: a local time that occurs twice,
+        because the clocks go back. The neighbouring rows decide which one is meant, so the cache
+        cannot be used. A bad time gives None, and an entry in ``reasons``."""
         values = []
         for number, cell in zip(numbers, cells, strict=True):
             try:
@@ -236,7 +242,8 @@ class Converter:
             return part.convert(cell, self._repeated_hours[part.position].fold_of(number, error))
 
     def _times(self, position: int) -> Iterator[TimeCell]:
-        """Yield all cells of a column, in the middle of the second pass."""
+        """Yield all cells of a column, for ``RepeatedHours``. This reads the whole file once more,
+        in the middle of the second pass."""
         with self._file.source.extra_pass():
             for block in self._file.cells().blocks():
                 for number, row in zip(block.numbers, block.rows, strict=True):
@@ -245,7 +252,8 @@ class Converter:
 
 
 def _excerpt_of(layout: Layout, surveys: Sequence[Survey], types: Sequence[ColumnType]) -> Excerpt:
-    """Return the header and the options with which a few rows are read as in the whole file."""
+    """Return the header and the options with which a few rows are read as in the whole file. The
+    command needs them for the file of bad rows, which the user corrects and then imports."""
     settings = [
         ("--separator", layout.dialect.separator.replace("\t", "tab")),
         ("--quote", layout.dialect.quote),

@@ -6,6 +6,10 @@ of the files and put them into the names of subdirectories ("Hive partitions")::
     sales/_SUCCESS
     sales/year=2024/part-0.parquet
     sales/year=2024/.part-0.parquet.crc
+
+An *import* is a run of ``quorumlog produce`` on files, which calls :func:`input_files` first. A
+*part* is one file of such a directory. A *partition* here is a directory with a name such as
+``year=2024``, and has nothing to do with the partitions of a topic.
 """
 
 import os
@@ -24,7 +28,9 @@ from quorumlog.files.source import Source
 STDIN: Final = "-"
 
 _NULL: Final = "__HIVE_DEFAULT_PARTITION__"
+"""The value in the name of a directory that means null."""
 _INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,17}")
+"""No leading zeros, and at most 18 digits, so that the number fits into 64 bits."""
 _TABLE_LOGS: Final = {"_delta_log": "Delta Lake", ".hoodie": "Hudi"}
 """Such a table keeps the files of deleted rows, and only its log says which files count."""
 

@@ -3,6 +3,10 @@
 A group is stored as a table, which has its members and its committed positions. The node that leads
 the table is the group's *coordinator*. A handler begins with :func:`checked_table`, because the
 coordinator reads and writes the table with the permissions of a node.
+
+``Call`` is one request with its caller and the node. ``call.client`` has the caller's permissions.
+A ``Refusal`` is an error that has one of Kafka's codes, and a ``LedGroup`` is the state of a group
+in the memory of its coordinator.
 """
 
 from quorumlog.errors import PartitionOutOfRange, QuorumlogError, Unavailable
@@ -52,8 +56,8 @@ async def group_of_member(call: Call, table: str) -> LedGroup:
 
 
 def positions_in(call: Call, table: str, topic_id: TopicId) -> Positions:
-    """Return the positions in a group's table. They work at any node, not only at
-    the coordinator."""
+    """Return the object that reads and commits the positions in a group's table. It works at any
+    node, not only at the coordinator."""
     groups = call.node.groups
 
     async def start_of(source: Source) -> int:

@@ -5,6 +5,10 @@ group's table. The coordinator answers from memory. Any other node reads the tab
 
 *Native* members, which use quorumlog's client, are shown as the members of a stable group without
 assignments. A group that does not exist is no error in Kafka: it has the state "Dead".
+
+The state "Empty" means that the table exists and the group has no members. If a group has members
+of Kafka's protocol, only those are shown. ``API`` declares the request: ``_handle`` answers it, and
+``_refuse`` makes the response if ``_handle`` raises.
 """
 
 from typing import Final
@@ -60,6 +64,7 @@ async def _describe(call: Call, name: str) -> DescribedGroup:
             return _described(name, *await stored.fetch(groups.table(table, ANY_TOPIC)))
     if led is None:
         return DescribedGroup(group_id=name, group_state=_MISSING)
+    # Nothing changes here. ``changing`` checks that this node is still the coordinator.
     with led.changing() as (group, _):
         return _described(name, group, stored.native_members(led.replica.state))
 

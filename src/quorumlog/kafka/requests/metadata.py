@@ -68,6 +68,7 @@ async def _handle(call: Call, request: MetadataRequest) -> MetadataResponse:
         topics, refused = await _named(call, request)
     view = await cluster.view(
         [partition for topic in topics for partition in topic.partitions],
+        # A node that is cut off must not claim that a topic does not exist.
         needs_all_topics=asks_for_all or bool(refused),
     )
     # The leaders come as one list, in the order of the topics and their partitions.
@@ -163,7 +164,9 @@ async def _create(call: Call, name: str) -> None:
     """Create a topic. Raises only errors that the client's next request would meet again."""
     partitions = call.node.auto_partitions
     try:
-        creation(call.node.broker, name, partitions, 0, {})  # the client would wait for nodes
+        # This only checks that the topic can be created now, and drops the command. If too few
+        # nodes are up, it raises at once, while ``create_topic`` would wait for them.
+        creation(call.node.broker, name, partitions, 0, {})
         await call.client.create_topic(name, partitions)
     except QuorumlogError as error:
         if not (error.retryable or isinstance(error, TopicExists | OutcomeUnknown)):

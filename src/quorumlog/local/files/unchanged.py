@@ -3,6 +3,10 @@
 A node writes at every start: it repairs the ends of its logs, and holds elections. So this node
 gets a disk in memory that shows the real files, and keeps all writes to itself. It is used only
 while no other node has the directory.
+
+``local/directory.py`` and ``local/in_process/exclusive.py`` start such a node, for a ``file:``
+address. They call :meth:`UnchangedDirectory.has_changed` while it serves, and stop serving as soon
+as a writer has opened the directory.
 """
 
 import os

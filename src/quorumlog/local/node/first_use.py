@@ -6,6 +6,9 @@ at any partition, such as a status or a deletion, open all of them first.
 
 Services are treated alike. The *rare* ones, which few programs use, are imported and added only
 when a client first calls a method that the node lacks.
+
+The node of a ``file:`` address (``lone_node.py``) creates :class:`FirstUse` at its start. The
+*deferred* partitions of its controller are those that it has not opened yet.
 """
 
 import asyncio
@@ -84,6 +87,8 @@ class FirstUse:
                 method.handler = partial(self._open_and_call, method.path, method.handler)
 
     async def open_all_later(self) -> None:
+        """Open the remaining partitions after ``OPEN_ALL_AFTER_S``. The node runs this in a task,
+        because retention and compaction work only on open partitions."""
         if self._is_deferring:
             await asyncio.sleep(OPEN_ALL_AFTER_S)
             await self._open_all()

@@ -6,9 +6,9 @@ store of obstore is not used, because it does not call fsync.
 
 A mount can hang. So each operation runs in the executor, and has a time limit.
 
-A process that is killed leaves its draft, which may have records. So ``list`` returns drafts too,
-as ``NAME.RANDOM.partial``. Retention, purges, erasure and ``--keep`` then remove them as they
-remove other objects that were never committed.
+A process that is killed leaves its temporary file, a *draft*, which may have records. So ``list``
+returns drafts too, as ``NAME.RANDOM.partial``. Retention, purges, erasure and the ``--keep`` of
+backups then remove them as they remove other objects that were never committed.
 """
 
 import asyncio
@@ -28,6 +28,7 @@ _PARTIAL: Final = ".partial"
 """The suffix of a *draft*, the file of an object that is still being written."""
 _CREATE_ATTEMPTS: Final = 3
 _LIST_S: Final = 1800.0
+"""The time limit for a listing."""
 
 
 class FolderBucket:

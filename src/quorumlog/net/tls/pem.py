@@ -32,6 +32,7 @@ _CERTIFICATES: Final = ("CERTIFICATE", "X509 CERTIFICATE")
 _ENCRYPTED_KEY: Final = "ENCRYPTED PRIVATE KEY"
 _KEYS: Final = ("PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY", _ENCRYPTED_KEY)
 
+# How binary files begin: with a SEQUENCE (0x30) and its length. In PKCS#12, version 3 follows.
 _PKCS12: Final = re.compile(rb"\x30(\x80|\x82..|\x83...)\x02\x01\x03", re.DOTALL)
 _DER: Final = re.compile(rb"\x30([\x80-\x83]|.\x02\x01)", re.DOTALL)
 
@@ -54,7 +55,8 @@ _KEY_KINDS: Final = {
 
 
 class Pem(NamedTuple):
-    """The contents of the three files."""
+    """The contents of the three files of TLS: the trusted authorities, the own certificate with its
+    chain, and its private key."""
 
     ca: bytes
     cert: bytes
@@ -76,7 +78,9 @@ def certificates_in(data: bytes, path: str, *, are_shown: bool = False) -> list[
     """Return at least one certificate. Raises ConfigError.
 
     Args:
-        are_shown: they are not trusted, so OpenSSL's settings of trust can be dropped.
+        are_shown: these are the certificates that this side presents to its peer, and not those of
+            authorities that it trusts. So OpenSSL's blocks ``TRUSTED CERTIFICATE`` are accepted
+            too, without the settings of trust that they have after the certificate.
     """
     labels = (*_CERTIFICATES, "TRUSTED CERTIFICATE") if are_shown else _CERTIFICATES
     found = []
@@ -126,7 +130,8 @@ def authorities_of(own: Certificate, others: Iterable[Certificate]) -> list[Cert
 def _blocks(
     data: bytes, path: str, labels: tuple[str, ...], wanted: str, command: str
 ) -> list[tuple[str, str]]:
-    """Return the labels and the bodies of the blocks that have one of ``labels``."""
+    """Return the labels and the bodies of the blocks that have one of ``labels``. If there is none,
+    the ConfigError names what is ``wanted``, and the ``command`` of openssl that converts it."""
     text = _COMMENT.sub("", data.translate(None, _NOT_TEXT).decode().replace("\r", "\n"))
     # Line ends as JSON has them, and files without a last one that were concatenated.
     text = _END.sub("\\g<0>\n", text.replace("\\r", "\n").replace("\\n", "\n"))

@@ -7,6 +7,10 @@ A node counts as it works, but gathers its figures only when they are asked for:
 
 A *part* is a function that adds the values of some metrics to ``Samples``. Parts that visit many
 replicas or tokens get ``TimeSlices``, with which they let other tasks run in between.
+
+``node/node.py`` creates one :class:`NodeMetrics` in each worker. The node of a ``file:`` address
+creates it only when a client asks for the status. ``families.py`` (``f``) declares the metrics. The
+arguments of ``samples.set`` are the metric, its value, and the values of its labels.
 """
 
 import time

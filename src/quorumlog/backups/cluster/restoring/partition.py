@@ -13,6 +13,17 @@ of the history that no piece has. The *catalog* in the log tells which records w
 The local log is one that a node has had at the point, so it needs no more disk space than the
 original. For a point between two backups, that log may exist only in objects of the later one. Then
 the restore reads them once to find where the local log began.
+
+Further terms:
+
+- A *copy* (``LogEntry``) is the log as one backup has it. ``log.base`` is the copy with which the
+  restored log begins, and ``log.is_base_later`` says that it is from a backup after the point.
+- A *start command* moves the start of the local log after an upload or a deletion. It carries the
+  catalog.
+- An *erasure* rewrites objects without the records of deleted keys. The *generation* of a catalog
+  tells whether that has happened since an earlier catalog.
+- A ``Boundary`` is the place between two batches. An *origin* is a boundary at which the local log
+  could begin.
 """
 
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
@@ -164,7 +175,8 @@ class PartitionAtPoint:
 
     def history(self) -> list[Piece | Block]:
         """The ``pieces``, and after each one that is followed by lacking records, a block with a
-        gap. Readers pass it as they pass the records that compaction has removed."""
+        gap. Readers pass it as they pass the records that compaction has removed.
+        :mod:`.new_objects` writes the result to the new bucket."""
         history: list[Piece | Block] = []
         next_offsets = [*(each.base_offset for each in self.pieces[1:]), self.log.start.next_offset]
         for piece, next_offset in zip(self.pieces, next_offsets, strict=False):

@@ -4,6 +4,9 @@ A piece is one object in the format of a bucket (:mod:`quorumlog.broker.tiering.
 it is the backup's copy of the object. Where the backup has no copy, as in a backup of release 0.3,
 the original may still be in the bucket that the operator names. :class:`Piece` lets the restore
 treat both alike.
+
+The *head* of an object lists its *blocks*, which contain the batches. The *catalog* of a partition
+lists its objects, in *pages*. ``restoring/partition.py`` chooses the pieces that a restore uses.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -117,7 +120,8 @@ async def find_originals(
     pieces: list[Piece] = []
     failures: list[str] = []
     keys = storage.config.keys
-    # All folders are those of another cluster, which may have rewritten objects since the backup.
+    # The empty cluster id makes the reader treat all folders of the bucket as those of another
+    # cluster, which may have rewritten objects since the backup.
     reader = BucketReader(storage, lambda: "")
 
     async def look_for(listed: ListedObject) -> None:

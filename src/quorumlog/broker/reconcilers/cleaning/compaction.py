@@ -18,6 +18,11 @@ an older record of the key, or that record would count again. The *clean point* 
 offset up to which it has compacted. A *checkpoint* is a position that a client has stored in the
 partition. Cleanup ``scavenge`` removes only the records of truncated and deleted keys, and has no
 horizon.
+
+The command is a ``CompactionState``, whose fields never decrease. ``compacted_to`` and
+``scavenged_to`` are the offsets of step 1 for the two cleanups, ``horizon_offset`` is that of step
+2, and ``tombstones_before`` that of step 3. ``broker/controller.py`` runs the reconciler in a loop
+on every node.
 """
 
 import asyncio
@@ -71,7 +76,8 @@ class CompactionReconciler:
     ) -> None:
         """
         Args:
-            on_committed: is called when a command was applied on this node.
+            on_committed: is called when a proposed command has its outcome, also after a failure.
+                It triggers this node's local compaction.
             erases_objects: whether the cluster's feature level lets cleanup ``scavenge`` reach
                 the bucket (:mod:`.erasure`).
             unscavenged_objects: returns some objects from ``scavenged_to`` on, without a request.
@@ -88,10 +94,12 @@ class CompactionReconciler:
         self._proposed: set[RaftGroupId] = set()
         """The Raft groups whose last command has no outcome yet."""
         self._decided: list[Deletion] = []
-        """The decisions of the present call. They wait for the confirmation of the settings."""
+        """The decisions of the present call. They wait until this node has confirmed that its copy
+        of the topics' settings is current, so that no outdated setting deletes records."""
 
     async def reconcile(self) -> float | None:
-        """Take the next step in each partition. The next call is due soon if there was one."""
+        """Take the next step in each partition. If there was one, return the short time in seconds
+        until the next call. None: the loop waits for its usual interval."""
         is_busy = False
         self._ages.update()
         for partition in self._partitions:
@@ -127,7 +135,11 @@ class CompactionReconciler:
     # -- records -------------------------------------------------------------------------------
 
     def _advance(self, partition: OpenPartition, segments: Sequence[SegmentInfo]) -> bool:
-        """Let the replicas compact more records, if that is due."""
+        """Let the replicas compact more records, if that is due. Returns whether it took a step.
+
+        It is due if ``MIN_DIRTY_RATIO`` is reached, or if the first record that was never compacted
+        is *late*: older than ``max_compaction_lag_ms``.
+        """
         config = partition.config
         replica = partition.replica
         state = partition.machine.compaction

@@ -11,6 +11,10 @@ smaller cluster has fewer. Each call takes these steps:
 3. Ask the leaders of these partitions for the state of their Raft groups, and leave out the changes
    that are not safe.
 4. Propose the others to the metadata.
+
+An *implicit* topic is one that clients create by themselves: an internal table or a dead-letter
+topic. A partition never grows to an even number of replicas below its target, because that
+tolerates no more failures than one replica fewer (``grown_count``).
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -108,13 +112,17 @@ class GrowthReconciler:
         self._nodes: set[NodeId] = set()
         self._settled_at_s = 0.0
         self._complete_at = -1
-        """An index of the metadata at which no partition had to grow."""
+        """An index of the metadata at which no partition had to grow. The search is skipped until
+        the metadata changes."""
         self._moving_since_s: dict[RaftGroupId, float] = {}
         self._unsafe: dict[RaftGroupId, _FailedCheck] = {}
         self._waiting = Condition("replicas_not_added", "replicas_can_be_added", clock, WAITING_S)
 
     async def reconcile(self) -> float | None:
-        """Begin the next reassignments. Raises what proposing raises."""
+        """Begin the next reassignments. Raises what proposing raises.
+
+        Returns the seconds until the next call, or None for the usual interval of the loop.
+        """
         if not self._replica().serving or not self._have_nodes_settled():
             return None
         due = self._find_due()
