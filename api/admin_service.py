@@ -4,6 +4,13 @@ The handlers convert between messages and the values of the broker. Changes are 
 ``broker/admin/``. The reports ``Status`` and ``DescribeTopic`` combine three sources: this node's
 copy of the metadata, gossip, and what the other nodes answer when they are asked. ``api/admin/``
 has the code that fills those responses.
+
+``api/services.py`` registers each method under its name in ``quorumlog.proto``. Before a handler
+runs, the caller has passed the rule of that method (``broker/access/call_rules.py``).
+
+``broker.metadata`` raises Unavailable until a node that has just started has caught up.
+``broker.known_metadata`` never raises, and may be old. The number of a topic's first Raft group,
+that of partition 0, identifies the topic.
 """
 
 import asyncio
@@ -84,7 +91,7 @@ class AdminService:
 
     @cached_property
     def _cluster(self) -> "ClusterAdmin":
-        """Imported at the first use, because the node of a directory rarely needs it."""
+        """Imported at the first use, because the node of a ``file:`` address rarely needs it."""
         from quorumlog.broker.admin.cluster import ClusterAdmin
 
         return ClusterAdmin(self._broker)
@@ -157,8 +164,8 @@ class AdminService:
     async def ListTopics(
         self, request: quorumlog_pb2.ListTopicsRequest, caller: Caller
     ) -> quorumlog_pb2.ListTopicsResponse:
-        """Return all topics, or with a ``cursor`` one page of them, in the order of their
-        creation."""
+        """Return all topics, or with a ``cursor`` one page of them, in the order of their creation.
+        With ``request.deleted``, return the deleted topics that can still be undeleted instead."""
         usage = TopicUsage(await self._broker.usage() if request.usage else {}, intervals=1)
         topics = self._broker.metadata.topics()
         kept_until_ms = {}
@@ -287,6 +294,7 @@ class AdminService:
         """Return the moves that would spread replicas and leaders evenly. Nothing is changed."""
         message = plan_message(await self._broker.plan_balance())
         topics = self._broker.metadata.topics()
+        # A partition is pinned if an operator has chosen its nodes (`AssignReplicas`).
         message.pinned = sum(
             partition.is_pinned for topic in topics for partition in topic.partitions
         )
@@ -395,7 +403,9 @@ def nodes_of(view: ClusterView, metadata: MetadataState) -> list[quorumlog_pb2.N
     """Return all nodes of the cluster, sorted by id: those that are registered, are members of the
     metadata group, or are known by gossip.
 
-    Registered names and addresses take precedence. If those in gossip differ, both are returned.
+    A node is *registered* if the metadata lists it. A gossip member *claims* a node id by having it
+    in its tags, together with the id of this cluster. Registered names and addresses take
+    precedence. If those in gossip differ, both are returned.
     """
     registered = {node.id: node for node in metadata.nodes()}
     claims = claims_of(view.members, view.cluster_id)
@@ -422,6 +432,8 @@ def nodes_of(view: ClusterView, metadata: MetadataState) -> list[quorumlog_pb2.N
             message.rack = tags.get("rack", "")
             message.tls_mode = tags.get("tls", "")
             message.http_address = http_address_of(tags)
+            # Beyond loopback, an exposed node accepts clear text, and a public one needs no
+            # certificate of its clients.
             message.exposed = EXPOSED_TAG in tags
             message.unauthenticated = not metadata.policy.is_on and (
                 message.exposed or PUBLIC_TAG in tags

@@ -1,7 +1,13 @@
 """Decides whether a flush runs in the event loop or on the executor.
 
 The executor costs two switches between threads. On a busy machine, that is several times what a
-small write takes on a fast disk. But a flush in the event loop blocks all groups of the node.
+small write takes on a fast disk. But a flush in the event loop blocks all Raft groups of the node.
+
+The persister of each replica (``persister.py``) asks :meth:`FlushPlace.allows_loop` before a
+*small* flush, and reports every flush here. A flush is small if it has at most 32 KiB to write and
+nothing else to do. That must be a single batch, unless the Raft group has no other member. Small
+flushes on the executor count in the average too, so they return to the event loop when the disk is
+fast again.
 """
 
 from typing import Final
@@ -9,7 +15,7 @@ from typing import Final
 _WEIGHT: Final = 0.125
 """The weight of the newest flush in the average."""
 _OUTLIER_FACTOR: Final = 8
-"""A flush counts in the average as at most this many times the limit. So one that hung sends only
+"""A flush counts in the average as at most this many times the limit. So a slow one sends only
 the next few to the executor, not the next hundred. On a busy machine even the fastest disks have
 such flushes."""
 _HUNG_S: Final = 0.05

@@ -19,6 +19,9 @@ For example, the calls A and B follow a partition that ends at offset 90, and C 
 
 Readings join only at equal offsets, so no member misses a record or gets one twice.
 
+``tail_stream.py`` serves each call, and begins and ends its subscriptions here. A reading *follows*
+if it waits for new records at the end of the partition.
+
 While quotas are set, only the subscriptions of one call share a reading, because the reads of each
 caller count against its own rates. Sets of ids are dictionaries without values, which keep their
 order.
@@ -72,6 +75,7 @@ class Call(Protocol):
     subscriptions: "dict[int, Reading]"
     """The reading that serves each subscription now, by its id. The readings keep this current."""
     is_sending: bool
+    """The call has given a message to its transport, which has not asked for the next one yet."""
 
     @property
     def consume(self) -> Callable[[pb.ConsumeRequest], AsyncGenerator[FetchMessage]]:
@@ -250,6 +254,7 @@ class TailReadings:
             loop.call_at(began_s + duration_s, lambda: self._pauses.pop(source).set())
 
         if source not in self._pauses:
+            # Otherwise the allocator returns the memory of each series of messages to the system.
             keep_freed_memory()
             self._pauses[source] = asyncio.Event()
             began_s = loop.time()

@@ -28,7 +28,13 @@ async def in_its_epoch(
 ) -> R:
     """Return the response of ``write``, or an empty one if the epoch of ``request`` is stale.
 
-    The request has the fields ``topic_id`` and ``attempt``, and the response has ``epoch``.
+    The request has the fields ``topic_id`` and ``attempt``, and the response has ``epoch``. Each
+    client has epochs of its own, and ``attempt.caller`` is the random number that identifies it.
+    A stale attempt has no effect: the client learns the present epoch from the response, and sends
+    the write again.
+
+    ``write`` gets an ``Admission``, which it checks just before it appends. That check raises
+    NotLeader if any client has ended an epoch of this partition since the request arrived.
     """
     if not request.HasField("attempt"):
         return await write(None)  # the caller does not use epochs
@@ -39,8 +45,11 @@ async def in_its_epoch(
     if attempt.ends_epoch and not is_stale:
         epochs.end(attempt.caller)
         number += 1
+    # `end` is the high watermark. After an attempt without a result, the client sends the `end`
+    # that it knew before as `since`: the records of that attempt cannot have a lower offset.
     since = attempt.since if attempt.HasField("since") else None
     admission = Admission(epochs, term, epochs.ends, since)
+    # The client relies on the end of an epoch only if this is set.
     # A node of an earlier release could become the leader, and accept a stale attempt.
     is_enforced = broker.known_metadata.every_node_runs(RELEASE)
     try:

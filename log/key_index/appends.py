@@ -2,8 +2,8 @@
 
 The records of a key have the *versions* 0, 1, 2 and so on. An append may have *conditions*, such as
 "the newest version of this key is 4", and its records may have ids that must be new. All of this
-refers to the very end of the log. But the key index has only committed batches, and even those with
-a delay. So :class:`KeyedAppends` keeps the rest in memory:
+refers to the very end of the log. But the *key index*, which finds the records of a key, has only
+committed batches, and even those with a delay. So :class:`KeyedAppends` keeps the rest in memory:
 
     batches   1 ............ covered_index | ............ last_index
               in the key index             | recent: in KeyedAppends
@@ -17,7 +17,10 @@ The writer of the log, or the leader of the partition, does this for each append
 
 The leader also finds the newest records of a key here, so that a read need not wait for the index.
 A *tombstone* is a record without a value, which deletes the earlier records of its key. A
-*truncation* is a command that deletes the older records of a key.
+*truncation* is a command that deletes the older records of a key. It is not the truncation of the
+log, by which Raft removes batches that were never committed.
+
+"The index" is always the key index. A name such as ``covered_index`` is the number of a batch.
 """
 
 from bisect import bisect_left, bisect_right
@@ -59,7 +62,9 @@ class IndexBehind(Exception):
 class KnownRecordId(Exception):
     """The log already has a record with the id of a new one. If the new append repeats an earlier
     one, the records of that append begin at ``offset``. The record itself is at
-    ``record_offset``."""
+    ``record_offset``.
+
+    The caller normally appends nothing then, and returns the result of the earlier append."""
 
     def __init__(self, record_id: bytes, offset: Offset, record_offset: Offset) -> None:
         super().__init__(record_id, offset, record_offset)
@@ -199,7 +204,8 @@ class KeyedAppends:
             offsets: those of the records to find. It ends where the committed records end.
 
         Returns:
-            None if these batches may delete records of ``key``. Only the index applies deletions.
+            None if these batches may delete records of ``key``. Only the index applies deletions,
+            so the caller must wait for the index and ask it.
 
         Raises:
             IndexBehind, DamagedIndex
@@ -284,10 +290,12 @@ class KeyedAppends:
             if not self._batches:
                 self._first_offset = header.base_offset
             self._batches[header.index] = header, records, versions
+            # A batch that was appended while the index was far behind has no versions of its own.
             self._add_records(header.base_offset, records, versions or self._next_versions(records))
             self._found.clear()
         elif header.kind is Kind.COMMAND and truncation_of(batch.body) is not None:
             self._truncated_index = header.index
+        # A gap, which replaces batches that compaction has removed, covers several indexes.
         self._known_index = Index(header.index + header.index_count - 1)
 
     def _add_records(

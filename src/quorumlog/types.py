@@ -35,7 +35,8 @@ Term = NewType("Term", int)
 """A Raft term. It is 0 before the first election."""
 
 NodeId = NewType("NodeId", str)
-"""The permanent id of a node, which its data directory stores (32 hexadecimal digits)."""
+"""The permanent id of a node, which its data directory stores (32 hexadecimal digits). The id of a
+further worker process of the node begins with it (``protocol/workers.py``)."""
 
 RaftGroupId = NewType("RaftGroupId", int)
 """The number of a Raft group: 0 for the cluster's metadata, and another one for each partition."""
@@ -72,7 +73,7 @@ MAX_PACKED_BYTES = 64 * 1024
 node adds no further response to a message of Tail that has this size."""
 
 MAX_SUBSCRIPTIONS = 4096
-"""Maximum number of subscriptions in one Tail stream."""
+"""Maximum number of subscriptions in one stream of Tail, the call that reads many partitions."""
 
 
 NO_HEADERS: Mapping[str, bytes] = MappingProxyType({})
@@ -127,7 +128,9 @@ def _record_of(kind: type[tuple[Any, ...]], fields: tuple[Any, ...]) -> tuple[An
 class _Timed(tuple[Any, ...]):
     """The first base of a record whose producer gave an event time (decision 0044).
 
-    The time is an attribute and not an item, because programs unpack records.
+    The time is an attribute and not an item, because programs unpack records. For each class of
+    records, :func:`timed_class` makes a subclass with this base and the same name. So the property
+    ``event_time_ms`` of :class:`Record` runs only for records without such a time.
     """
 
     __slots__ = ()
@@ -251,7 +254,8 @@ class KeySpan(NamedTuple):
     """The condition that a key has the same records as when its writer last saw it. A version does
     not say that: old records may have been deleted, and versions can begin again.
 
-    A log may also refuse it when it is met. Only aggregates use it (decision 0048).
+    A log may also refuse it when it is met, if it cannot be sure, as after a restart of the node.
+    Only the aggregates of event stores use it, to append without reading first (decision 0048).
 
     Attributes:
         first_offset: the key still has this record, and so all later ones.
@@ -267,7 +271,8 @@ class KeySpan(NamedTuple):
 Expectation = int | KeyState | KeySpan
 
 ExpectedVersions = Mapping[bytes, Expectation]
-"""Conditions of an append: the version of the newest record of each key, or its state."""
+"""Conditions of an append: the version of the newest record of each key, or its state. In a log
+with a key index, the records of each key have the *versions* 0, 1, 2 and so on."""
 
 Conditions = (
     Mapping[bytes, int | KeyState]
@@ -315,8 +320,9 @@ class Receipt(NamedTuple):
     Attributes:
         records: as they were stored. Tracing may have added headers.
         timestamp_ms: the time of the append. Not reliable for a duplicate.
-        incarnation: identifies the run of the node that has appended them. During one run, an
-            offset never gets another record. 0: the node cannot check a :class:`KeySpan`.
+        incarnation: identifies the run of the node that has appended them, from its start to its
+            end. During one run, an offset never gets another record. 0: the node cannot check a
+            :class:`KeySpan`.
     """
 
     appended: Appended

@@ -2,11 +2,15 @@
 
 This is the exact and slow conversion, and it defines which values a type takes. It works column by
 column: the values of a nested type are sorted into those of its children, down to scalars.
+``json_columns.py`` uses it for values that the parser of pyarrow cannot read.
 
 For example, the rows ``[1, 2]``, ``null`` and ``[3]`` of a list become the child ``1, 2, 3``,
 the *offsets* ``0, 2, 2, 3`` at which the rows begin and end in that child, and a bitmap in which
 the second row is null. ``kind`` is always the type of Arrow, and ``path`` the names that lead to
 a field.
+
+A value that its type cannot hold raises ``Unfit``, which only says what the value is.
+:meth:`ArrayBuilder.build` turns that into a ``Misfit``, which also names the field.
 """
 
 from collections.abc import Callable, Iterable
@@ -58,7 +62,10 @@ class ArrayBuilder:
         self._reads_base64 = reads_base64
 
     def build(self, cells: Cells, kind: pa.DataType, path: Path = ()) -> pa.Array:
-        """``path`` names the cells in errors.
+        """Return an array of the type ``kind``, with null in each row that has no value.
+
+        ``path`` has the names that lead to these cells, for errors. ``ITEMS`` in it is the step
+        into a list or a map.
 
         Raises:
             Misfit: the type cannot hold a value.
@@ -174,8 +181,8 @@ def _dictionary(values: pa.Array, kind: pa.DataType) -> pa.Array:
 
 
 def _key(name: str, kind: pa.DataType) -> Any:
-    """The JSON value of a map's key. JSON has only strings as names, so the import writes other
-    keys as their JSON text."""
+    """The JSON value of a map's key. JSON has only strings as names, so ``quorumlog produce``
+    writes the other keys of a Parquet file as their JSON text."""
     if types.is_dictionary(kind):
         kind = kind.value_type
     is_moment = types.is_temporal(kind) and not types.is_duration(kind)

@@ -1,6 +1,7 @@
 """Finds where the records of plain bodies begin and end, for ``record_arrays.py``.
 
-In a body, each record follows the tag 0x0A and its length. This body has two records:
+A *plain body* is the content of a batch after decompression, an encoded protobuf ``RecordBatch``.
+In it, each record follows the tag 0x0A and its length. This body has two records:
 
     position   0    1    2    3    4    5    6    7    8    9    10
     byte       0A   04   12   02   0A   00   0A   03   12   01   61
@@ -93,7 +94,8 @@ def read_varints(data: Bytes, positions: Numbers, max_bytes: int) -> tuple[Numbe
     for byte_number in range(1, max_bytes):
         if not len(unfinished):
             break
-        # All times have about the same length, and a slice is faster than a list of all indexes.
+        # Often all varints continue, such as timestamps, which have about the same length. A slice
+        # is then faster than a list of all indexes.
         selected = slice(None) if len(unfinished) == len(positions) else unfinished
         byte = data.take(after[selected], mode="clip")
         numbers[selected] |= (byte & 0x7F).astype(np.int64) << (7 * byte_number)
@@ -107,6 +109,7 @@ def _find_chain(data: Bytes, count: int) -> Messages | None:
     """Return ``count`` records that follow each other from position 0. None: the guess failed."""
     is_candidate = data == RECORD_TAG
     # Each candidate takes several numbers of 8 bytes, and a value can consist of 0x0A (line feeds).
+    # So this limit keeps the memory in proportion to the data. Above it, protobuf does the work.
     max_candidates = 4 * count + len(data) // 16
     if not 0 < count <= np.count_nonzero(is_candidate) <= max_candidates:
         return None

@@ -16,8 +16,10 @@ A cut is consistent if no batch before it refers to anything after it. The union
 cuts is consistent, so there is a newest one. It is found by removing batches until no reference
 dangles (rollback propagation, Elnozahy et al. 2002).
 
-Some batches cannot be removed. What they refer to is kept too. If one of them dangles, removing
-later ones would not help, so the references between these two logs are left to the repair.
+Some batches are *fixed*: they cannot be removed, for example because compaction has already removed
+the records that they replace. What they refer to is kept too. If one of them dangles, removing
+later ones would not help. So ``repair.py``, the caller, mends the references between these two logs
+by appending batches. ``history.py`` reads each log, and makes its :class:`Outline`.
 
 Each reference is looked at a constant number of times.
 """
@@ -57,10 +59,12 @@ class Outline:
 
     Attributes:
         end: where the log ends. :func:`cut` moves it back.
-        trusted_end: the records from this offset on may not be those that were committed.
+        trusted_end: the records from this offset on may not be those that were committed. They
+            stay in the log, but a reference to them dangles.
         fixed_index, fixed_offset: the batches through this index, and the records before this
             offset, cannot be removed.
-        wanted: the log should end at the first of these places that is possible.
+        wanted: the log should end at the earliest of these places that is possible, such as the
+            time that the operator wants to restore.
         references: in the order of the log.
     """
 

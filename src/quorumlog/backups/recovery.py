@@ -5,13 +5,18 @@ Raft group can elect a leader any more. The folder ``groups`` has the log of eac
 
 This is a restore whose only backup is the stopped node (docs/decisions/0051):
 
-1. Each log is sealed, and restored to ``groups.recovered`` with hard links. The node can still
-   start as it was, and a new attempt begins again.
+1. Each log is *sealed*, so that its files do not change any more, and restored to
+   ``groups.recovered`` with hard links. The node can still start as it was, and a new attempt
+   begins again. The operator confirms the :class:`Plan` after this step.
 2. ``node.json`` gets the new identity, marked as in recovery. This is the commit point: no node
    starts on the directory, and a new attempt continues with step 3.
 3. ``groups.recovered`` replaces ``groups``, and the mark is removed.
 
-The new node has one worker, with the partitions of all earlier ones.
+The old node may have run several processes, its *workers*, each with a directory and a node id. The
+new node has one worker, with the partitions of all earlier ones.
+
+``is_recovering`` is not about this recovery. It tells that a replica has lost its log, and has not
+got all of it from the leader again.
 """
 
 import os
@@ -61,8 +66,10 @@ class Plan:
     """What a recovery keeps and gives up.
 
     Attributes:
+        lost_nodes: the id, the name and the address of each other node of the old cluster.
         last_write_ms: the time of the newest batch that the survivor has.
         end_offsets: where the survivor's replicas end, by partition.
+        result: the report of the restore in step 1, with what is missing or left out.
     """
 
     old_cluster_id: str
@@ -113,6 +120,9 @@ def recover_node(
     config: NodeConfig, confirm: Callable[[Plan], bool], assume_lost: Sequence[str] = ()
 ) -> Outcome:
     """Recover the stopped node that has the settings ``config``, if ``confirm`` agrees. Blocks.
+
+    ``assume_lost`` has names or ids of nodes that count as lost even if an unknown process listens
+    at their address.
 
     Raises:
         LogLocked: the node is running.
@@ -216,6 +226,8 @@ class Recovery:
                 for number in (0, *further_workers_in(disk, self._path)):
                     lock = f"{directory_of(self._path, number)}/{LOCK_NAME}"
                     locks.callback(disk.lock(lock).release)
+                    # The lock is a directory. A network file system shows only the lock of the
+                    # file in it to other machines.
                     if disk.exists(inner := f"{lock}/{INNER_LOCK_NAME}"):
                         locks.callback(disk.lock(inner).release)
             except BlockingIOError as error:
@@ -350,7 +362,8 @@ class Recovery:
 
     def _finish(self, new: Identity) -> Identity:
         """Step 3: put the recovered logs in place, and remove the mark. Each action can be repeated
-        after a crash. Old logs that have no successor are kept in :func:`unused_path`.
+        after a crash. An old log is kept in :func:`unused_path` if it has no *successor*, a
+        recovered log of the same Raft group.
         """
         disk = self._disk
         unused = unused_path(self._path, new)

@@ -1,4 +1,8 @@
-"""The limits of a node, and their checks for every protocol. Clients have the same limits."""
+"""The limits of a node, and their checks for every protocol.
+
+Only ``max_record_bytes`` is a setting of the node, and the other limits keep their defaults.
+Clients learn that setting with the metadata, and check the sizes of records before they send them.
+"""
 
 from fastcrc.crc32 import iscsi as crc32c
 
@@ -60,7 +64,7 @@ class Limits:
             raise ConfigError("limits: the longest wait and the heartbeat must be greater than 0 s")
 
     def checked(self, batch: Draft) -> Draft:
-        """Check a batch and return it for appending.
+        """Check a batch that a client has sent, and return it unchanged for appending.
 
         This computes the checksum of the body and parses it, which takes 2 ms for 1 MiB of 100 B
         records, and 0.6 ms more to decompress as much. The limits apply after decompression.

@@ -9,7 +9,12 @@ true:
 - One record gets a *record id*. The leader recognizes the id, and does not append it twice.
 - A *doubt* (``protocol/doubt.py``) remembers that an earlier attempt may have taken effect, or
   still may. Then a refusal of a later attempt proves nothing, and the call raises
-  ``OutcomeUnknown``.
+  ``OutcomeUnknown``. The refusal does count if the append has a record id and the doubt is
+  *fenced*: the leader has made the earlier attempts invalid, and has not found the id.
+
+Concurrent appends to one partition share a call: ``SharedWrites`` collects them, and passes them to
+``_append_all``. An append may begin in the thread of a blocking caller, and ``enter_loop`` moves it
+to the event loop.
 
 Reads come in pages, whose number of items adapts to the sizes of the items.
 """
@@ -84,7 +89,7 @@ _MAX_DOUBTS: Final = 10_000
 _FIRST_PAGE: Final = 100
 """Records or keys in the first page of a read. Their sizes decide on the next pages."""
 _FITTING_PAGE: Final = 3
-"""This number of items fits into a message, whatever their sizes are."""
+"""This number of items always fits into a message: one has at most 4 MiB, and a message 16 MiB."""
 _MAX_PAGE_GROWTH: Final = 4
 
 
@@ -115,7 +120,8 @@ class KeyedCalls:
         self._partition: int | None = None
 
     def in_partition(self, partition: int) -> "KeyedCalls":
-        """These calls, for a topic that has all keys in one partition, however many it has."""
+        """Return a copy that looks for every key in ``partition``, however many partitions the
+        topic has. Event stores use it. The copy shares its doubts and calls with this object."""
         calls = copy(self)
         calls._partition = partition
         return calls

@@ -2,7 +2,8 @@
 
 Tables, leases and locks make all their calls through a *port*. So the same classes work with a
 client (``client/tables.py``) and with embedded tables (:mod:`.embedded`). A *part* is what a
-transaction writes to one partition of another table or topic.
+transaction writes to one partition of another table or topic. A *doubt* (``protocol/doubt.py``)
+remembers that an earlier attempt of a write may have taken effect.
 """
 
 import asyncio
@@ -16,7 +17,12 @@ T = TypeVar("T")
 
 
 class ExternalRenewals(Protocol):
-    """The renewals of one lease by another process, which begin when they are needed."""
+    """The renewals of one lease by another process, which begin when they are needed.
+
+    Threads that compute can keep the event loop from renewing a lease in time. A helper process
+    then does it (``client/renewer.py``). The lease computes its expiry from the later of its own
+    last renewal and :meth:`sent_s`.
+    """
 
     def sent_s(self) -> float:
         """When the last confirmed renewal was sent, or 0. Any thread can call this."""
@@ -52,7 +58,10 @@ class TablePort(Protocol):
         """
         ...
 
-    async def get(self, key: str, local: bool) -> pb.Entry | None: ...
+    async def get(self, key: str, local: bool) -> pb.Entry | None:
+        """None: the key does not exist. With ``local``, any replica may answer, so the entry may be
+        out of date. Otherwise the read is linearizable."""
+        ...
 
     async def get_many(self, request: pb.GetRequest) -> pb.GetResponse: ...
 

@@ -1,5 +1,7 @@
 """The settings of an embedded log, and the functions that check and convert its arguments.
 
+An *embedded* log is one that a program opens in its own process, without a node.
+
 ``quorumlog.open`` and its relatives call them before they touch the disk. Several functions import
 what they need themselves: a program that uses no retention, codec or encryption then starts faster
 without those modules.
@@ -36,7 +38,7 @@ class Options:
         retention: the records to keep. Older segments are deleted. None: keep all records.
         compaction: keeps the newest record of each key. None: keep all records.
         housekeeping_interval_s: seconds between two runs of retention and compaction (0.01 to
-            86,400). Without either of them there is no thread.
+            86,400). A background thread runs them, and exists only if one of the two is set.
         scrub_bytes_s: rate at which sealed segments are checked for corruption, in bytes per second
             (4096 or more). None: they are not checked.
     """

@@ -180,6 +180,7 @@ class _Builder:
         enclosing class."""
         config = schema.get("config", config)
         self._definitions |= {each["ref"]: each for each in schema.get("definitions", ())}
+        # A core schema has this for a date or a time that must be in the future.
         if schema.get("now_op") == "future":
             raise ConfigError(
                 "a field of an event must not be a FutureDate or a FutureDatetime, because it "

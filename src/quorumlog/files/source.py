@@ -1,4 +1,12 @@
-"""The bytes of a file or a pipe, decompressed."""
+"""The bytes of a file or a pipe, decompressed, as the input of ``quorumlog produce``.
+
+The command reads a file several times, for example to hash it, to check its rows and to send them.
+Each reading from the start is a *pass*. A source is *stored* if it allows several passes: a regular
+file is, and a pipe is after it was copied to a temporary file. Compressed input is stored at once.
+
+Another program may write to the file between two passes, which the ``check_`` methods detect. For a
+file that only grows, ``importing/growth.py`` fixes the end of all passes with ``end_at``.
+"""
 
 import errno
 import hashlib
@@ -45,6 +53,7 @@ class Source:
         fraction: how much of the file the present pass has read. None for a pipe.
         compression: ``gzip``, ``bz2``, ``xz``, ``zstd``, ``zip`` or None.
         is_pipe: it can be read only once. That includes a file of which a script has read a part.
+            False after :meth:`store`.
     """
 
     def __init__(self, stream: IO[bytes], cleanup: ExitStack) -> None:

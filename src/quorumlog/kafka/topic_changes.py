@@ -4,8 +4,9 @@ CreateTopics, DeleteTopics, CreatePartitions and the two requests that alter set
 several topics, and get an error code for each. A change has three steps:
 
 1. The node checks it, so that each mistake gets the code that Kafka has for it.
-2. The caller's native client makes it, perhaps through another node.
-3. The node waits until its own metadata shows it, because the client will ask here next.
+2. The node makes it with ``call.client``, a quorumlog client that has the credentials of the
+   caller. That client may send it to another node.
+3. The node waits until its own metadata shows it, because the caller will ask here next.
 """
 
 import asyncio
@@ -61,7 +62,9 @@ async def change_each(
 ) -> list[tuple[T, Outcome]]:
     """Make one change after the other, and return one outcome for each key.
 
-    A change that has begun is not cancelled at the time limit, so that its outcome is known.
+    ``key_of`` identifies what an item changes. Items with the same key are all refused. The time
+    limit is ``timeout_ms``, but at least ``CALL_TIMEOUT_S``. A change that has begun is not
+    cancelled at the time limit, so that its outcome is known.
     """
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + max(timeout_ms / 1000, CALL_TIMEOUT_S)
@@ -106,7 +109,8 @@ def check_partitions(count: int, assignments: Sequence[object] | None) -> None:
 async def managed_topic(call: Call, name: str) -> Topic:
     """Return a topic that the caller may manage, with the changes made through other nodes.
 
-    With an older cleanup policy, a retention limit could reach a topic that must keep every key.
+    This node's copy of the metadata may be behind. A change that was checked against an older
+    cleanup policy could set a retention limit on a topic that must keep every key.
     """
     check_name(name)
     call.check((MANAGE, STORED, name))
@@ -129,8 +133,9 @@ async def until_shown(call: Call, name: str, shows: Callable[[Topic | None], boo
 async def until_led(call: Call, names: Iterable[str]) -> None:
     """Wait a short time for the first leaders of new partitions.
 
-    Kafka's have a leader from the start. librdkafka remembers that one has none, and then fails
-    administrative calls without asking again.
+    In Kafka, a partition has a leader from the start. librdkafka remembers that a partition has
+    none, and then fails administrative calls without asking again. ``cluster.view`` does the
+    waiting, and its result is not needed.
     """
     metadata = call.node.broker.metadata
     topics = [metadata.topic(name) for name in names if metadata.has_topic(name)]

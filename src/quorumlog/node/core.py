@@ -55,7 +55,8 @@ busy."""
 _FOLDER_THREADS: Final = 8
 """The threads of a bucket that is a folder of this machine."""
 _IDLE_AFTER_S: Final = 5.0
-"""The value of ``ReplicationConfig.idle_after_s`` in every node."""
+"""If the metadata is the only Raft group of every node, and has had no work for this time, the
+nodes send fewer heartbeats (``ReplicationConfig.idle_after_s``)."""
 _ALLOCATIONS_PER_COLLECTION: Final = 10_000
 
 

@@ -1,5 +1,7 @@
 """The databases of read models: SQLite, and the program's own connections and sessions.
 
+A *projection* applies events to SQL tables, its *read model*, by calling the program's *handlers*.
+
 A projection stores its position in the same transactions in which its handlers write, so each event
 takes effect once. :class:`Database` is what it needs for that, whatever the driver. The connection
 may be one that the program has used before. So this module also finds out whether it has
@@ -19,13 +21,15 @@ from quorumlog.runtime.sql_drivers import DriverSocket, mysql_may_have_changes
 Dialect = Literal["sqlite", "postgresql", "mysql"]
 
 Guard = Callable[[], AbstractContextManager[None]]
-"""Surrounds one transaction. With a session, the next one can have another connection."""
+"""Surrounds one transaction, and limits its time. It is called for each one, because with a session
+of SQLAlchemy the next transaction can have another connection."""
 
 
 class Database(Protocol):
     """Where a projection stores its position: in the database of its read model.
 
-    One thread at a time uses it.
+    One thread at a time uses it. The implementations are the two classes below, and
+    ``SqlAlchemyDatabase`` for engines and sessions (``sqlalchemy_database.py``).
 
     Attributes:
         handle: what the handlers of events get, such as a connection or a session. It writes in the
@@ -44,12 +48,13 @@ class Database(Protocol):
 
     @property
     def was_disconnected(self) -> bool:
-        """Whether the transaction has lost its connection, although ``rollback`` will succeed."""
+        """Whether the transaction has lost its connection, although ``rollback`` will succeed.
+        The error of a handler then does not count as a failure of its event."""
         ...
 
     def socket(self) -> DriverSocket | None:
-        """The socket of the next transaction, which the caller releases. None: there is no
-        server."""
+        """The socket of the next transaction, which the caller releases. None: there is no server.
+        The watchdog shuts it down if the database does not answer (``watchdog.py``)."""
         ...
 
     def has_uncommitted_work(self) -> bool | None:
@@ -83,7 +88,7 @@ def transaction(database: Database) -> Iterator[None]:
 
 @contextmanager
 def rolling_back(database: Database) -> Iterator[None]:
-    """Roll back after an exception. That is raised even if the connection is lost."""
+    """Roll back after an exception, and raise that exception even if the rollback fails."""
     try:
         yield
     except BaseException:
@@ -269,8 +274,8 @@ class SqliteDatabase(ConnectionDatabase):
 
 
 def begin_immediate(connection: sqlite3.Connection) -> None:
-    """Begin a transaction that can write. Others that only read beforehand can fail when they write
-    later."""
+    """Begin a transaction that has the write lock of SQLite from its start. A transaction that
+    reads first can fail when it writes later."""
     if connection.in_transaction:
         # With autocommit=False, which Python 3.12 added, there always is one.
         connection.execute("ROLLBACK")

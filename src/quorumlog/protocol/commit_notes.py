@@ -3,6 +3,9 @@
 A consumer group of Kafka's clients keeps its positions under the same keys as a native group, so
 that either kind can continue where the other stopped. Kafka's commits have further fields, which
 its clients expect to get back. The Kafka port stores those in a second key of the group's table.
+
+A *position* is the next offset to read in one partition, and a ``Source`` names that partition. A
+*native* group uses quorumlog's own client, which reads notes too (``missing_positions.py``).
 """
 
 import json
@@ -23,7 +26,9 @@ class CommitNote(NamedTuple):
     """What a commit has in addition to the position.
 
     Attributes:
-        offset: negative if the partition has no commit. Its position then only holds the place.
+        offset: the committed offset. Negative if the partition has no commit: its position key
+            exists then, but a consumer must not start from it.
+        leader_epoch: the epoch that the client has sent with the offset, or ``NO_EPOCH``.
         metadata: a text that the client has chosen.
         cluster: the id of the cluster in which ``leader_epoch`` is valid.
         time_ms: when the commit was stored. Release 0.3 does not write it.

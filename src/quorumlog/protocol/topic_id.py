@@ -2,8 +2,11 @@
 
 Each partition has a Raft group, whose number is never used again. The number of partition 0 is the
 lower half of the topic's id. The upper half is a checksum of the cluster's id, so the topics of a
-new cluster have other ids. The data of every release contains both. In one cluster, a later topic
-has a larger id.
+new cluster have other ids. Each half has 32 bits. The id is computed and need not be stored: the
+data of every release contains both values. In one cluster, a later topic has a larger id.
+
+A client sends the id with its requests. If the topic of that name has another id now, the node
+raises the error of :func:`changed_id` instead of using the wrong topic.
 """
 
 import re

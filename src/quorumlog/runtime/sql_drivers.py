@@ -1,4 +1,8 @@
-"""What projections and the outbox need of SQL drivers beyond PEP 249, without importing one."""
+"""What projections and the outbox need of SQL drivers beyond PEP 249, without importing one.
+
+A projection applies events to the tables of a program's database. The outbox sends records that a
+program has stored in its database. Both use the driver that the program has chosen.
+"""
 
 import os
 import socket
@@ -19,7 +23,9 @@ class DriverSocket:
     """The socket of a driver's connection, if the driver shows it. Any thread may use this.
 
     Most drivers wait for an answer without a time limit, and nothing interrupts them. But they
-    raise an error when another thread shuts down their socket.
+    raise an error when another thread shuts down their socket. The watchdog of a projection does
+    that when the database does not answer. This object holds a duplicate of the descriptor, so its
+    owner must call :meth:`release` or :meth:`shut_down`.
     """
 
     def __init__(self, connection: Any, is_in_pool: Callable[[], bool] = lambda: False) -> None:

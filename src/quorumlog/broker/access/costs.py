@@ -4,6 +4,9 @@ The table in ``call_rules.py`` gives each method of clients a ``CostRule``. Whil
 the node applies that rule to each request, and books the resulting ``Cost``
 (``broker/quotas/rates.py``). A method without a rule has no rate: operators use those methods, and
 must be able to correct a quota that is too low.
+
+A quota applies to a *principal*, the identity of a caller, or to a prefix of names. A request's
+*turn* comes when the earlier requests that count against the same quotas fit into their rates.
 """
 
 from collections.abc import Callable, Sequence
@@ -78,7 +81,10 @@ def _table_read(request: Any, size_bytes: int) -> Cost:
 
 
 def _table_write(request: Any, size_bytes: int) -> Cost:
-    """What a transaction writes to other topics and tables is charged to those."""
+    """What a transaction writes to other topics and tables is charged to those.
+
+    A write is vital if it only renews or revokes leases, or if it changes only the table of a
+    consumer group or a queue (``GROUP_TABLES``)."""
     commands = request.commands[:]
     others = [
         (part.topic, part.ByteSize())
@@ -98,6 +104,7 @@ REQUEST: Final = CostRule(_request_only)
 SUBSCRIPTION: Final = CostRule(lambda request, size: _request_only(request.consume, size))
 CREATION: Final = CostRule(lambda request, size: Cost([(request.name, 0)]))
 PACED_BY_SERVICE: Final = CostRule(None)
+"""For ``ProduceStream`` of ``quorumlog.v1.Log``, whose handler books each request itself."""
 
 VITAL: Final = _vital()
 """Without a name, so that the tenant of a prefix cannot hold up the operator of its topics."""
@@ -107,6 +114,7 @@ VITAL_FOR_TABLE: Final = _vital("table")
 TABLE_READS: Final = CostRule(_table_read)
 TABLE_WRITES: Final = CostRule(_table_write)
 
+# PLAIN is the service `quorumlog.v1.Records`, and PROGLOG is `log.v1.Log`, which has one topic.
 PLAIN_WRITES: Final = CostRule(_write, PLAIN_HOLD_S)
 PLAIN_READS: Final = CostRule(_read, PLAIN_HOLD_S)
 PROGLOG_WRITES: Final = CostRule(lambda request, size: Cost([(DEFAULT_TOPIC, size)]), PLAIN_HOLD_S)

@@ -6,6 +6,7 @@ replicas, one command brings it into service, and the files of an abandoned rest
 The restoring command sends the batches of each partition to each of its nodes, without Raft. It may
 repeat any request, so a node skips the batches that it has. The last request also writes the
 replica's hard state, the file with its term. That file marks the replica as complete.
+``api/backup_service.py`` receives those requests, and calls :class:`Staging` in the event loop.
 """
 
 import asyncio
@@ -71,6 +72,10 @@ class Staging:
         """Append ``batches`` durably. After the last call, the replica is complete, and further
         calls change nothing.
 
+        Args:
+            origin: the index and the offset at which the log begins, if it has to be created.
+            state: the snapshot of the partition's state machine. Only the last call stores it.
+
         Raises:
             NotFound: this node has no replica of a staged topic with this Raft group.
             InvalidArgument: the batches do not continue the log.
@@ -118,7 +123,8 @@ class Staging:
         return catalog
 
     async def _register(self, topic: Topic, partition: PartitionInfo) -> None:
-        """Check that all replicas can read the objects, and let a purge find them."""
+        """Check that all replicas can read the objects. Then list the partition in the registry
+        in the bucket, so that a purge finds its objects."""
         await self._storage.check_may_change()
         metadata = self._metadata()
         registry = Registry(self._storage, metadata.cluster_id)

@@ -1,13 +1,18 @@
 """Places the replicas of new partitions, and records reassignments of existing ones; pure.
 
+Every node calls this module when it applies a command of the metadata (``state.py``), so equal
+inputs must give equal results. ``broker/admin/`` also calls it, to check a command in advance.
+The ``target`` of a partition is its replicas after the present reassignment, if there is one.
+
 A reassignment begins with a command that names the new nodes (``pending_replicas``). The leader of
 the partition then changes its Raft group's members, and reports when the final configuration is
 committed. Another command may replace a reassignment that is not complete. The nodes of the earlier
 one may already be members, so they keep their data until the report (``superseded_replicas``).
 
-No two replicas of a partition are on workers of one machine. During a move between two such
-workers, one is among the old voters and the other among the new ones, so the machine still has one
-vote in each majority.
+A machine can run several processes, its *workers*, and each has a ``NodeId``. Worker 0 has the id
+of the machine, and the others are *further* workers. No two replicas of a partition are on workers
+of one machine. During a move between two such workers, one is among the old voters and the other
+among the new ones, so the machine still has one vote in each majority.
 """
 
 from collections import Counter
@@ -154,6 +159,9 @@ def with_reported_config(
 ) -> PartitionInfo:
     """``partition`` after its leader has reported the committed configuration.
 
+    ``reassignment_index`` is that of the command in the log of the metadata. ``config_index`` is
+    that of the configuration in the partition's own log.
+
     The report has no effect if another reassignment began after the reported one. ``config_index``
     may be equal to the one reported before: the reassignments in between changed no member.
     """
@@ -208,8 +216,11 @@ def evacuation(
 
     A replica moves to ``replacement``, if that is given and has no replica of the partition yet.
     Otherwise it stays on its machine if it can, or moves to the eligible node with the fewest
-    replicas, if possible in another rack than the other replicas. These do not move.
-    ``successors`` returns those of the free nodes that suit a topic.
+    replicas, if possible in another rack than the other replicas. The other replicas do not move.
+
+    ``successors`` returns those of the free nodes that suit a topic: a topic in object storage
+    needs nodes that can read the bucket. ``pick`` can prefer nodes with room on their disks. Only
+    ``broker/admin/cluster.py`` passes these two, before it proposes a command.
 
     Raises:
         UnsafeChange: every eligible node already has a replica of a partition.

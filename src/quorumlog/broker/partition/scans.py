@@ -3,6 +3,9 @@
 A *filtered read* returns only the records that match a filter, so it may have to decode much of the
 log for a small result. Each *step* covers a limited part, and returns the offset at which the next
 one begins. So one such read neither blocks the node nor keeps the others waiting.
+
+The broker calls :meth:`Scans.step` for records on the disk, and :meth:`Scans.filter` for those that
+it has downloaded from object storage. Both return encoded batches, of which there may be none.
 """
 
 import asyncio

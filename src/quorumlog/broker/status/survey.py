@@ -3,7 +3,11 @@
 Only the leader of a Raft group knows its present voters, and which replicas answer and are in sync.
 The status of the cluster needs that, and so does each check of whether a move or a stop is safe.
 ``GroupSurvey`` has both sides: ``led_groups`` and ``replica_states`` ask, and ``here`` and
-``states_here`` answer for this node.
+``states_here`` answer for this node. ``led_groups`` is for those checks, and waits for elections.
+``replica_states`` is for reports: it asks once, and also has the lag of each replica.
+
+Here a *group* is always a Raft group. A replica is ``serving`` if it leads, and has applied all
+that was committed before its term. ``outgoing`` are the old voters during a change of the members.
 """
 
 import asyncio
@@ -96,7 +100,8 @@ class GroupSurvey:
         """The ``groups`` as their leaders among ``nodes`` see them.
 
         If all nodes answer, and none leads a group, they are asked again for as long as an election
-        may take.
+        may take. A group that still has no leader then has the value None. If a node does not
+        answer, the groups whose leader was not found are missing from the result.
         """
         loop = asyncio.get_running_loop()
         wait_s = max(ELECTION_WAIT_S, _ELECTION_WAIT_TIMEOUTS * self._host.election_timeout_s)
@@ -137,7 +142,8 @@ class GroupSurvey:
 
     async def recent_states(self, nodes: Collection[NodeId], next_group: int) -> ReplicaStates:
         """The reports about all groups, at most ``RECENT_S`` old. Callers share the result while
-        ``next_group`` is the same: a newer group would seem to have no leader."""
+        ``next_group``, the number that the metadata gives the next new group, is the same. A newer
+        group would seem to have no leader."""
         now = asyncio.get_running_loop().time()
         recent = self._recent
         if recent is None or now - recent.began_s >= RECENT_S or recent.next_group != next_group:

@@ -4,8 +4,12 @@ It lists their folder for the sizes, and reads the head of each object, whose ch
 catalog. Of the records, it reads only those that a reader has found damaged.
 
 The *catalog* of a partition lists its objects in *pages*, by default of 64 each. All pages but the
-newest are objects in the bucket too. The background check of a leader and ``quorumlog cluster
-check-objects`` both call :func:`check_page`, one page at a time.
+newest are objects in the bucket too, and the newest is ``catalog.recent``. An ``Extent`` is the
+entry of one object in a page. Each cluster has a *folder* in the bucket, and a restored cluster can
+also list objects in that of an earlier one. A *key* here is the name of an encryption key.
+
+A node calls :func:`check_page` one page at a time (``reconcilers/buckets/object_check.py``), in its
+background check and for ``quorumlog cluster check-objects``.
 
 A *successor* is an object or a page that an erasure has written in the place of another one. A
 restored cluster may find only the successors of what its catalog lists, and these count as present.
@@ -32,7 +36,8 @@ _HEADS_AT_ONCE: Final = 8
 
 @dataclass(frozen=True, slots=True)
 class LostObject:
-    """An object, or a page of the catalog, that is missing, damaged or archived.
+    """An object, or a page of the catalog, that is missing, damaged or archived. An archived one
+    exists, but an operator has to restore it in the store before it can be read.
 
     Attributes:
         next_offset: the offset after its records. 0: unknown, because this page and the next one
@@ -71,7 +76,8 @@ class PageFindings:
 async def check_page(reader: BucketReader, catalog: Catalog, page: int) -> PageFindings:
     """Check one of ``catalog.pages``. Objects whose records are all deleted are left out.
 
-    An object that seems lost may have been removed by a newer catalog. Raises Unavailable.
+    An object that seems lost may have been removed by a newer catalog, so the caller compares the
+    newest catalog before it reports a loss. Raises Unavailable.
     """
     findings = PageFindings()
     storage = reader.storage

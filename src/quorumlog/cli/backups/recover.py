@@ -67,6 +67,8 @@ def recover(
     from quorumlog.node.config import load_config
 
     def confirm(plan: "Plan") -> bool:
+        """Show the plan, and return whether to carry it out. A "no" at the terminal raises Abort,
+        so the result is False only without a terminal and without ``--yes``."""
         asks = not yes and sys.stdin.isatty()
         if asks or not context.json:
             print(*_lines(plan), sep="\n", file=sys.stderr if asks else sys.stdout, flush=True)
@@ -112,8 +114,10 @@ def _lines(plan: "Plan") -> Iterator[str]:
 def _print_outcome(
     context: CliContext, directory: str, outcome: "Outcome", unused: str | None
 ) -> None:
-    """Print the result. ``unused`` is the folder with the replicas that the new node does
-    not use."""
+    """Print the result. ``unused`` is the folder with the replicas that the new node does not use.
+
+    The outcome has no plan if the command has only finished an interrupted recovery, or if the node
+    was the only one of its cluster."""
     identity, plan, is_done = outcome
     if context.json:
         # The fields of the plan's result go to the top level of the document.

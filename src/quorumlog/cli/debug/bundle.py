@@ -4,6 +4,10 @@ Each part becomes one file. There are three sources: the versions of this progra
 (status, topics, consumer groups, metrics), and the machine of a node (settings, names of files, log
 output). A bundle is needed when something is broken. So a part that fails is listed as missing, and
 stops no other. Secrets are removed when the file is written (decision 0053).
+
+The command (``commands.py``) calls :func:`add_versions`, :func:`add_node` and :func:`add_cluster`.
+They also pass each token and key file that they meet to ``Bundle.redaction``, which later removes
+those secrets from all parts.
 """
 
 import asyncio
@@ -117,7 +121,10 @@ def add_versions(bundle: Bundle) -> None:
 
 
 async def add_cluster(bundle: Bundle, context: CliContext, http: Sequence[str]) -> None:
-    """Add what the cluster tells. This takes at most about twice the time limit of ``context``."""
+    """Add what the cluster tells. This takes at most about twice the time limit of ``context``.
+
+    ``http`` has the values of ``--http``: the addresses to ask for metrics, instead of those that
+    the nodes announce."""
     with bundle.attempt("cluster"):
         name, access = chosen_access(context)
         bundle.redaction.add_key_file(access.tls_key or "")
@@ -350,7 +357,8 @@ def _last_lines(path: str, count: int) -> str:
         while chunk := file.read(1024 * 1024):
             data += chunk
             del data[: -MAX_TEXT_BYTES - 1]
-    # The segments of a node are called logs too. A crash can leave zeros in a text file.
+    # The segments of a node are called logs too, and their records must stay out of a bundle.
+    # Control bytes show such a file. Zero is not among them: a crash can leave zeros in text.
     if re.search(rb"[\x01-\x06]", data):
         raise ConfigError(f"{path} is not text, and may have records: pass the output of the node")
     lines = data.splitlines(keepends=True)

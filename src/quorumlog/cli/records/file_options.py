@@ -51,7 +51,8 @@ def check_options_apply(format: str) -> None:
 def given_arguments(format: str) -> list[str]:
     """Return the options for reading that the running command has, if they apply to ``format``.
 
-    ``--encoding`` is left out, because they are meant for the file of ``--store-rejects``.
+    ``set_aside.py`` puts them into the command that it suggests for importing the corrected rows of
+    ``--store-rejects``. That file is always in UTF-8, so ``--encoding`` is left out.
     """
     context = click.get_current_context()
     arguments = []
@@ -96,6 +97,7 @@ def _time_format(text: str) -> str:
         # strptime accepts the name of a zone, and then drops it.
         raise click.BadParameter("%Z is not supported: write the name itself, and pass --time-zone")
     # The letter of each directive, without flags such as the minus of %-d.
+    # The letters in "YyGcxDF" include a year.
     directives = set(re.findall("%[-_0^#EO]?(.)", text))
     if "%" in text and directives.isdisjoint("YyGcxDF"):
         raise click.BadParameter(

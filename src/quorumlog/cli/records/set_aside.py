@@ -1,4 +1,12 @@
-"""``--store-rejects``: writes the bad rows of an import to a file, and says how to import them."""
+"""``--store-rejects``: writes the bad rows of an import to a file, and says how to import them.
+
+An *import* is ``quorumlog produce`` with files. A *bad row* cannot become a record, although the
+rows after it can be read. ``import_run.py`` calls :func:`set_aside` after it has checked all files.
+
+A ``Step`` is what the command does with one file. Its ``old_bad_rows`` is the number of bad rows at
+the start of that file which an earlier command has set aside. An ``Excerpt`` has the header and the
+options with which some rows of a file give the same records in a file of their own.
+"""
 
 import shlex
 from collections.abc import Iterator, Sequence
@@ -67,6 +75,7 @@ def _common_excerpt(steps: Sequence[Step]) -> Excerpt:
 
 def _command_for(request: Request, path: str, format: str, excerpt: Excerpt) -> str:
     """Return the command that reads the rejects as this one has read the input."""
+    # The bad rows of a Parquet file are stored as lines of JSON.
     format = "jsonl" if format == "parquet" else format
     arguments = ["quorumlog", "produce", request.topic, path, "--input", format]
     if request.partition is not None:

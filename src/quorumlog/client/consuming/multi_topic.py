@@ -2,7 +2,13 @@
 
 It has one ``Consumer`` for each topic, and lets them take turns. A topic is either named in full,
 or selected by a prefix such as ``orders.*``. For prefixes, a ``TopicFinder`` searches at intervals,
-so topics come and go while the program reads.
+so topics are added and dropped while the program reads. ``finder.matches`` tells that only a prefix
+selects a topic, and ``finder.drops`` that an error ends only the reading of such a topic.
+
+The base class ``RecordSource`` has the iteration. It calls ``_take_batch``, which does not move the
+position, and later ``_confirm``, which does. ``_current`` is the batch whose records it is
+returning one by one. ``SyncMultiTopicConsumer`` has a ``_current`` of its own, and passes that to
+``_position_with`` and ``_commit_with``.
 """
 
 import asyncio
@@ -113,7 +119,8 @@ class MultiTopicConsumer(RecordSource[V]):
             await self._open_all(Consumer.open, self._consumers.values())
             matched = [each for each in self._rotation if self._finder.matches(each.topic)]
             if self._start == "latest" and any(each._committed for each in matched):
-                # A commit covers all topics, so the others were created after it.
+                # `_committed` has the stored checkpoint. A commit covers all topics, so those
+                # without one were created after it, and "latest" would skip their records.
                 later = [each for each in matched if not each._committed]
                 await self._open_all(Consumer.seek_to_beginning, later)
         except QuorumlogError as error:
@@ -205,7 +212,7 @@ class MultiTopicConsumer(RecordSource[V]):
         return self._position_with(self._current, topic, partition)
 
     def _position_with(self, current: BatchCursor[V] | None, topic: str, partition: int) -> int:
-        """Like :meth:`position`, as ``Consumer.position_with``."""
+        """Like :meth:`position`, for a reader that is within the batch ``current``."""
         return self._of(topic)._position_with(current, partition)
 
     async def seek(self, topic: str, partition: int, start: Start) -> None:
@@ -213,6 +220,7 @@ class MultiTopicConsumer(RecordSource[V]):
         if topic not in self._consumers and self._finder.matches(topic):
             await self.open()
         await self._of(topic).seek(partition, start)
+        # An unfinished Arrow stream prevents commits, until the program has sought each partition.
         if not any(each._stream_starts for each in self._rotation):
             self._stream = None
         if self._current is not None and self._current.is_of(topic, partition):

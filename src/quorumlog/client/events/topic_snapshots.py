@@ -3,6 +3,9 @@
 A snapshot is the encoded state of a stream, which saves folding its events again. Compaction keeps
 the newest record of each key. The key is the name of the stream, the byte 0xFF, which UTF-8 does
 not use, and the name of the snapshot. So all snapshots of one stream have a common prefix.
+
+The name of a snapshot identifies the class and the fold. The event store calls ``drop`` when it
+removes events of a stream. ``get`` returns None if there is no such snapshot.
 """
 
 import asyncio
@@ -16,7 +19,8 @@ from quorumlog.protocol.topic_config import COMPACT
 from quorumlog.types import RecordData
 
 _TIMEOUT_S: Final = 5.0
-"""A command waits no longer than this for a snapshot."""
+"""The time limit of each call, so that the command of an aggregate does not wait long for a
+snapshot. After it, the call raises TimeoutError."""
 
 _SEGMENT_BYTES: Final = 8 * 1024 * 1024
 

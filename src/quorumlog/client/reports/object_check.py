@@ -5,6 +5,9 @@ node about all unfinished partitions of which it has a replica, and a node answe
 are its own. The client remembers the next *page* of each partition's list of objects. So the check
 goes on when a leader changes.
 
+``quorumlog cluster check-objects`` runs this. A node's own partitions are those that it leads, and
+those of deleted topics of which it has the newest files.
+
 A partition is identified by the number of its Raft group, which is ``group`` in the messages.
 """
 
@@ -65,7 +68,7 @@ class ObjectReport:
     Attributes:
         is_intact: all partitions were checked, and no object is lost.
         folders: for each cluster whose folder is in use, the number of objects and pages in it.
-        keys: the same for each key. The name is empty for those that are not encrypted.
+        keys: the same for each encryption key. The name is empty for unencrypted objects.
         failures: the partitions that have lost objects, or could not be checked.
     """
 
@@ -148,7 +151,8 @@ class _Check:
         )
         self._cluster_id = status.cluster_id
         self._addresses = {node.id: node.address for node in workers_of(cluster_info(status))}
-        # The lists of topics may be outdated, and lack what the caller may not describe.
+        # The lists of topics may be outdated, and lack what the caller may not describe. A request
+        # without positions checks nothing, and returns the Raft groups of all partitions.
         complete = await nodes.call(
             _CHECK, pb.CheckObjectsRequest(), pb.CheckObjectsResponse, timeout_s
         )

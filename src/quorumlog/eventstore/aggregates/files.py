@@ -3,6 +3,9 @@
 A snapshot is the encoded state of a stream, which saves folding its events again. Its file is
 ``DIRECTORY/<hash of the stream>/<name>``, where the name identifies the class and the fold. A hash
 names the folder, because the name of a stream can be too long for a file, or have any character.
+
+``get`` returns None if there is no file, and empty bytes if the file cannot be decrypted. The event
+store calls ``drop`` when it removes events of a stream, which deletes all snapshots of that stream.
 """
 
 import asyncio

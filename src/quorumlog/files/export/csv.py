@@ -3,8 +3,11 @@
 Text is always quoted, and numbers and booleans never are. So an empty cell is null, and ``""`` is
 empty text. Numbers keep the digits that they were written with.
 
-``quorumlog consume`` uses :class:`CsvOutput`, or :class:`CsvFieldsOutput` with ``--fields``. A
-*cell* is the text between two commas. A *tombstone* is a record without a value.
+``quorumlog consume`` uses :class:`CsvOutput`, or with ``--fields`` :class:`CsvFieldsOutput`. It
+passes each batch to ``add_batch``. At the end it writes the result of ``rest``, or after an error
+that of ``failure_mark``. ``notify`` tells the user of a changed value, and drops repetitions.
+
+A *cell* is the text between two commas. A *tombstone* is a record without a value.
 """
 
 import base64

@@ -1,4 +1,8 @@
-"""The file of ``--store-rejects``: bad rows as the input has them, to be corrected and imported."""
+"""The file of ``--store-rejects``: bad rows as the input has them, to be corrected and imported.
+
+A *bad row* is a row of the input of ``quorumlog produce`` that cannot become a record. The command
+writes these rows here before it appends the first record (``cli/records/set_aside.py``).
+"""
 
 import os
 from collections.abc import Callable, Iterable, Iterator
@@ -17,10 +21,15 @@ def bytes_of(row: BadRow) -> bytes:
 
 
 class RejectsFile:
-    """Never loses what the file has, because the user may have corrected rows in it."""
+    """The file at ``path``. It is only appended to, because the user may have corrected rows in it.
+
+    Attributes:
+        exists: the file existed and was not empty when this object was created.
+    """
 
     def __init__(self, path: str, header: str) -> None:
-        """Raises InvalidArgument if the file exists and begins with another header."""
+        """``header`` is the text before the first row, such as the names of CSV columns, or empty.
+        Raises InvalidArgument if the file exists and begins with another header."""
         self._path = path
         self._header = header.encode()
         self.exists = os.path.exists(path) and os.path.getsize(path) > 0
@@ -33,7 +42,8 @@ class RejectsFile:
                 )
 
     def add(self, rows: Callable[[], Iterator[BadRow]]) -> None:
-        """Append ``rows()``, durably.
+        """Append ``rows()``, durably. Each call of ``rows`` must yield the same rows again, so that
+        they need not be in memory together.
 
         A command that was killed after this step, and before it stored any progress, has left the
         same rows at the end of the file. They are not written twice.

@@ -5,7 +5,8 @@ It decompresses lz4, zstd and raw snappy in one step, which takes up to 8 ms for
 
 A few bytes can expand to gigabytes, so the limit applies during the work and not after it. The
 functions are generators: they yield when ``work`` says that other tasks should run, and return the
-bytes.
+bytes. ``incoming.py`` calls :func:`decompress` for a batch of a Produce request, in the event loop.
+``work`` adds up the estimated time, and ``ends_slice`` is True when a pause is due.
 """
 
 import zlib
@@ -108,6 +109,8 @@ def _xerial(
 
 
 def _snappy(cramjam: ModuleType, block: bytes, room_bytes: int, limit_bytes: int) -> bytes:
+    """Decompress one raw block, which states its own size. ``room_bytes`` is what is left of
+    ``limit_bytes``, the limit that the error names."""
     if cramjam.snappy.decompress_raw_len(block) > room_bytes:
         raise BatchTooLarge(limit_bytes)
     return bytes(cramjam.snappy.decompress_raw(block))

@@ -1,5 +1,9 @@
 """Runs the consumer groups of Kafka's clients whose tables this node leads.
 
+Each consumer group is stored in a *table*, a replicated key-value store with one Raft group. The
+node that leads the table is the group's *coordinator*, for one Raft *term* at a time. *Native*
+members use quorumlog's own client, and keep their state in the same table.
+
 A group is loaded by its first request, and stays in memory while it has members and the term lasts.
 Its changes are appended to the table in the step that makes them, and the answers wait for their
 commit. So a coordinator that was deposed can neither begin a generation nor give out partitions.
@@ -139,7 +143,12 @@ class LedGroup:
         self._stored_version = self.group.version
 
     async def ask(self, kind: type[T], request: Callable[[Group, Reply, float], None]) -> T:
-        """Make a request that may wait for other members. Returns when its answer is durable."""
+        """Make a request that may wait for other members. Returns when its answer is durable.
+
+        ``request`` gets the group, a function for the reply, and the time. The group may reply much
+        later, during the request of another member. A reply that is not of the type ``kind`` raises
+        Refusal.
+        """
         answered: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
 
         def reply(answer: Answer) -> None:
@@ -181,7 +190,7 @@ class LedGroup:
 
     async def join(self, member: Member, protocol_type: str, needs_id: bool) -> Joined:
         """Add a member, and wait for the end of the round. The first member gets the group its
-        lease."""
+        lease. With ``needs_id``, a new member is only given its id, and has to join again."""
         async with self._granting:
             if not self._lease:
                 grant = pb.Grant(ttl_ms=LEASE_MS)
@@ -200,6 +209,7 @@ class LedGroup:
         return await self.ask(Joined, request)
 
     async def keep_lease(self) -> None:
+        """Renew the lease of the members until this is cancelled."""
         while True:
             if self._lease:
                 with suppress(QuorumlogError):  # the end of the lease ends `is_current`
@@ -311,6 +321,8 @@ class Coordinator:
             led.users -= 1
 
     async def _run(self, table: str, led: LedGroup) -> None:
+        """The task of a loaded group. It drops the group from memory when that is unused, or when
+        a step raises because this node no longer leads the table."""
         renewing = self._tasks.start(led.keep_lease(), "kafka-group-lease")
         try:
             with suppress(QuorumlogError):

@@ -21,6 +21,8 @@ from quorumlog.kafka.wire.messages.alter_configs import (
 
 
 async def _handle(call: Call, request: AlterConfigsRequest) -> AlterConfigsResponse:
+    """Change one resource after the other. Each gets its own error code, and one that the request
+    names twice gets a single error."""
     outcomes = await change_each(
         call,
         request.resources,
@@ -47,4 +49,6 @@ async def _handle(call: Call, request: AlterConfigsRequest) -> AlterConfigsRespo
     )
 
 
+# The Kafka port serves the request by this declaration. CHECKED means that the handler checks the
+# permission for each topic itself, which `alter_settings` does.
 API: Final = Api(AlterConfigsRequest, CHECKED, _handle)

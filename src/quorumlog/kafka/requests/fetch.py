@@ -12,7 +12,8 @@ the next request gets further (docs/decisions/0066).
 
 A *hole* is a run of offsets whose records compaction has removed. If a partition ends in a hole, a
 consumer would never reach its end. So newer clients get a *marker* at the last offset, which moves
-their position without a record. Older clients are told that the partition ends before the hole.
+their position without a record. Older clients would pass a marker to their program as a record, so
+they are told that the partition ends before the hole.
 """
 
 import asyncio
@@ -58,7 +59,8 @@ class _Read:
         position: where the client will continue after ``chunks``.
         offset: where the next pass continues. There is no record from ``position`` up to here.
         room_bytes: what is left of the partition's limit.
-        chunks: the batches so far.
+        result: the part of the response for this partition.
+        chunks: the batches so far, translated to Kafka's format.
         is_slow: the last pass has left it to ``task``, or found no free download.
     """
 
@@ -290,7 +292,10 @@ class _Passes:
 
     async def _confirm_out_of_range(self, read: _Read) -> NoReturn:
         """After OffsetOutOfRange, a consumer resets its position. So the leader raises it only when
-        it has confirmed that it is not deposed."""
+        it has confirmed that it is not deposed.
+
+        ``find_offset`` confirms that, and raises the error. If it returns instead, the offset
+        exists by now, and NotLeader makes the client try again."""
         await self._broker.find_offset(read.topic, read.partition, At(read.offset))
         raise NotLeader("the end of the partition has changed")
 
@@ -316,4 +321,6 @@ class _Passes:
                 waiting.cancel()
 
 
+# The Kafka port serves the request by this declaration. CHECKED means that the handler checks the
+# permission for each topic itself.
 API: Final = Api(FetchRequest, CHECKED, _handle)

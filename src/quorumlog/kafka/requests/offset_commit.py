@@ -5,6 +5,10 @@ generation as a condition, so a member that has lost its partitions cannot move 
 *outsider* commits without a generation: a tool that resets a group, or a consumer that chooses its
 own partitions. It may commit only while the group has no members.
 
+The positions and the members are keys in the group's *table*, a replicated key-value store. The
+node that leads the table is the *coordinator*. There, ``led`` is the group in memory. A ``Source``
+is a topic and a partition.
+
 A client that gets no response in time closes its connection, and sends its next commit on another
 one. The first commit is then dropped, or stored before the second. But a commit has no sequence
 number. So if the network delivers it late, and the end of its connection even later, it replaces
@@ -92,6 +96,7 @@ async def _store_for_member(
     topic_id = call.node.broker.metadata.topic_id(table)
 
     def begin() -> AsyncTransaction[bytes]:
+        """Return a transaction with the conditions, to which ``write`` adds the positions."""
         calls.check_connected(call)
         # The group may rebalance while this commit waits.
         transaction = led.table.transaction().if_value(keys.KAFKA_GENERATION, b"%d" % generation)
@@ -116,6 +121,9 @@ async def _store_for_outsider(call: Call, table: str, commits: dict[Source, Comm
     revisions = None if led else await _replaceable(positions, commits)
 
     async def store(seen: Seen) -> None:
+        """``seen`` has the members that ``while_none_joins`` has read. If one joins before the
+        write, the transaction fails, and this is called again."""
+
         def begin() -> AsyncTransaction[bytes]:
             calls.check_connected(call)
             return seen.begin()
@@ -165,4 +173,6 @@ def _refuse(request: OffsetCommitRequest, error: QuorumlogError) -> OffsetCommit
     return _response(request, group_code(error))
 
 
+# The Kafka port serves the request by this declaration. CHECKED means that the handler checks the
+# permissions itself. If the handler raises, `_refuse` gives all partitions the code of that error.
 API: Final = Api(OffsetCommitRequest, CHECKED, _handle, _refuse)

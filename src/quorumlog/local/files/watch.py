@@ -23,8 +23,8 @@ class DirectoryWatch:
     """The check that the directory ``path`` is still that of the node which has its lock. Use it
     only in the event loop of that node.
 
-    After a move or a deletion, the path leads to another lock or to none. After a copy over the
-    files, the slot of this run has another content than the node has written.
+    After a move or a deletion, the path leads to a ``node.lock`` with another inode, or to none.
+    After a copy over the files, the slot of this run has another content than the node has written.
 
     Attributes:
         run: what the slot of this run must contain. None: the slot cannot be written, as on a full
@@ -45,7 +45,8 @@ class DirectoryWatch:
             self._begin_run()
 
     def refusal(self, *, may_write: bool = False) -> DirectoryChanged | None:
-        """Return the error for all further requests, or None if the data is in its place.
+        """Return the error for all further requests, or None if the data is in its place. The
+        caller sends that error to the client instead of serving the request.
 
         Args:
             may_write: the requests that follow may change the data, so they are counted.

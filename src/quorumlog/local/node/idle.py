@@ -4,6 +4,10 @@ A node repeats about twenty checks each second. Without other nodes, their resul
 write or by the time. So a node that has written nothing for a while does what is due, finds out
 when the next thing will be, and stops its routine timers until then or until the next write.
 Tables keep their own timers for keys and leases that expire.
+
+``LocalNode`` runs one :class:`Sleeper` in its event loop. *Due work* is whatever deletes, compacts
+or uploads. ``host.idleness`` connects the sleeper with the rest of the node: a write sets its
+``has_worked`` and ends the sleep, and the routine timers wait from ``begin`` until ``end``.
 """
 
 import asyncio
@@ -31,6 +35,7 @@ class Sleeper:
         interval_s: the interval of retention. Work that is overdue is tried again at this interval,
             as by a node that is awake.
         on_sleep: called whenever the node begins to sleep.
+        is_read_only: the node stores no changes, so it has no due work.
     """
 
     def __init__(
@@ -55,6 +60,8 @@ class Sleeper:
                 await self._sleep()
 
     def _is_quiet(self) -> bool:
+        """Whether all Raft groups have stopped their timers (they are *quiesced*), nothing was
+        written in this period, and the disk has room."""
         host = self._host
         return host.is_quiesced and not host.idleness.has_worked and not host.space.is_low
 

@@ -3,7 +3,10 @@
 A *problem* is what ``quorumlog cluster status`` shows in place of an alert of Prometheus: what is
 wrong, and what to do. ``conditions.py`` has the rules. This module gives them metrics that are
 recent enough, without letting frequent callers keep the node busy with *collections*, the passes
-over all its metrics.
+over all its metrics. Some rules compare values over time, so each reading is added to a *history*.
+
+The handler of ``Status`` calls :meth:`ProblemWatch.of_nodes`, which sends the other nodes a
+``Problems`` request. Each answers with :meth:`ProblemWatch.here`.
 """
 
 import asyncio
@@ -71,6 +74,8 @@ class ProblemWatch:
     ) -> None:
         """
         Args:
+            scraper: makes the collections, also for Prometheus. Its ``latest`` is None until the
+                first one has ended.
             read_node: adds the metrics that cost little and cannot hang. They are always new.
             refusal: returns why the node does not use its files for TLS.
             waiting_moves: returns why moves wait, by the name of the partition.

@@ -3,7 +3,8 @@
 Each process is a *worker*, and is a node of its own inside the cluster. The *supervisor* is the
 process of ``quorumlog serve``. It starts the workers, starts them again when they end, and stops
 them. It has no port and takes no part in the cluster: it knows only what the workers report
-(``messages.py``).
+(``messages.py``). A *further* worker is any but worker 0. Each process gets its ``Assignment`` as
+the first line on a socket, and then sends a ``Report`` on that socket at intervals.
 
 1. Worker 0 starts first, because it locks the data directory, and forms or joins the cluster.
 2. A further worker that has a directory starts as soon as worker 0 has reported.
@@ -143,6 +144,8 @@ class Supervisor:
             code = await self._run_process(worker, assignment)
             if self._stop.is_set():  # the signal has reached the whole process group
                 return
+            # A restart cannot help after these codes, or if no process has ever reported. Only
+            # worker 0 ends the node then. A further worker is started again in any case.
             is_hopeless = code in (WRONG_CONFIGURATION, NOT_A_MEMBER) or not worker.has_reported
             if number == 0 and is_hopeless:
                 # The node ends, as one with a single process would. A negative code is a signal.
@@ -258,7 +261,8 @@ class Supervisor:
                 self._code = self._code or FAILED
 
     async def _listen(self, worker: _Worker, reader: asyncio.StreamReader) -> bool:
-        """Read the reports until the process ends. False: it has stopped to report."""
+        """Read the reports until the process ends. Return False if it no longer reports, and the
+        caller then kills it."""
         limit_s = watchdog_s(self._environ) or WATCHDOG_S
         silent_s = 0
         # Counted in steps, so that a pause of the whole machine counts as one second.

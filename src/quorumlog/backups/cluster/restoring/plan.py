@@ -25,8 +25,10 @@ class Plan:
     Attributes:
         backup: the id of the newest backup to use.
         time_ms: the time to restore. 0: the end of that backup.
-        restore_ms: the time of the restore, from which tables take their revisions.
-        nonce: makes the ids differ from those of any other restore.
+        restore_ms: the time of the restore, which every node uses instead of its own clock.
+            Restored tables compute their next revision from it (``tables/restoring.py``).
+        nonce: a random number, which makes the node ids differ from those of any other restore.
+        nodes: how many nodes the new cluster has.
         number: that of this node among the ``nodes``, from 1.
     """
 

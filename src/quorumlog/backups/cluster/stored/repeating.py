@@ -24,11 +24,15 @@ _LONGEST_PAUSE_S: Final = 5.0
 async def repeated(
     request: Callable[[], Awaitable[T]], timeout_s: float, *, repeats_refusal: bool = True
 ) -> T:
-    """Repeat a request that raises Unavailable. It is never interrupted.
+    """Return the result of ``request``, and repeat it while it raises Unavailable.
+
+    An attempt is never interrupted. When no time is left for another one, this raises the error of
+    the last attempt.
 
     Args:
         timeout_s: counts from the first failure, because one attempt on a slow link takes longer.
-        repeats_refusal: BucketRefused is repeated too. New credentials take a moment to be valid.
+        repeats_refusal: also repeat after BucketRefused, the kind of Unavailable for wrong
+            credentials or a locked object. New credentials take a moment to be valid.
     """
     loop = asyncio.get_running_loop()
     backoff = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S)

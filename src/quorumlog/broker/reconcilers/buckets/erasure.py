@@ -3,7 +3,8 @@
 That cleanup erases the events of deleted and truncated streams. Compaction does so on the disks,
 for the deletions before the offset ``scavenged_to``. This module does the same for the records that
 are in the bucket. Objects never change, so it writes new ones, and replaces the *catalog*, which
-lists them, by one of the next *generation*.
+lists them in *pages*, by one of the next *generation*. An ``Extent`` is its entry for one object.
+A *tombstone* deletes all earlier records of its key, and a *truncation* those before a version.
 
 The leader follows ``scavenged_to`` in *rounds*:
 
@@ -15,8 +16,12 @@ The leader follows ``scavenged_to`` in *rounds*:
 5. It removes all objects that the catalog does not list. It repeats that when no upload of an
    earlier leader can still be under way, and then commits that the erasure is complete.
 
-A round also copies the objects that are in the folder of an earlier cluster. That folder is not
-this cluster's to change, so the operator has to remove it.
+The catalog stores the progress as ``Erasure``: rounds are committed for the deletions before
+``next_offset``, and step 5 is done for those before ``complete_to``. The names of new objects have
+the number of an *attempt*, so that a late request cannot replace an object of a later attempt.
+
+A restored cluster can list objects in the folder of an earlier cluster. A round also copies those.
+That folder is not this cluster's to change, so the operator has to remove it.
 """
 
 import asyncio
@@ -71,10 +76,15 @@ class Obstacle(Enum):
     """Why deleted records stay in the bucket. The values are labels of a metric."""
 
     COMPACT = "compact"
+    """The topic has cleanup ``compact``, which does not change objects."""
     LEVEL = "level"
+    """The feature level of the cluster is below 0.4."""
     REPLICAS = "replicas"
+    """A round is stuck in step 2."""
     OBJECTS = "objects"
+    """A round is stuck in another step."""
     FOLDER = "folder"
+    """The folder of an earlier cluster still exists."""
 
 
 class ErasureStatus(NamedTuple):
@@ -213,8 +223,11 @@ class PartitionErasure:
         """Let the key index forget the deletions that are carried out.
 
         That waits until the rounds have caught up. Until then, compaction may have removed a
-        tombstone before a round saw it, and a later tombstone replaces it. Only the leader
-        knows that no later compaction has made the holes in its log."""
+        tombstone before a round saw it, and a later tombstone replaces it.
+
+        A *hole* is a range of offsets in which the key index cannot tell which records were
+        deleted. Only the leader forgets holes too, because only it knows that no later compaction
+        has made the holes in its log."""
         replica = partition.replica
         machine = partition.machine
         index = self._context.indexes.get(replica.group)
@@ -341,7 +354,8 @@ class _Leader:
         """Step 1: collect the deletions up to ``scavenged_to``.
 
         That goal may move meanwhile, and this follows it, because compaction up to there may remove
-        a tombstone of this round in favor of a later one.
+        a tombstone of this round in favor of a later one. If ``deletions`` has no memory for
+        further keys, this stops early, and the next round reads the rest.
         """
         while deletions.next_offset < self._scavenged_to and not deletions.is_full:
             async with self._context.slot:
@@ -360,6 +374,8 @@ class _Leader:
         return await self._context.host.executor.run(read)
 
     async def _are_members_clean(self, offset: Offset) -> bool:
+        """Step 2: whether no member has a record on its disk that was deleted before ``offset``.
+        False also if a member does not answer."""
         clean_point = await self._context.host.clean_points.of_members(self._replica)
         return clean_point is not None and clean_point >= offset
 

@@ -49,7 +49,11 @@ class ClockState(NamedTuple):
 class LoneClock:
     """A clock that measures how much time has certainly passed.
 
-    ``before`` is the state of an earlier process, or else the newest time that the node has stored.
+    The controller creates it when the node starts. ``before`` is the :meth:`state` of an earlier
+    process, which only the node of a directory stores (``local/node/last_run.py``). Otherwise it
+    has only the time of the newest batch of the metadata.
+
+    Gaps arise only at the start. Later, ``SteadyClock`` ignores forward steps of the wall clock.
     """
 
     def __init__(self, clock: Clock, before: ClockState) -> None:
@@ -95,6 +99,7 @@ def _gaps_until(wall_ms: int, monotonic_ms: int, before: ClockState) -> list[Gap
     ]
     # After a reboot, the difference of the monotonic clocks is less than the time that has passed.
     confirmed_ms = 0 if before.monotonic_ms is None else max(monotonic_ms - before.monotonic_ms, 0)
+    # `MAX_GAP_S` is the hour that counts at once. A rest of up to `MAX_STEP_S`, 5 s, counts too.
     start_ms = before.wall_ms + confirmed_ms + round(1000 * MAX_GAP_S)
     if wall_ms - start_ms > 1000 * MAX_STEP_S:
         if len(gaps) == MAX_GAPS:

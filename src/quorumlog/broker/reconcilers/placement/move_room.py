@@ -39,7 +39,8 @@ class Verdict:
 
     Attributes:
         may_begin: the nodes have reported their disks, and the new replicas fit.
-        obstacle: why the move has to wait, with the numbers.
+        obstacle: why the move has to wait, with the numbers. The caller then also stops a copy that
+            has begun, and has it deleted.
     """
 
     may_begin: bool = False
@@ -58,7 +59,8 @@ class MoveRoom:
     """A reconciler that asks nodes for their sizes. It does nothing while no partition moves.
 
     Attributes:
-        waiting: why moves wait, by the name of the partition.
+        waiting: why moves wait, by the name of the partition. The node's metrics and its list of
+            problems show this.
     """
 
     def __init__(
@@ -107,7 +109,8 @@ class MoveRoom:
         return checked.verdict
 
     async def reconcile(self) -> float | None:
-        """Check all moves of the partitions that this node leads."""
+        """Check all moves of the partitions that this node leads. Return the seconds until the next
+        check, or None if there is no such move."""
         moving = moving_partitions(self._metadata)
         led = [partition for partition in moving if self._leads(partition.group)]
         # The moves of other leaders count too, because they may go to the same disks.
@@ -158,6 +161,7 @@ class MoveRoom:
         return replica is not None and replica.serving
 
     def _has_learners(self, group: RaftGroupId) -> bool:
+        """Whether a copy has begun: a receiver copies the log as a learner, without a vote."""
         replica = self._host.replicas.get(group)
         return replica is not None and bool(replica.core.members.learners)
 
