@@ -3,6 +3,9 @@
 Each method responds only for this node, and changes nothing. The node that asks combines the
 responses: see ``PeerCalls.ask_nodes`` and the modules of ``broker/status/``. A new method of the
 service needs a handler with its name here.
+
+``PeerService`` (``service.py``) takes each method that it does not define itself from this class.
+The caller has been admitted before a handler runs, so no handler looks at ``caller``.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -40,21 +43,28 @@ class ReportService:
     async def Replacements(
         self, request: peer_pb2.ReplacementsRequest, caller: Caller
     ) -> peer_pb2.ReplacementsReply:
+        """Report the progress of replacing failed nodes."""
         return replacements_reply(self._controller.replacements_here)
 
     async def LedGroups(
         self, request: peer_pb2.LedGroupsRequest, caller: Caller
     ) -> peer_pb2.LedGroupsReply:
+        """For each of the ``groups`` that this node leads, report its voters and the replicas that
+        do not answer."""
         groups = [RaftGroupId(group) for group in request.groups]
         return led_groups_reply(self._controller.survey.here(groups))
 
     async def ReplicaStates(
         self, request: peer_pb2.ReplicaStatesRequest, caller: Caller
     ) -> peer_pb2.ReplicaStatesReply:
+        """Report the states of the replicas, such as whether they are in sync. A request without
+        ``groups`` asks about all Raft groups that this node leads."""
         groups = [RaftGroupId(group) for group in request.groups]
         return replica_states_reply(await self._controller.survey.states_here(groups))
 
     async def Usage(self, request: peer_pb2.UsageRequest, caller: Caller) -> peer_pb2.UsageReply:
+        """Report the disk space and the traffic of this node's replicas. ``topic`` is the Raft
+        group of a topic's first partition, or 0 if the request names no topic."""
         return usage_reply(await self._controller.usage.here(RaftGroupId(request.topic) or None))
 
     async def Problems(
@@ -73,6 +83,8 @@ class ReportService:
     async def Backlogs(
         self, request: peer_pb2.BacklogsRequest, caller: Caller
     ) -> peer_pb2.BacklogsReply:
+        """For offsets in partitions that this node leads, report what follows them: the end of the
+        partition and the age of the next record. The metrics of lag use this."""
         if len(request.positions) > MAX_POSITIONS:
             raise InvalidArgument(
                 f"a call must have at most {MAX_POSITIONS} positions, not {len(request.positions)}"

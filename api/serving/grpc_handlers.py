@@ -2,6 +2,10 @@
 
 The handlers exchange bytes with gRPC. With a decoder, gRPC would decode a request before its caller
 is admitted, and would treat a malformed request as a bug of the server.
+
+To *admit* a caller is to check, by the rule of the method, that it may call the method at all. A
+``Method`` does that itself. A *duplex* method has a stream in each direction. A node creates one
+:class:`GrpcHandlers` for its gRPC server (``node/ports/server.py``).
 """
 
 import asyncio
@@ -47,6 +51,7 @@ class GrpcHandlers:
     def service(self, details: grpc.HandlerCallDetails) -> Any:
         """Return the handler for a call, or None for an unknown method. gRPC calls this at the
         start of each call."""
+        # `GrpcCaller` takes the metadata from there, which is faster than decoding it again.
         CALL_DETAILS.set(details)
         handler = self._handlers.get(details.method)
         if handler is not None or self._replication is None:
@@ -89,7 +94,7 @@ async def abort(context: Any, error: QuorumlogError, method: str = "") -> None:
     """End a call of ``method`` with the status of ``error``, by raising gRPC's exception."""
     localized = None
     if isinstance(error, OffsetOutOfRange) and method.startswith("/log.v1."):
-        # The clients of proglog show this text.
+        # `log.v1` is the API of proglog, which a node also serves. Its clients show this text.
         localized = f"The requested offset is outside the log's range: {error.offset}"
     await context.abort(*status_of(error, localized))
 
@@ -108,6 +113,7 @@ async def _serve_duplex(method: Method, context: Any, listener: StreamListener) 
             return reader_of(context), context.write
         stream = SwitchingStream(reader_of(context), context.write, is_caller=False)
         stack.enter_context(closing(stream))
+        # The result is None only for a call in clear text, also if the caller shows no certificate.
         needs_tls = caller.certificate() is not None
         offer = stack.enter_context(listener.offering(stream, needs_tls=needs_tls))
         await context.send_initial_metadata(((METADATA_KEY, offer),))
@@ -128,6 +134,7 @@ def _admitting(handler: Any, path: str, gate: Gate) -> Any:
 
     async def serve(requests: Any, context: Any) -> None:
         try:
+            # The constructor is the check: it raises an error if it does not admit the caller.
             CheckedCall(gate, path, rule_of(path), GrpcCaller(context, path))
         except QuorumlogError as error:
             await _await_first_request(context)

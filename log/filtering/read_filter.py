@@ -83,13 +83,20 @@ class ReadFilter(NamedTuple):
         )
 
     def excludes(self, min_ms: int, max_ms: int) -> bool:
-        """Whether no time from ``min_ms`` through ``max_ms`` matches."""
+        """Whether no time from ``min_ms`` through ``max_ms`` matches.
+
+        The arguments are the lowest and the highest event time of some records, such as a batch. If
+        the result is true, the caller skips these records.
+        """
         return (self.since_ms is not None and max_ms < self.since_ms) or (
             self.before_ms is not None and min_ms >= self.before_ms
         )
 
     def includes(self, min_ms: int, max_ms: int) -> bool:
-        """Whether all times from ``min_ms`` through ``max_ms`` match."""
+        """Whether all times from ``min_ms`` through ``max_ms`` match.
+
+        If so, the caller need not compare the time of each record between these bounds.
+        """
         return (self.since_ms is None or min_ms >= self.since_ms) and (
             self.before_ms is None or max_ms < self.before_ms
         )

@@ -11,6 +11,11 @@ The writer of a log does this with the appends that are waiting:
 
 If a check fails, nothing is appended, and the writer handles the appends one by one. Independence
 is checked last, because only step 2 parses the records and finds their keys.
+
+The records of a key have the *versions* 0, 1, 2 and so on. A *condition* is what an append expects
+of a key, such as its newest version. A ``Draft`` has the encoded records of an append, which have
+no offsets yet. The writers are ``embedded/keyed.py`` and, at the leader of a partition,
+``broker/partition/keyed_records.py``.
 """
 
 from collections.abc import Sequence
@@ -21,7 +26,8 @@ from quorumlog.log.key_index.appends import PreparedBatch
 from quorumlog.types import Expectation, ExpectedVersions
 
 MAX_JOINED_BYTES: Final = 256 * 1024
-"""Larger appends are not joined, because a read of one record checks its whole batch."""
+"""The callers do not join appends that are larger together, because a read of one record checks its
+whole batch."""
 
 
 class NotIndependent(Exception):
@@ -62,6 +68,7 @@ def shares_of(
                 raise NotIndependent
         first_keyed = next_keyed
         end = begin + draft.record_count
+        # `delta` is the number of records before this one in the joined batch.
         while next_keyed < len(records) and records[next_keyed].delta < end:
             _, key, _, record_id = records[next_keyed]
             if by_key.setdefault(key, number) != number:

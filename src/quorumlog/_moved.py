@@ -41,7 +41,10 @@ MOVED: Final = {
     "node.log_import": "backups.log_import",
 }
 """Modules and packages that the examples or guides of a release have imported, or that had a public
-class. A pickle of an instance names the module of its class."""
+class. A pickle of an instance names the module of its class.
+
+Each old path leads to its new one, both without ``quorumlog.``. The first entry that matches
+applies, so a module must come before its package."""
 
 STUBS: Final = frozenset(
     f"quorumlog.protocol._pb.{name}_pb2_grpc"

@@ -1,4 +1,9 @@
-"""Parses one JSON value in Python, without changing any digit of its numbers."""
+"""Parses one JSON value in Python, without changing any digit of its numbers.
+
+``to_arrow`` and the export to Parquet turn the JSON objects in records into columns of Arrow. The
+modules that find the types and build the arrays share the parser and the errors of this module. A
+float would round a number, so :func:`parse` keeps it as text until its column has a type.
+"""
 
 import json
 from typing import Any, Final
@@ -60,6 +65,7 @@ KIND_NAMES: Final[dict[type, str]] = {
 """What errors call each type that :func:`parse` returns."""
 
 
+# `object_of` raises ValueError if an object has a name twice.
 _DECODER: Final = json.JSONDecoder(
     object_pairs_hook=object_of, parse_float=Number, parse_constant=Number
 )

@@ -30,6 +30,11 @@ def check_lost(
 
     A process that accepts connections and cannot be identified may be a paused node, or one with
     other credentials. It counts as running, unless ``assume_lost`` has the node's name or id.
+
+    Args:
+        config: the settings of the surviving node, whose credentials the calls use.
+        cluster_id: the id of the old cluster.
+        nodes: the other members of the old cluster.
     """
     certificates = load_certificates(config)
     tokens = Access(config, certificates, load_gossip_keys(config)).tokens
@@ -49,7 +54,8 @@ def check_lost(
                 f"identified ({error}): stop it, pass the settings of this node with --config, or "
                 f"add --assume-lost {node.name} if it is no node"
             )
-        # A node that is starting does not name its cluster yet.
+        # A node of another cluster may have the address now. The id of the node is compared too,
+        # because a node that is starting does not name its cluster yet.
         if identity.cluster_id != cluster_id and identity.node not in ids:
             return ""
         return (

@@ -5,6 +5,10 @@ follower may have been behind. So :class:`Backups` takes the newest copy of each
 reads no log.
 
 docs/reference/format.md describes the manifest. Those of release 0.2 lack some fields.
+
+A *manifest* is the JSON file in which the backup of a node describes its copies. A *move* is a
+reassignment of a partition to other nodes. ``recovery.py`` uses this module too, with manifests
+that it makes from the directories of the surviving node.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -84,6 +88,7 @@ class Backups:
             each.get("started_ms", each["created_ms"] - _UNKNOWN_DURATION_MS)
             for each in self._by_node.values()
         )
+        # `skipped` has the Raft groups that the node had and the backup has not copied.
         self._next_groups = {
             node: max(*map(int, each["logs"]), *each["skipped"], 0) + 1
             for node, each in self._by_node.items()
@@ -116,7 +121,10 @@ class Backups:
         return min(self.newest[group].created_ms for group in used)
 
     def is_new(self, partition: PartitionInfo) -> bool:
-        """Whether a partition without a copy was created after the backups of its nodes."""
+        """Whether a partition without a copy was created after the backups of its nodes.
+
+        If so, a restore creates it as an empty partition. Otherwise its records are missing.
+        """
         # A partition that has moved may be old, although its present nodes did not have it.
         if partition.reassignment_index or partition.config_index:
             return False
@@ -129,10 +137,15 @@ class Backups:
     ) -> bool:
         """Whether all nodes with a copy of ``partition`` were still receiving it from a move.
 
+        Such a *partial* copy may be far behind, so a restore refuses it without
+        ``--allow-missing``.
+
         Args:
             partition: as the newest metadata has it. It must have a copy.
             metadata_in: reads the copy of the metadata's log in a directory.
         """
+        # `config_index` is the index in the partition's log by which the last move was complete.
+        # `pending_replicas` is empty unless a move is in progress.
         is_older_than_move = self.newest[partition.group].last_index < partition.config_index
         if not partition.pending_replicas and not is_older_than_move:
             return False
@@ -158,4 +171,5 @@ class Backups:
         ends: list[int] = sorted(
             each.get(str(partition.group), {}).get("end_offset", _NO_LIMIT) for each in logs
         )
+        # This end and the greater ones are a majority: 2 of 3, or 3 of 4.
         return ends[(len(ends) - 1) // 2]

@@ -6,6 +6,9 @@ caller (``local_transport.py``) uses the event loop's connection instead.
 
 Direct calls have their own connection, so an exception of a signal handler can damage nothing but
 that connection, which is then replaced (decision 0079).
+
+The *node* is the process that serves the directory. :meth:`DirectCalls.call` runs in the thread of
+the program, and the other methods run in the event loop.
 """
 
 import asyncio
@@ -29,7 +32,7 @@ _NO_SIGPIPE: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 
 
 class DirectCalls:
-    """The connection for direct calls, which the event loop opens when a call has missed it.
+    """The connection for direct calls, which the event loop opens after a call has found none.
 
     Args:
         dial: returns a non-blocking socket on which the node has said that it is ready.
@@ -52,7 +55,8 @@ class DirectCalls:
     def call(self, number: int, payload: bytes, timeout_s: float) -> bytes | QuorumlogError | None:
         """Return the response or the error of a call. None: the node has not got the request.
 
-        One thread at a time may call this.
+        After None, the caller can safely send the request in the event loop. ``number`` identifies
+        the call in the frames of its request and response. One thread at a time may call this.
         """
         connection = self._connection
         if connection is None or not connection.is_idle:

@@ -3,6 +3,9 @@
 ``AsyncClient`` inherits from ``ClientParts``, and its public methods call these parts. Most
 programs use few of them, and imports take much of the time of a short program. So a property with
 ``@part`` imports and creates its part at the first use.
+
+The chain of classes is ``AdminClient``, ``QuotaClient``, ``ClientParts``, ``AsyncClient``. Methods
+such as ``create_topic`` come from the first two.
 """
 
 import random
@@ -58,6 +61,7 @@ class _Part(cached_property[T]):
 class ClientParts(KeepsFormerNames, QuotaClient):
     """What the calls, producers, consumers and event stores of one ``AsyncClient`` share."""
 
+    # An earlier release had these members without an underscore. The old names keep working.
     _former_names = ("fetch_calls", "keyed_calls", "reader_services", "feeds")
 
     def __init__(
@@ -69,6 +73,8 @@ class ClientParts(KeepsFormerNames, QuotaClient):
         renewer: Renewer | None,
         request_timeout_s: float,
     ) -> None:
+        """``nodes`` has the connections, and ``recorder`` records the metrics of the client.
+        ``renewer`` renews leases from a second process, so that busy threads do not delay that."""
         self._rng = rng
         self._clock = clock
         self._recorder = recorder
@@ -143,6 +149,7 @@ class ClientParts(KeepsFormerNames, QuotaClient):
 
     @part
     def _groups(self) -> "GroupServices":
+        """What the consumer groups and queues share. The empty dict is for their open members."""
         from quorumlog.client.groups.joining import GroupServices
 
         return GroupServices(

@@ -29,7 +29,8 @@ class SharedWrites(Generic[K, Q, R]):
         send: Callable[[K, Sequence[Q], Doubt], Awaitable[Sequence[R | None]]],
         max_requests: int,
     ) -> None:
-        """``send`` makes all attempts of one call, and updates the doubt."""
+        """``send`` makes all attempts of one call, and updates the doubt. It returns a response for
+        each request. After None for a request, ``CallGroups`` sends that request again, alone."""
         self._send = send
         self._groups = CallGroups(self._send_all, max_requests)
         self._in_flight: dict[int, asyncio.Event] = {}
@@ -37,7 +38,9 @@ class SharedWrites(Generic[K, Q, R]):
 
     async def send(self, target: K, request: Q, doubt: Doubt, size_bytes: int | None) -> R:
         """Send a write. Without ``size_bytes``, it shares no call."""
-        # A call that runs in the calling thread is alone. Waiting for other calls needs the loop.
+        # A blocking client may begin this coroutine in the program's thread, outside of the event
+        # loop (`runtime/calling_thread.py`). Such a call is alone. To wait for other calls, the
+        # coroutine must move to the loop with `enter_loop`.
         if not is_in_loop():
             if not (doubt.exists or self._in_flight):
                 return await self._groups.send_alone(target, (request, doubt))

@@ -62,6 +62,7 @@ def backup(
     """
     path, copy = real_path("source", source), real_path("target", target)
     with typed_errors(copy):
+        # `node_of` tells from the path whether the log is a replica in the directory of a node.
         if node_of(path) is None:
             return back_up_log(SystemDisk(), path, copy, SystemClock())
         # Not at the top: an embedded log does not need the server.
@@ -133,5 +134,6 @@ def _continue_table(target: str, directory: str, copied: CopiedLog, backup_ms: i
         if not has_table:
             return copied
         skip_lost_revisions(log, log.last_term, LostTime(backup_ms, clock.wall_ms()))
+        # The batches that skip the revisions must count as committed.
         log.advance_commit_floor(log.last_index)
         return replace(copied, end_offset=log.end_offset, last_index=log.last_index)

@@ -2,6 +2,10 @@
 
 ``--key-field user.id`` names the field ``id`` inside the field ``user``, as in DuckDB. The name of
 a field may itself have dots, at any depth.
+
+The readers of these two formats use this for ``quorumlog produce``. In all functions, ``place`` is
+what an error message calls the row or the field. A ``Number`` is a str with the digits of a JSON
+number as they were written.
 """
 
 import re
@@ -15,6 +19,8 @@ from quorumlog.files.rows import Notify, Number, ReadOptions, key_of_number, no_
 from quorumlog.files.times import RepeatedTime, parse_time
 
 _SIGNED_YEAR: Final = re.compile(r"[+-]\d{6,}-\d\d-|0000-\d\d-")
+"""A date of ISO 8601 whose year ``datetime`` cannot hold: one with a sign and six or more digits,
+or the year 0."""
 
 
 class Step(NamedTuple):
@@ -85,7 +91,12 @@ def key_of(text: str | None) -> bytes | None:
 
 
 class EventTimes:
-    """Reads the time fields of the rows of one file. ``cells`` is as for ``RepeatedHours``."""
+    """Reads the time fields of the rows of one file.
+
+    A local time occurs twice in the hour when the clocks go back. ``RepeatedHours`` decides by the
+    order of the rows which occurrence a row means: its ``fold``, as in ``datetime``. For that it
+    calls ``cells``, which begins another pass through the times of the file.
+    """
 
     def __init__(
         self, options: ReadOptions, cells: Callable[[], Iterable[TimeCell]], notify: Notify

@@ -6,6 +6,9 @@ Each module of ``requests/`` declares an :class:`Api`. The session calls its han
     Call          one request: its version, and the permissions of its caller
       Peer        one connection: its credentials, and the batches of its producers
       KafkaNode   all connections: the broker, the cluster, the consumer groups
+
+The *session* (``session.py``) serves one connection. The *native* client is quorumlog's own
+``AsyncClient``, as opposed to a client of Kafka.
 """
 
 import asyncio
@@ -46,7 +49,9 @@ OPEN: Final = CallRule(callers=Callers.ALL)
 """For the requests before authentication."""
 
 CALL_TIMEOUT_S: Final = 30.0
+"""The time limit for each call of a native client."""
 _LARGE_REQUESTS: Final = 8
+"""A request is *large* above ``LARGE_REQUEST_BYTES`` of the session."""
 
 
 @dataclass(slots=True)
@@ -149,6 +154,7 @@ class Call:
 
     def topic(self, operation: str, name: str) -> Topic:
         """Return a topic on which the caller may do ``operation``. Tables count as unknown."""
+        # STORED means the topic or the table that has this name now.
         self.check((operation, STORED, name))
         topic = self.node.broker.metadata.topic(name)
         if topic.config.table:

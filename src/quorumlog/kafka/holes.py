@@ -20,9 +20,12 @@ from quorumlog.kafka.call import KafkaNode
 STEP_BYTES: Final = 64 * 1024
 """The size of one read in a hole, which may contain many headers and commands."""
 
+# The first version of Fetch whose clients get a marker, and the first of ListOffsets that has
+# leader epochs.
 _FETCH_WITH_MARKERS: Final = 11
 _LIST_OFFSETS_WITH_EPOCHS: Final = 4
 _READ_COMMITTED: Final = 1
+"""The ``isolation_level`` of a request that asks only for committed transactions."""
 
 
 def skips_markers(fetch_version: int) -> bool:
@@ -44,8 +47,8 @@ def needs_last_record(list_offsets_version: int, isolation_level: int) -> bool:
 async def end_of_records(node: KafkaNode, topic: str, partition: int, offsets: range) -> int:
     """The offset after the last record in ``offsets``, or their start if they have no record.
 
-    They end at the high watermark. Reads nothing unless the partition is compacted up to there.
-    Raises as ``Broker.fetch``.
+    ``offsets`` must end at the high watermark. Reads nothing unless the partition is compacted up
+    to there. Raises as ``Broker.fetch``.
     """
     if node.broker.compacted_to(topic, partition) < offsets.stop:
         return offsets.stop
@@ -73,7 +76,10 @@ async def _end_of_next_records(
     node: KafkaNode, topic: str, partition: int, offsets: range
 ) -> int | None:
     """The offset after some of the first records from the start of ``offsets`` on. None: they have
-    no record."""
+    no record.
+
+    It stops at the first read that finds a record, so the result is only a lower bound for the end.
+    """
     offset = offsets.start
     while offset < offsets.stop:
         await node.slices.pause_if_due()

@@ -15,6 +15,11 @@ it. So the writers' node makes way if its clients would start a better one. That
 A client whose connection ends connects again, starts a node if there is none, and repeats its
 calls. The logs are safe after any crash. So wherever it would be wrong to continue, even to close
 the logs, this module simply ends the process with ``os._exit``.
+
+The *greeting* is the first frame that a node sends on a connection. A *stamp* is a value that
+changes when a package is installed, upgraded or removed. The *file of messages* is the standard
+error of the node, a file in the directory. The *due work* is the retention, compaction and expiry
+that a short-lived node would otherwise never do.
 """
 
 import asyncio
@@ -91,6 +96,8 @@ def serve(path: str, first: socket.socket | None, files: Stamp, *, writes: bool)
     tune_garbage_collector()
     gc.enable()
     disk = SystemDisk()
+    # There are two locks. `process.py` has taken `shared.LOCK_NAME` for a writers' node. This one
+    # is the lock that every running node has on its data directory.
     if disk.is_locked(f"{path}/{LOCK_NAME}"):
         if not writes and shared.is_served(path):
             return  # the client finds the writers' process
@@ -145,6 +152,7 @@ async def _open_sockets(config: NodeConfig, clients: "_Clients", listening: Exit
     data = os.stat(shared.IDENTITY_NAME)
     writers_mode = data.st_mode & 0o222
     # The files of encrypted logs show nothing to a user without the keys, so neither does the node.
+    # The shift turns each read bit into a write bit.
     readers_mode = 0 if config.keys else (data.st_mode & 0o444) >> 1
     for may_write in (True, False):
         name = shared.socket_name(writes=may_write)

@@ -18,6 +18,11 @@ There are three variants:
   limits or packages.
 - An *early* process is started by ``connect``. It imports the node while the program imports the
   client, and touches the directory only after the first call.
+
+The *mode* is that of the address, as in SQLite: ``ro`` only reads, ``rw`` also writes data that
+must exist, and ``rwc`` also creates it. The data exists if the directory has the file
+``shared.IDENTITY_NAME``. To *sign* is to name this process in the lock file, by which clients see
+that the directory is served. A *stamp* changes when a package is installed, upgraded or removed.
 """
 
 import faulthandler
@@ -95,6 +100,7 @@ def _detach_and_serve(path: str, first: socket.socket, *, writes: bool, is_early
 
     from quorumlog.local.directory import serve
 
+    # From now on, the garbage collector skips the objects that the imports have created.
     gc.freeze()
     if not writes:
         serve(path, first, files, writes=False)
@@ -147,6 +153,7 @@ def _import_and_wait(first: socket.socket) -> bool:
 def _take_directory(path: str, predecessor: socket.socket | None) -> bool:
     """Lock the directory until this process ends. False: another process has it."""
     check_directory_is_ours(path)
+    # A process of root changes to the user who owns the data.
     become_owner(path)
     access = access_of(path)
     if access is not None:

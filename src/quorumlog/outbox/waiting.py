@@ -8,6 +8,10 @@ relay leaves out such rows when it lists the oldest ones. Two tasks find out whe
   The leader of the outbox's table reports which parts it has not delivered yet.
 
 What can continue is first only noted as *ready*, and takes effect at :meth:`Waiting.release`.
+
+The *outbox* is an SQL table whose rows the *relay* (``work.py``) appends to topics. The outbox also
+has a table in the cluster, which is ``table`` here. The relay appends records in transactions of
+that table, whose leader delivers them to their partitions after the commit.
 """
 
 import asyncio
@@ -106,7 +110,10 @@ class Waiting:
         return errors
 
     def add_topic(self, topic: str, error: QuorumlogError) -> bool:
-        """Let ``topic`` wait. Returns False if waiting does not help, or too many topics wait."""
+        """Let ``topic`` wait. Returns False if waiting does not help, or too many topics wait.
+
+        After False, the caller has to handle the error itself.
+        """
         if len(self.topics) >= _MAX_TOPICS:
             return False
         if isinstance(error, NotFound):
@@ -125,6 +132,9 @@ class Waiting:
         """Return the error that an append to ``topic`` would get, without appending anything.
 
         A node checks the targets of a transaction before its conditions, and these are never met.
+
+        With ``has_time``, the record has an event time, which needs a higher feature level. For a
+        ``topic`` of None, only the table is checked.
         """
         transaction = self._table.transaction()._untraced().if_present("-").if_absent("-")
         if topic is not None:

@@ -10,6 +10,11 @@ Each such transaction has these steps:
 2. Lock the row of the version, and check that it has the expected position.
 3. Call the handlers.
 4. Store the new position, and commit.
+
+A *read model* is the set of SQL tables that a projection fills from events. Each *version* of the
+projection has its own tables and position. Readers use views, which show the *live* version, until
+a later one *takes over*. The *runner* (``projection_loop.py``) creates a session for each
+connection to the database. The *watchdog* ends a connection whose database does not answer.
 """
 
 import sys
@@ -40,7 +45,8 @@ class Failure(NamedTuple):
 
     Attributes:
         preceding: the number of events before the one whose handler failed. If the commit failed,
-            that event is not known, and this is half of the events, rounded down.
+            that event is not known, and this is half of the events, rounded down. The runner
+            then applies only these. If there are none, the first event has failed an attempt.
     """
 
     preceding: int
@@ -49,7 +55,7 @@ class Failure(NamedTuple):
 
 class PositionMoved(Exception):
     """The stored position is not that of the session: the version was dropped, or a runner of
-    release 0.2, which has another lock, has advanced it."""
+    release 0.2, which has another lock, has advanced it. The runner then opens a new session."""
 
 
 class Session:
@@ -180,8 +186,15 @@ class Session:
             self._advance(event)
 
     def take_over(self, *, keep_tables: bool, always: bool) -> int | None:
-        """Let readers see this version. Arguments and result are those of
-        :meth:`StoredState.take_over`.
+        """Let readers see this version.
+
+        Args:
+            keep_tables: whether to keep the tables of earlier versions.
+            always: whether to take over although the live version has applied more events.
+
+        Returns:
+            None if this version is live now. Otherwise the position of the live version, which is
+            ahead, and nothing has changed.
 
         Raises:
             ConfigError: the database refuses to change a view.
@@ -193,7 +206,8 @@ class Session:
             try:
                 ahead = self._state.take_over(projection, keep_tables=keep_tables, always=always)
             except Exception as error:
-                # The view of another owner is no failure that passes.
+                # 42501 is a lack of privileges, as for the view of another owner. Unlike other
+                # failures of the database, it does not pass.
                 if failure_code(error, outer) is not None and sqlstate(error) != "42501":
                     raise
                 self._database.rollback()

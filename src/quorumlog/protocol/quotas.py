@@ -15,6 +15,8 @@ PREFIX: Final = "prefix:"
 DEFAULT: Final = "principal:*"
 """Each principal has these limits for itself, except those that its own quota sets."""
 
+# The names of the limits. `groups` counts consumer groups and queues. The three rates, which end in
+# `_s`, are per second. They and `connections` apply on each node separately.
 STORED_BYTES: Final = "stored_bytes"
 PARTITIONS: Final = "partitions"
 GROUPS: Final = "groups"
@@ -48,6 +50,7 @@ def check_limits(subject: str, limits: Mapping[str, int]) -> None:
             f"{subject!r:.80}"
         )
     if subject.startswith(PREFIX):
+        # The empty prefix is valid, but is no valid name. So any valid name is checked instead.
         check_name("prefix", subject.removeprefix(PREFIX) or "all", MAX_NAME_CHARACTERS)
         if CONNECTIONS in limits:
             raise InvalidArgument("a prefix has no connections: limit those of a principal")

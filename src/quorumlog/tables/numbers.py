@@ -2,6 +2,12 @@
 
 A directory has the log of each table in ``NUMBER-NAME``, and the file ``NUMBER.used`` for each
 number that was given out. In a cluster, the number of a table is that of its Raft group.
+
+A *token* is a fencing token. Those of a table begin at its number times ``TOKENS_PER_TABLE``.
+
+``quorumlog import`` (``backups/log_import.py``) turns embedded tables into those of a cluster. If
+it imports several directories, their numbers would collide, so it calls :func:`renumber` for the
+tables of each further directory.
 """
 
 import re
@@ -36,8 +42,10 @@ def renumber(log: Log, shift: int) -> None:
 
     When tables get new numbers, two kinds of rows would be wrong: the undelivered *parts* of this
     table's transactions name their targets, and the notes of what was *delivered* here name their
-    sources. With the shift, unfinished transactions are still delivered exactly once. No new number
-    may be one of the old ones.
+    sources. A part is what one transaction writes to one of its targets.
+
+    With the shift, unfinished transactions are still delivered exactly once. No new number may be
+    one of the old ones.
     """
     state = TableState()
     time_ms = 0

@@ -1,7 +1,8 @@
 """Refuses changes of topics that would harm what depends on them (docs/guides/topics.md).
 
 ``TopicAdmin`` asks the guard before it alters, trims or deletes a topic, unless the operator has
-given ``force``. The guard protects three things:
+given ``force``. Only the check that a topic can become a table also applies with ``force``. The
+guard protects three things:
 
 - Keyed and compacted topics: more partitions would send most keys to another partition.
 - Event stores: retention, trimming or compaction would cut the beginnings off their streams. No
@@ -10,6 +11,10 @@ given ``force``. The guard protects three things:
 
 These checks run before a command is proposed, and not when it is applied: nodes of all releases
 must apply a command alike, and most checks need the records of a partition.
+
+The guard runs on the node that has got the request, and reads partitions from their leaders through
+the ``LeaderRelay``. An event store uses partition 0 of its topic, with one key for each *stream* of
+events.
 """
 
 import asyncio
@@ -63,7 +68,9 @@ class TopicGuard:
         relay: LeaderRelay,
         prepare_deletion: Callable[[str, TopicId], Awaitable[None]],
     ) -> None:
-        """``prepare_deletion`` asks the leader of a table whether it can be deleted."""
+        """``prepare_deletion`` asks the leader of a table whether it can be deleted, and raises
+        UnsafeChange if not. From feature level 0.3 on, the leader also *seals* the table, which
+        then accepts no more writes. A seal cannot be undone."""
         self._broker = broker
         self._relay = relay
         self._prepare_deletion = prepare_deletion
@@ -94,6 +101,8 @@ class TopicGuard:
             return  # the metadata refuses what would harm a table
         if partitions > len(topic.partitions):
             check_growth(topic)
+        # A *tiered* topic has a local retention, and so uploads its older records to object
+        # storage. One that is not tiered any more may still have records there.
         if after.cleanup != before.cleanup and not after._is_tiered:
             await self._check_reaches_objects(topic, after.cleanup)
         harm = _harm_to_events(before, after)
@@ -215,6 +224,7 @@ class TopicGuard:
         replicas, group = topic.partitions[0].replicas, topic.partitions[0].group
         alive = len(set(replicas).intersection(self._broker.alive_nodes()))
         has_majority = 2 * alive > len(replicas)
+        # Only the leader has an `exact` status.
         leads_here = self._broker.partition_status(group).exact
         if not has_majority and not leads_here:
             raise UnsafeChange(

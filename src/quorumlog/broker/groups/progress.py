@@ -3,6 +3,10 @@
 It reads the state of the group's table in memory (``protocol/group_keys.py`` lists the keys). A
 *source* is one partition of a topic. A queue can have very many keys, so the reading pauses
 whenever its time slice is used up.
+
+``node/metrics/group_lag.py`` calls this on the node that leads the table. A *position* is the next
+offset that the group reads in a source. A queue also has keys for the records that it has taken and
+not finished. Each of these keys is a *chunk*, with the states of up to 64 consecutive offsets.
 """
 
 from collections import Counter
@@ -25,7 +29,8 @@ class GroupProgress:
     Attributes:
         partitions: for each partition that has a position.
         members: the number of members that subscribe to each topic.
-        other_keys: the number of keys of members and unfinished records that were read.
+        other_keys: the number of keys of members and unfinished records that were read. The caller
+            limits the work of one scrape by it.
     """
 
     partitions: dict[Source, PartitionProgress] = field(default_factory=dict)
@@ -36,7 +41,8 @@ class GroupProgress:
 async def read_progress(state: TableState, slices: TimeSlices) -> GroupProgress:
     """Read the progress from ``state``. If that changes meanwhile, the keys differ in age."""
     group = GroupProgress()
-    # The tokens of the members tell whether the consumer of a delivered record still exists.
+    # A token is the number that identifies a member, and a delivered record names its holder by it.
+    # So the tokens tell whether the queue consumer of a delivered record still exists.
     tokens = set()
     async for rest, value in _values(state, keys.MEMBER, slices):
         group.other_keys += 1
@@ -53,6 +59,7 @@ async def read_progress(state: TableState, slices: TimeSlices) -> GroupProgress:
         source = Source.parse(rest)
         if source in group.partitions:
             group.partitions[source].end = keys.number_of(value)
+    # A source is *blocked* if the queue is at a limit, so that its later records have to wait.
     async for rest, _ in _values(state, keys.BLOCKED, slices):
         source = Source.parse(rest)
         if source in group.partitions:

@@ -7,6 +7,10 @@ rules.
 
 An *implicit* topic is one that no user has asked for: an internal table, such as that of a consumer
 group, or a dead-letter topic.
+
+``PartitionInfo.target`` is something else than the target of a topic: it has the nodes of a
+partition after its present reassignment. A *machine* is a node with all its workers, each of which
+is an entry of its own in the metadata. The arguments ``nodes`` count machines.
 """
 
 from collections.abc import Iterable
@@ -43,6 +47,7 @@ def target_of(topic: Topic) -> int:
     implicit topics grow, and only if their replicas were never changed."""
     if topic.target_replicas:
         return topic.target_replicas
+    # `reassignment_index` is 0 for a partition that was never reassigned.
     is_default = is_implicit(topic) and not topic.partitions[0].reassignment_index
     return max(topic.replicas, DEFAULT_REPLICAS) if is_default else topic.replicas
 
@@ -60,7 +65,11 @@ def with_target(topic: Topic, nodes: int) -> Topic:
 
 
 def with_grown_count(topic: Topic) -> Topic:
-    """``topic`` with the number of replicas that all its growing partitions have reached."""
+    """``topic`` with the number of replicas that all its growing partitions have reached.
+
+    The state machine calls this when it has begun to add replicas, so those that are being added
+    count. A partition with fewer replicas than its topic does not grow, and is left out.
+    """
     counts = [
         len(partition.target)
         for partition in topic.partitions

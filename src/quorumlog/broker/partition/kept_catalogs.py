@@ -2,7 +2,9 @@
 catalog is read from the files of its log, once.
 
 A *catalog* lists the objects of a partition in the bucket. While a deleted topic is *kept*, its
-objects have to stay, and what checks the bucket needs to know which they are.
+objects have to stay, and the checks of the bucket need to know which they are. ``BucketIdentity``
+(``reconcilers/buckets/identity.py``) owns the cache, and calls :meth:`KeptCatalogs.update` in its
+loop. Of the running nodes, the one with the highest ``version`` checks the objects of a partition.
 """
 
 from collections.abc import Callable
@@ -73,6 +75,7 @@ class KeptCatalogs:
 
     async def update(self) -> None:
         """Read the catalogs of new deletions, and forget those of the topics that are gone."""
+        # A *staged* topic is listed as deleted while its replicas are being written from a backup.
         here = {
             partition.group: deleted.kept_until_ms
             for deleted in self._metadata.deleted_topics()

@@ -1,7 +1,11 @@
 """The connections of the clients of one node, and their limit for each principal.
 
-gRPC does not report when a connection begins or ends. So for all protocols, a connection is known
-by its requests: it counts while it has one in progress, and for ``LINGER_S`` after the last.
+gRPC does not report when a connection begins or ends. So a connection of gRPC or HTTP is known by
+its requests: it is *busy* while it has one in progress, and is listed as *idle* for ``LINGER_S``
+after the last. A connection of Kafka's protocol counts as one request that lasts until it ends.
+
+A *principal* is the authenticated name of a caller. The ports of the node call ``enter`` through
+``Tenants.connect``.
 """
 
 from collections import Counter
@@ -50,7 +54,7 @@ class Connections:
 
     def enter(self, peer: Peer, *, is_limited: bool = True) -> None:
         """Call this before a request, and :meth:`leave` after it. Raises QuotaExceeded, unless
-        ``is_limited`` is false."""
+        ``is_limited`` is false, as it is for the calls with which an operator corrects a limit."""
         requests = self._requests.get(peer, 0)
         if not requests:
             if is_limited and peer.principal and self._metadata.quotas.by_subject:

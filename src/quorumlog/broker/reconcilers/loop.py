@@ -52,7 +52,8 @@ class ReconcileLoop:
             interval_s: the time between two calls without a trigger; None: only triggers count.
             delay_s: the time between a trigger and the call, so that one call handles several
                 triggers.
-            idleness: while the node is idle, only triggers count.
+            idleness: tells whether the node of a ``file:`` directory is *idle*, which means that it
+                has nothing to do. During that time, only triggers count.
         """
         self._interval_s = interval_s
         self._delay_s = delay_s
@@ -66,7 +67,11 @@ class ReconcileLoop:
         self._triggered.set()
 
     async def call(self) -> None:
-        """Trigger a call, and wait until it has ended. :meth:`run` must be running."""
+        """Trigger a call, and wait until it has ended. :meth:`run` must be running.
+
+        That call begins after this one, so it sees all earlier changes. It may have failed: its
+        error is not raised here.
+        """
         ended = self._next_call = self._next_call or asyncio.Event()
         self.trigger()
         await ended.wait()

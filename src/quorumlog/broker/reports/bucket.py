@@ -5,6 +5,9 @@ that, because one location can mean different buckets on different machines. So 
 its own *token* to its bucket, its *announcement*, and the nodes compare what they can read. The
 report travels as a part of ``Usage``, and ``reconcilers/buckets/identity.py`` draws the
 conclusions.
+
+A token is new for each start of a node. A *catalog* lists the objects of a partition. ``Usage`` is
+the call with which a node asks another one for the disk space of its replicas.
 """
 
 from collections.abc import Collection, Mapping
@@ -36,9 +39,10 @@ class BucketReport:
         is_confirmed: its bucket is that of the cluster.
         found_processes: if it is confirmed, whether its bucket has the announcement of each other
             node, by :func:`process_of`.
-        keys: the keys of the objects that the node has checked, with their fingerprints. A
-            fingerprint is empty if the node does not have that key either.
-        kept: for each partition of a deleted topic, a number that is larger for newer files.
+        keys: the encryption keys of the objects that the node has checked, by name, with their
+            fingerprints. A fingerprint is empty if the node itself lacks that key.
+        kept: for each of the node's replicas of a deleted topic that can be brought back, a number
+            that is larger for a newer log. The node with the largest one checks the objects.
         known_groups: the partitions whose catalogs the node knows for sure, or which have none.
         newest_objects: the names of some objects in these catalogs, and the time of the last record
             in each. A node that is confirmed leaves out this field and the one before.

@@ -1,6 +1,8 @@
 """Keeps what was downloaded in a limited amount of memory, and downloads nothing twice at once.
 
-The reader of a node's bucket keeps the heads and blocks of objects here. A key passes through three
+``BucketReader`` (``reader.py``) keeps pieces of the objects in a node's bucket here: *blocks*,
+which have batches, and *heads*, which describe the blocks of an object. It reads ahead with
+``has_room_ahead`` and ``start``. Only the event loop uses the cache. A key passes through three
 states::
 
     loading -> (the download ends) -> unread -> (get) -> read -> (the cache is full) -> evicted

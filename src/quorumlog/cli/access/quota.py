@@ -91,6 +91,7 @@ def set_quota(context: CliContext, /, subject: str, **limits: int | None) -> Non
         await client.set_quota(subject, **limits)
         return subject.startswith(quotas.PREFIX) or (await client.whoami()).permissions
 
+    # With a `file:` address, this command creates the directory if it does not exist.
     context.creates_directory = True
     if not with_client(context, work):
         note = "permissions are off, so callers have no principals: this has no effect yet"

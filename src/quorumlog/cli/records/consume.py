@@ -1,4 +1,15 @@
-"""``quorumlog consume``: prints records."""
+"""``quorumlog consume``: prints records.
+
+The command has two ways to read. Without ``--group``, a consumer of the asyncio client reads the
+partitions, and :func:`_print` writes its batches. With ``--group``, :func:`_consume_in_group` joins
+a consumer group with the blocking client. A *checkpoint* is a named position that the cluster
+stores in each partition, for a reader without a group.
+
+An ``Output`` (``files/export/``) formats the records. Parquet and ``--fields`` are *deferred*: a
+Parquet file is valid only with its footer, and the columns for fields are known only after the last
+record, so the records wait in a temporary file, the *spool*. With a deferred output, a checkpoint
+is committed only at the end.
+"""
 
 import asyncio
 import os
@@ -54,6 +65,7 @@ if TYPE_CHECKING:
 _COMMIT_INTERVAL_S: Final = 1.0
 _GROUP_POLL_S: Final = 0.25
 _GROUP_RECORDS: Final = 5000
+"""The most records that a member of a group takes and prints at a time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +74,9 @@ class _Format:
 
     Attributes:
         name: the value of --output.
+        has_fields: whether --fields was given.
         types: the type of Arrow for each field that --type names.
+        escapes: whether CSV changes text that a spreadsheet would run as a formula.
         notify: prints a note, unless it has printed the same one before.
     """
 
@@ -347,7 +361,11 @@ async def _print(
     consumer: "Consumer", output: Output, count: int | None, commits: bool
 ) -> dict[int, int]:
     """Print ``count`` records, or all, and return the positions after them. A commit covers only
-    records that were flushed."""
+    records that were flushed.
+
+    With ``commits``, it commits the checkpoint every second. The caller commits the returned
+    positions, by partition, at the end.
+    """
     now = asyncio.get_running_loop().time
     commit_at_s = now() + _COMMIT_INTERVAL_S
     unprinted: dict[int, int] = {}
@@ -448,6 +466,8 @@ def _end_check(
             return False
         if any(position < ends[at] for at, position in own.items()):
             return False
+        # For the partitions of other members, ask for the committed positions. `ends` keeps only
+        # the partitions that are not known to be finished.
         if len(own) < len(ends) and time.monotonic() >= describe_at_s:
             for each in client.group(consumer.group).describe().partitions:
                 if each.topic == topic and each.position >= ends.get(each.partition, 0):

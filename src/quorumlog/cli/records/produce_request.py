@@ -1,4 +1,9 @@
-"""The arguments of ``quorumlog produce``, and which of them go together."""
+"""The arguments of ``quorumlog produce``, and which of them go together.
+
+The command makes a :class:`Request`, and ``import_run.py`` runs the *import*: it reads files, and
+appends their rows as records. An import *resumes* if it stores its progress in the cluster, so that
+a repeated command skips the records that were imported already.
+"""
 
 import os
 from collections.abc import Mapping, Sequence
@@ -16,7 +21,14 @@ from quorumlog.files.rows import Notify, ReadOptions
 @dataclass(frozen=True, slots=True)
 class Request:
     """The arguments of one command. ``reading`` has the options that say how to read. Each later
-    field is one option."""
+    field is one option.
+
+    Attributes:
+        store_rejects: the file that gets the rows which cannot become records.
+        resume: None if neither --resume nor --no-resume was given.
+        again: import a finished or changed file from its start.
+        skip_records: leave out this number of first records, which the topic has already.
+    """
 
     context: CliContext
     reading: ReadOptions
@@ -31,7 +43,8 @@ class Request:
     fencing_token: int | None
 
     def resumes(self, format: str, is_pipe: bool) -> bool:
-        """Whether the command stores its progress."""
+        """Whether the command stores its progress. By default it does, except for plain lines, and
+        for JSON from a pipe. ``format`` and ``is_pipe`` describe the first input."""
         if self.resume is not None:
             return self.resume
         if self.again or self.skip_records or format in ("csv", "parquet"):
@@ -55,7 +68,11 @@ class Request:
             raise click.UsageError("--store-rejects must not name a file that is imported")
 
     def reading_of(self, path_columns: Mapping[str, str | int | None]) -> ReadOptions:
-        """Return the options for the reader of a file with these columns in its path."""
+        """Return the options for the reader of a file with these columns in its path.
+
+        A directory of Parquet files can have columns in the names of subdirectories, as in
+        ``year=2024/``.
+        """
         # `--partition` replaces the partitions that the file has.
         repartition = self.reading.repartition or self.partition is not None
         return replace(self.reading, repartition=repartition, path_columns=path_columns)

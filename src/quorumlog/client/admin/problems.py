@@ -4,6 +4,10 @@ A *problem* has a name, a severity, a message, and the action that an operator s
 report those that only they can see, such as a full disk. Others follow from the status itself, such
 as a node that is down. The client finds these with ``CONDITIONS``, so that it also shows them for
 nodes of earlier releases.
+
+``status.reporting_nodes`` has the ids of the nodes whose own problems are in the status.
+``info.node_id`` is the node that has answered the client. A *worker* is one process of a node that
+runs several. The ``state`` of a node or a worker is what gossip says about it.
 """
 
 from collections.abc import Callable, Iterator, Mapping

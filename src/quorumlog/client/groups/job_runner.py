@@ -14,6 +14,10 @@ is cut off at the end of the work     given back: this attempt does not count
 
 The work ends in three steps: idle tasks are cancelled, running handlers get ``grace_s`` to finish,
 and those that remain are *cut off* by a cancellation.
+
+A *dead letter* is a record in the queue's topic for failed jobs. The runner runs in the event loop
+of the client. The blocking client uses it too, with a ``handler`` that passes each job to a thread
+(``client/blocking/queue.py``).
 """
 
 import asyncio
@@ -51,7 +55,8 @@ class WorkOptions:
     """The arguments of ``Queue.work``, which describes them.
 
     Attributes:
-        survives: ``sys.exit`` and other errors that are no ``Exception`` do not end the work.
+        survives: ``sys.exit`` and other errors that are no ``Exception`` do not end the work. The
+            command ``quorumlog work`` sets this.
     """
 
     concurrency: int
@@ -169,6 +174,7 @@ class JobRunner(Generic[J]):
                 outcome = await self._outcome_of(job)
                 if self._durations is not None:
                     self._durations.observe(perf_counter() - began_s)
+                # The handler may have accepted, released or rejected the job itself.
                 if not job.is_settled:
                     job._settle_soon(outcome)
                 self._tasks[task] = None

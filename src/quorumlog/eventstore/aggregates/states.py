@@ -12,6 +12,16 @@ The result is kept in memory, and is stored after every ``snapshot_every`` recor
 A snapshot is valid only if the stream still begins with its first record, still has its last
 record, and if the same subject keys exist. Each use checks this. So deletions, restores and
 erasures need not find the snapshots, and the result is always that of folding all events.
+
+A *subject* is the person whose data an event has. The event is encrypted with the *subject key*,
+and is *erased* once that key is deleted, or *forgotten*. The fold then gets an erased event.
+
+A *span* lets a command skip the read before its append. It names the oldest and the newest record
+of the stream, and the append has the condition that these are unchanged. Only a snapshot after this
+store's own append has a span.
+
+Each call that can wait goes through ``self._calls`` (``calls.py``), so that these coroutines also
+serve the blocking store.
 """
 
 from collections.abc import Callable, Coroutine, Sequence
@@ -114,6 +124,7 @@ class States(Generic[S]):
 
         Returns None if it probably is not. The log cannot check subject keys, so this does.
         """
+        # They differ if this store has changed the stream since, in another way.
         if cached.span is not self._cache.span_of(key):
             return None
         if cached.keys and not await self._has_same_keys(cached):
@@ -232,8 +243,8 @@ class States(Generic[S]):
         Args:
             page: the next records.
             rest: the iterator of ``read_key`` with the records after ``page``, if there are any.
-            incarnation: from the receipt, if ``page`` was just appended. Then the result has a
-                span.
+            incarnation: from the receipt, if ``page`` was just appended. It identifies the run of
+                the node that has appended. Unless it is 0, the result has a span.
         """
         if not page:
             return base
@@ -290,6 +301,8 @@ class States(Generic[S]):
         return SnapshotCodec(code, self._store._subjects)
 
     async def _read_stored(self, key: bytes) -> Snapshot | None:
+        # Stored snapshots only save time. So `tolerating` does not let their errors fail a load,
+        # and after a timeout they are *paused* for a while.
         if self._stored is not None and not self._cache.is_paused:
             with self._cache.tolerating("snapshot_not_read"):
                 codec = self._codec

@@ -2,6 +2,12 @@
 
 Each line after the header becomes a part of a row or of a bad row. The exception is a line of
 white space in a file with several columns, which has no value that could be lost.
+
+``reader.py`` uses this for ``quorumlog produce``, and turns the cells into records. The *layout*
+has the encoding, the separator and the names of the columns. Its ``named_width`` counts the columns
+up to the last one with a name. A *bad row* cannot become a record, but the reading continues after
+it: the command later refuses the file, or sets the row aside. A row is *cut off* if the file ends
+before its line end, so a program may still be writing it.
 """
 
 import csv
@@ -77,6 +83,7 @@ class Cells:
         self._has_noted_joined_lines = False
 
     def blocks(self) -> Iterator[CellBlock]:
+        """Yield all rows. Raises InvalidArgument if the start of the next row cannot be found."""
         block, characters = CellBlock(), 0
         number = self._layout.skipped_lines + 1
         reader = self._layout.dialect.split(self._next_lines())
@@ -85,6 +92,7 @@ class Cells:
                 row = next(reader, None)
             except csv.Error as error:
                 block.bad_rows.append(self._badly_quoted_row(number, error))
+                # Only a new iterator begins with the lines that were returned just now.
                 reader = self._layout.dialect.split(self._next_lines())
                 text = block.bad_rows[-1].text
             else:

@@ -3,6 +3,11 @@
 ``batches.py`` reads the file in bounded pieces, and ``cells.py`` writes their values as
 JSON. This module adds the columns that are not stored as columns, takes the keys and the times, and
 tells the bad rows from the others.
+
+``quorumlog produce`` calls :func:`read_parquet` through ``files/formats.py``. A *cell* is one value
+as JSON text. The *added* columns are the index of pandas and those in the path of the file, as in
+``year=2024/``. A *bad row* cannot become a record, but the reading continues after it: the command
+later refuses the file, or sets the row aside. Rows are numbered from 1.
 """
 
 import base64
@@ -100,6 +105,8 @@ class _Converter:
     """
 
     def __init__(self, file: ParquetFile, options: ReadOptions, notify: Notify) -> None:
+        # With empty options, this checks only for repeated names. `_field` checks the options,
+        # which may name nested fields.
         check_fields(file.schema.names, ReadOptions(), "the file")
         self._notify = notify
         self._columns = columns_of(file, notify)
@@ -149,7 +156,11 @@ class _Converter:
         return cells
 
     def _time_cells(self, file: ParquetFile) -> Iterator[TimeCell]:
-        """Yield the times of all rows, in the middle of the pass that converts them."""
+        """Yield the times of all rows, in the middle of the pass that converts them.
+
+        ``EventTimes`` asks for this second pass only if a local time is in the hour that repeats
+        when the clocks go back. The order of the rows then shows which occurrence is meant.
+        """
         if self._time is None:
             return
         names = [field.column for field in (self._time, self._key) if field is not None]

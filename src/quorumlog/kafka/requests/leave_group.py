@@ -28,6 +28,8 @@ request has one ``member_id``, and its list is empty."""
 
 async def _handle(call: Call, request: LeaveGroupRequest) -> LeaveGroupResponse:
     check_count(len(request.members), MAX_MEMBERS, "members")
+    # Each group has a table, and the node that leads it coordinates the group. `led` is the group
+    # in this node's memory, or None if the group does not exist.
     led = await call.node.groups.find(checked_table(call, WRITE, request.group_id))
     results = [
         MemberResponse(member_id=member.member_id, group_instance_id=member.group_instance_id)
@@ -39,6 +41,7 @@ async def _handle(call: Call, request: LeaveGroupRequest) -> LeaveGroupResponse:
         for result in results:
             result.error_code = failed(call, unknown_member())
         return LeaveGroupResponse(members=results)
+    # At the end of the block, the changes are appended to the table.
     with led.changing() as (group, now_s):
         if call.version < _LISTS_MEMBERS_FROM:
             group.leave(Identity(request.member_id), now_s)

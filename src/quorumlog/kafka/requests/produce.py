@@ -47,7 +47,8 @@ _LEADER_ACKS: Final = 1
 _ALL_ACKS: Final = -1
 
 ROOM_WAIT_S: Final = 25.0
-"""For a leader that accepts no batch. Clients give up after 30 s, and should learn why."""
+"""How long a request waits for *room*: until the partition and the disk accept a batch again.
+Clients give up after 30 s, and should learn why."""
 ROOM_WAIT_WITHOUT_ACKS_S: Final = 600.0
 """With ``acks=0``, a client repeats nothing: a refusal loses its records."""
 
@@ -64,6 +65,7 @@ class _Appended(NamedTuple):
 
 
 async def _handle(call: Call, request: ProduceRequest) -> Later:
+    """Do step 1, and return step 2, which the session awaits while it reads further requests."""
     acks = request.acks
     may_wait = _patience(call, acks)
     topics = []
@@ -92,7 +94,8 @@ async def _handle(call: Call, request: ProduceRequest) -> Later:
             await asyncio.wait(waiting, timeout=deadline_s - loop.time())
         if acks != _NO_ACKS:
             return ProduceResponse(responses=[_topic_result(call, topic) for topic in topics])
-        # Only the end of the connection makes this client look for the leader again.
+        # Raising the error ends the connection. Only that makes a client without responses look for
+        # the leader again.
         for outcome in outcomes:
             if isinstance(outcome, QuorumlogError):
                 raise outcome
@@ -132,7 +135,8 @@ async def _append(
         raise
     except QuorumlogError as error:
         if isinstance(error, Overloaded | DiskFull):
-            # The later batches of this connection must not overtake the retry of this one.
+            # The later batches of this connection must not overtake the retry of this one. So the
+            # connection ends after this response.
             call.peer.is_refused = True
         # A traceback would keep the records in memory until the response is sent.
         return _with_code(error).with_traceback(None)

@@ -83,6 +83,7 @@ def _private_connector() -> LocalConnector:
     """Return the connector of ``memory:``. Its node runs in the event loop of its client, which may
     have a virtual clock."""
     node = InProcessNode(_Data().start_node)
+    # The connector calls the function with each new `ClientLink`, the client's end of a connection.
     return LocalConnector("memory:", lambda link: node.serve(link, asyncio.get_running_loop()))
 
 
@@ -117,6 +118,7 @@ class _NamedConnector(LocalConnector):
             data.connectors.add(self)
         self._data: _Data | None = data
         super().__init__(f"memory:{name}", partial(_serve_named, data))
+        # A blocking client then runs in the thread of the node, and needs none of its own.
         self.node_thread = node_thread
 
     def release(self) -> None:

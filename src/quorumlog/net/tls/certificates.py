@@ -7,6 +7,12 @@ cluster, so each new connection calls :meth:`Certificates.current`:
 2. Otherwise a thread loads them, and tries them in handshakes with itself: with OpenSSL, which says
    what is wrong, and with gRPC, which accepts less. That is a *trial*.
 3. If both work, they are used from then on. If not, the old ones stay, and a warning says why.
+
+:class:`Certificates` is for clients. :class:`NodeCertificates` overrides ``_load``, ``_try`` and
+``server_name`` with the stricter checks of a node. An *authority* is a certificate authority.
+``NODE_NAME`` is a fixed DNS name that marks a certificate as that of a node. A ``Pem`` has the
+bytes of the three files, and a ``Loaded`` has them decoded, with the contexts of OpenSSL. Its
+``chain`` begins with the own certificate.
 """
 
 import asyncio
@@ -71,6 +77,8 @@ class Certificates:
         self.refusal = ""
         self._loaded = self._load(self._read())
         self._checked: Pem | None = self._loaded.source
+        """The contents that were checked last, even if they were refused. None: they were
+        unreadable."""
         self._retry_at_s = inf
         self._last_trial: _Trial | None = None
         self._reloading = threading.Lock()
@@ -227,7 +235,9 @@ class NodeCertificates(Certificates):
     ) -> None:
         """
         Args:
-            mode: one of ``MODES``. Empty: ``require``.
+            mode: with ``accept``, the node accepts TLS and clear text, and connects in clear text.
+                With ``prefer``, it accepts both, and connects with TLS. With ``require`` or an
+                empty mode, it uses only TLS.
             host: the host at which clients reach this node. Empty: it has no clients.
             asks_clients: whether a caller of the gRPC port or the stream port needs a certificate.
 

@@ -4,6 +4,10 @@ A *checkpoint* is a named offset that a consumer stores in a partition, to conti
 *lag* is the number of records after it, and the age of the oldest of these. Checkpoints with one
 name in several partitions of a topic are reported together. ``group`` is the Raft group of a
 partition.
+
+A *scrape* is one reading of the node's metrics, for which ``node_metrics.py`` calls
+:meth:`CheckpointLagMetrics.collect`. ``slices.pause_if_due`` lets other tasks of the event loop run
+during long loops.
 """
 
 import heapq
@@ -112,5 +116,7 @@ class CheckpointLagMetrics:
 
 
 def _write_lag(samples: Samples, lag: _Lag, labels: Labels) -> None:
+    """Add ``lag`` to the series with ``labels``: its records are summed, and the greatest age
+    counts."""
     samples.add(f.CHECKPOINT_LAG_RECORDS, lag.records, *labels)
     samples.raise_to(f.CHECKPOINT_LAG_SECONDS, lag.seconds, *labels)

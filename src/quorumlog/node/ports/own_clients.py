@@ -51,7 +51,11 @@ class OwnClients:
 
 
 class _OnBehalf(Caller):
-    """This node, when it calls itself for a client of HTTP or Kafka."""
+    """This node, when it calls itself for a client of HTTP or Kafka.
+
+    A ``Caller`` tells a method who calls it. This one has the credentials of the original caller.
+    Its calls count as *forwarded*, like those that one node makes to another for a client.
+    """
 
     def is_forwarded(self, principal: str, node_tokens: NodeTokens) -> bool:
         return True

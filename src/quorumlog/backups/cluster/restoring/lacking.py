@@ -6,6 +6,9 @@ the states of its partitions show that they existed.
 ``quorumlog cluster backups`` uses this for the state of each backup. For a backup of release 0.3,
 it reads the *catalog* of each partition from the copied log. The catalog lists the objects, so the
 backup lacks the records from the catalog's start up to the start of that log.
+
+A *manifest* describes one backup. It has an entry for the log of each Raft group, in which
+``start.next_offset`` is the first offset of the copied log.
 """
 
 from collections.abc import Sequence
@@ -53,13 +56,16 @@ class LackingSearch:
 
     async def of(self, manifest: Manifest) -> Lacking:
         """Return what this backup lacks. Raises Corrupt, Unavailable."""
+        # A `Point` reads the logs as they were at one time: here, as this backup has them.
         point = Point(self._archive, self._keys, manifest.point_ms, earlier=manifest, later=())
         is_readable = can_decrypt(manifest.key_check, self._keys)
+        # The ranges of offsets that the backup lacks, by partition.
         holes: dict[RaftGroupId, Sequence[Offsets]] = {
             group: entry.uploaded.lacking
             for group, entry in manifest.logs.items()
             if entry.uploaded is not None and entry.uploaded.lacking
         }
+        # `knows_uploads` is true for the manifests of release 0.4 and later.
         suspects = [] if manifest.knows_uploads else self._suspects_in(manifest)
         if suspects and not is_readable:
             return Lacking(

@@ -6,6 +6,10 @@ again, and ``--verify`` reads all. Both leave a mark in the location for what th
 A *part* is an object, or a range of an object, that a manifest names. Its *mark* is an empty object
 whose name says that the part is damaged. The next backup copies the batches of a marked part again,
 and a restore to a time prefers backups without one.
+
+The *location* is the bucket or folder that has the backups, and an ``Archive`` reads and writes it.
+A *manifest* describes one backup. A ``Stored`` is the reference to a part, with its size and its
+checksum.
 """
 
 import zlib
@@ -19,11 +23,12 @@ from quorumlog.errors import Corrupt, QuorumlogError
 from quorumlog.runtime.tasks import for_each
 
 CYCLE_MS: Final = 30 * 86_400_000
-"""The backups of this time together read every object once."""
+"""The backups that are taken within these 30 days together read every object at least once."""
 
 MIN_OBJECTS: Final = 32
 MIN_BYTES: Final = 16 * 1024 * 1024
-"""A backup reads until it has reached one of these, so a small location is checked every time."""
+"""If few objects are due, a backup reads further ones until it has reached one of these two limits.
+So a small location is checked wholly every time."""
 
 
 class DamageSearch:
@@ -31,7 +36,8 @@ class DamageSearch:
     since.
 
     Attributes:
-        unmarked: why a mark could not be written or removed, or empty.
+        unmarked: why a mark could not be written or removed, or empty. After such a failure, the
+            search changes no further mark.
     """
 
     def __init__(self, archive: Archive, marks: Iterable[str]) -> None:
@@ -65,7 +71,11 @@ class DamageSearch:
 
     async def verify(self, manifest: Manifest) -> None:
         """Read all objects of a backup. Call this for the backups in their order: an object is
-        read only once as long as consecutive backups use it."""
+        read only once as long as consecutive backups use it.
+
+        Damage raises no error, here and in :meth:`check_share`. The caller gets the results from
+        :meth:`known_damage`.
+        """
         used = list(manifest.objects())
         self._results = {each: self._results[each] for each in used if each in self._results}
         unread = _by_object(each for each in used if each not in self._results)
@@ -103,7 +113,8 @@ class DamageSearch:
         is_marked = stored.mark in self._marks
         if bool(damage) == is_marked or self.unmarked:
             return
-        # The operator may have restored an earlier version of the object, or may only read.
+        # A marked part can be intact again, if the operator has restored an earlier version of the
+        # object. The request fails if the operator may only read the location.
         try:
             await self._archive.set_damage_mark(stored, is_damaged=bool(damage))
         except QuorumlogError as error:

@@ -2,6 +2,11 @@
 
 A backup has a part for each partition that has changed. With an object for each of them, the
 requests to the bucket would grow with partitions and time, however little was written.
+
+A *part* is a piece of the copy of one log, and a ``Stored`` is the reference to it, which the
+*manifest* of the backup lists. A backup also refers to the parts of earlier backups, so a pack
+stays as long as one of its parts is in use. ``backup.py`` has one :class:`Packer` for each backup,
+and calls :func:`repack` before it copies new batches.
 """
 
 import asyncio
@@ -65,10 +70,15 @@ async def repack(
     """Move the ``used`` parts out of old packs that also have other parts. Otherwise an idle
     partition would keep the records of purged topics in the bucket for ever.
 
+    Args:
+        used: the parts of the previous backup that the new one continues to use.
+        sizes: the size of each object in the location of the backups, by name.
+
     Returns:
         The new place of each part that was moved. One that is damaged stays where it is.
     """
     packs = defaultdict[str, list[Stored]](list)
+    # Only a part in a pack has a byte position. The name of a pack tells which backup wrote it.
     for stored in used:
         if (
             stored.byte_position is not None

@@ -13,6 +13,9 @@ evidence do, in this order:
 An *announcement* is a small object that a node writes to its bucket, with a token that is new for
 each start. The *catalog* of a partition lists its objects. ``identity.py`` collects the reports of
 the other nodes, and calls :meth:`Recognition.judge` until the verdict is that the bucket is right.
+
+A *survey* is one round in which a node asks the others for their reports. A node is *confirmed*
+once its verdict is that its bucket is right. Only a confirmed node uploads or deletes objects.
 """
 
 from collections.abc import Collection, Mapping
@@ -92,7 +95,8 @@ class Recognition:
         Args:
             own: the report of this node.
             others: the reports of the other running nodes.
-            awaited: running nodes that may yet announce themselves.
+            awaited: the nodes from which evidence may yet come. While there are any, the
+                announcements are not counted. The caller passes none once it has waited too long.
         """
         confirmed = {node: report for node, report in others.items() if report.is_confirmed}
         if confirmed:
@@ -110,6 +114,9 @@ class Recognition:
         if awaited:
             return Verdict(reason=f"it waits for {names_of(self._metadata, sorted(awaited))}")
         unknown = "" if newest else self._unknown_partition(reports)
+        # The registry is the bucket's own list of the partitions that may have objects in it. If
+        # the list is empty, this may be a wrong bucket, and only the unknown catalog would show
+        # that.
         if unknown and not await self._registry.partitions():
             return Verdict(reason=f"{unknown} has no leader, and may have objects")
         return await self._by_majority(others)
@@ -191,8 +198,8 @@ def report_of_older_node(token: str | None, groups: Collection[RaftGroupId]) -> 
     """What a node of release 0.3 would report. It announces itself in any bucket that it has.
 
     Args:
-        token: its tag ``TOKEN_TAG``, or None.
-        groups: those of its replicas.
+        token: the value of its gossip tag ``TOKEN_TAG``. None: it has no bucket.
+        groups: the Raft groups of its replicas.
     """
     if token is None:
         return BucketReport(fault=BucketFault.NO_BUCKET, reason=NO_BUCKET, known_groups=groups)
