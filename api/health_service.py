@@ -16,7 +16,11 @@ _STATUS: Final = {True: "SERVING", False: "NOT_SERVING", None: "SERVICE_UNKNOWN"
 
 class HealthService:
     """The status of the node under several names, such as ``readiness``, and the handlers that
-    report it. The node calls :meth:`set` when its state changes."""
+    report it. The protocol calls each such name a *service*, and ``""`` is the whole server.
+
+    The node's gRPC server (``node/ports/server.py``) calls :meth:`set` when the state changes, and
+    :meth:`shut_down` before it stops. The capitalized methods handle the calls of the same names.
+    """
 
     def __init__(self) -> None:
         self._serving: Mapping[str, bool] = {}

@@ -3,6 +3,10 @@
 gRPC calls the headers of a call its *metadata*. A caller can prove itself with a token there, or
 with its TLS certificate. A node that serves an HTTP request calls the services *on behalf* of its
 client, and passes that client's credentials in a further header.
+
+``grpc_handlers.py`` creates a :class:`GrpcCaller` for each call. The *gate*, which checks
+permissions, then asks it for the credentials. A client's token is only read here: the gate verifies
+it. A node proves that it is one by its certificate, or by a token that ``NodeTokens`` accepts.
 """
 
 import json
@@ -82,11 +86,18 @@ class GrpcCaller(Caller):
         return str(self.context.peer())
 
     def connection(self, principal: str, node_tokens: NodeTokens) -> str:
+        """Return the ``HOST:PORT`` under which the client's connection is counted, or ``""`` if a
+        node has forwarded the call."""
         if self.is_forwarded(principal, node_tokens):
             return ""
         return _host_and_port(self.context.peer())
 
     def is_forwarded(self, principal: str, node_tokens: NodeTokens) -> bool:
+        """Whether a node makes the call, so that its response does not count against a read quota.
+
+        ``principal`` is empty unless the caller has authenticated as a client. The *origin* in
+        credentials is the address of the HTTP client on whose behalf a node calls.
+        """
         for key, _ in self._metadata():
             if key in (FORWARDED, ON_BEHALF):
                 # A client must not escape its limits with these keys. Only a node can name an

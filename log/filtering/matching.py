@@ -85,7 +85,8 @@ def matching(batch: Batch, wanted: ReadFilter, bounds: Bounds | None = None) -> 
     """The matching records of ``batch``, whose checksum was verified.
 
     Returns nothing if none match, and ``batch`` itself if all do. Otherwise the result covers the
-    same offsets. ``bounds`` contain all event times of the batch.
+    same offsets: it is one batch, or several if one would be too large. ``bounds`` contain all
+    event times of the batch. Without them, they are computed if the filter needs them.
 
     Raises:
         InvalidBatch: the body does not match the header.
@@ -144,6 +145,9 @@ def matching(batch: Batch, wanted: ReadFilter, bounds: Bounds | None = None) -> 
 
 def filtered_response(data: bytes, is_filtered: bool, wanted: ReadFilter | None) -> bytes:
     """The batches of a response. If an older node has ignored the filter, it is applied here.
+
+    A client, or a node that relays a fetch, calls this with the leader's response. ``is_filtered``
+    is the field of that response which says that the leader has applied ``wanted``.
 
     Raises ProtocolError if a batch is damaged, and the errors of ``matching``.
     """

@@ -12,6 +12,13 @@ damaged store is simply built again.
 Entries go away in four ways: a *tombstone* (a record without a value) deletes the earlier records
 of its key, a *truncation* command deletes the older ones, compaction removes records, and retention
 moves the start of the log.
+
+With object storage, a deleted record is still in its object until an *erasure* rewrites that
+object. For the erasure, the store also notes the offsets of deleted records. A *hole* is a range of
+offsets about which it cannot tell, because compaction had removed records before the index saw
+them.
+
+The word "index" also means the number of a batch in the log, as in ``covered_index``.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -82,7 +89,8 @@ class KeyIndex:
 
     Attributes:
         deletions: increases after each change that may have removed entries, and before
-            ``covered_index`` includes that change.
+            ``covered_index`` includes that change. A caller that caches entries empties its cache
+            when this number changes.
     """
 
     def __init__(
@@ -153,7 +161,11 @@ class KeyIndex:
         return self._start.start_offset
 
     def first_needed(self, index: int) -> Index | None:
-        """The first batch from ``index`` on that is not deleted. None: the log does not have it."""
+        """The first batch from ``index`` on that is not deleted.
+
+        None: it may be only in ``older``. :meth:`advance` then adds nothing, until the owner has
+        passed those batches to :meth:`add_older`.
+        """
         start_index = self._log.start_index
         if index < start_index and self._older is not None and self._older.may_have(index):
             return None
@@ -313,7 +325,8 @@ class KeyIndex:
 
     def forget_deleted(self, before_index: int, *, with_holes: bool) -> None:
         """Forget which records the batches before ``before_index`` have deleted, because they are
-        erased. Blocks. Raises as :meth:`forget_compacted`."""
+        erased. ``with_holes`` also forgets the holes in those batches, which only a leader may do.
+        Blocks. Raises as :meth:`forget_compacted`."""
         with self._advancing:
             self._store.forget_deleted(before_index, with_holes=with_holes)
 

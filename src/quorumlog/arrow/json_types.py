@@ -6,6 +6,11 @@ zone, and does not say which value has caused an error.
 A field has no ordinary type if it changes its kind, or has numbers that neither int64 nor float64
 holds. A stream has seen only a sample, so it asks the user for a type. A caller that shows all
 values gets a decimal if one holds them all, and otherwise JSON text.
+
+``json_columns.py`` passes parsed values to :meth:`JsonTypes.add`, and builds its schema from
+:meth:`JsonTypes.fields`. It also sets the two flags of that class. In a parsed value, a ``Number``
+is the text of a number with a fraction or an exponent, so that no digit is lost. A ``Misfit`` is
+the error for a value that does not fit, with advice for the user.
 """
 
 from collections.abc import Iterator
@@ -132,7 +137,7 @@ def _misfit_of_number(shape: _Shape, number: int | Number) -> Misfit:
 
 
 class JsonTypes:
-    """The types of the fields that ``given`` does not name.
+    """The types of the fields that ``given``, the schema from the user, does not name.
 
     Attributes:
         sees_all: the caller shows every value before it uses the types. A field without an

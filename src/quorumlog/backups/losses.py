@@ -3,6 +3,10 @@
 The operator can then still choose other backups. Three things can be lost: records that are only in
 object storage, partitions that were copied in the middle of a move, and deleted topics. The
 *catalog* of a partition, which is in its log, lists its objects.
+
+``restore.py`` calls :func:`find_losses`, and then :meth:`Losses.refuse_if_any` unless the operator
+has passed ``--allow-missing``. A *recovery* is a restore whose only backup is the data directory of
+a surviving node. A *move* gives a partition a replica on another node.
 """
 
 from collections.abc import Callable, Sequence
@@ -89,6 +93,7 @@ def find_losses(
 
     Args:
         metadata: the newest one in ``backups``.
+        object_storage: the location of the old cluster's bucket.
         metadata_in: reads another copy of the metadata's log.
     """
     catalogs: dict[str, Catalog] = {}
@@ -102,9 +107,11 @@ def find_losses(
                 continue  # the restore names it as missing
             if backups.has_only_partial_copies(partition, metadata_in):
                 partial.append(name)
+            # A log that starts at offset 0 on a node without a bucket has all its records.
             if not copy.start_offset and not copy.had_bucket:
                 continue
             uploads = find_uploads(disk, copy.path, keys, copy.last_index)
+            # The records before the start of the log that may have been uploaded or deleted.
             left_out += uploads.unexplained(name, copy.start_offset, had_bucket=copy.had_bucket)
             if uploads.catalog is not None and uploads.catalog.has_records:
                 catalogs[name] = uploads.catalog

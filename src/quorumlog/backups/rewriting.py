@@ -1,8 +1,14 @@
 """Writes the records of a partition to a new log, as an embedded log would have written them.
 
-The restore of one partition and the import of a log use this. Offsets, times and bodies stay the
-same. The terms, members, producers and commands of the old cluster are left out, because they mean
-nothing elsewhere. Only *truncations* stay, the commands that delete the older records of a key.
+An *embedded log* is one that a program opens with ``quorumlog.open``, without a cluster. Two
+commands use this module. ``quorumlog restore --partition`` joins the records in a bucket with those
+of a backup: it calls ``add`` for the first, and ``finish_with`` for the others.
+``quorumlog import``, which turns embedded logs into topics, rewrites only a log that was once
+restored from a partition.
+
+Offsets, times and bodies stay the same. The terms, members, producers and commands of the old
+cluster are left out, because they mean nothing elsewhere. Only *truncations* stay, the commands
+that delete the older records of a key.
 """
 
 from collections.abc import Iterable
@@ -20,7 +26,7 @@ EMBEDDED_TERM: Final = Term(1)
 
 class Rewriter:
     """A writer that appends records and truncations to an empty log. Offsets without a record
-    become gaps.
+    become *gaps*, which are batches that only cover offsets.
     """
 
     def __init__(self, log: Log) -> None:

@@ -12,6 +12,12 @@ is the *target*. A part takes these steps:
 2. After the commit, the table's leader calls ``deliver`` until that succeeds.
 3. The leader of the target calls ``receive``. It stores the revision of the last part together with
    the records, so a repeated delivery appends nothing twice.
+
+The *revision* is the number of the transaction in its table. A topic stores it as a *checkpoint*, a
+named number in the partition's replicated state. A target that is a table keeps it in a key.
+
+A table is deleted in two steps. Its leader *seals* it with a command after which no rows are
+appended. Each replica that sees the seal then asks the metadata to delete the topic.
 """
 
 import asyncio
@@ -86,6 +92,7 @@ class NodeTables:
     ) -> None:
         """
         Args:
+            lead: returns a partition that this node leads, or raises NotLeader.
             metadata: returns ``known_metadata``, or raises Unavailable if that may be old.
             hosted: like ``lead``, but also finds a partition that this node does not lead.
             append_moving: appends records, and moves a checkpoint together with them.
@@ -112,7 +119,8 @@ class NodeTables:
 
     async def run(self, send: Send, fetch: FetchFromLeader, find: FindAtLeader) -> None:
         """Run the tables until this is cancelled. ``send`` calls :meth:`receive` at the leader of
-        the parts' target."""
+        the parts' target. ``fetch`` and ``find`` read from the leader of a partition, for consumer
+        groups and queues. The Table service passes all three, and runs this for the node's life."""
         self._send, self._fetch, self._find = send, fetch, find
         async with asyncio.TaskGroup() as self._tasks:
             try:
@@ -122,7 +130,8 @@ class NodeTables:
                 self._tasks = None
 
     async def do_due_work(self) -> None:
-        """Let each table with an open replica expire its keys and leases now."""
+        """Let each table with an open replica expire its keys and leases now. The node of a
+        ``file:`` directory calls this before it stops."""
         for group, name in self._names().items():
             if group in self._host.replicas:
                 with suppress(QuorumlogError):  # its server logs a lasting failure
@@ -130,7 +139,8 @@ class NodeTables:
 
     def has_delivered_all(self) -> bool:
         """Whether it is known that no table with an open replica has parts of transactions that
-        their targets lack."""
+        their targets lack. If so, the next node of a ``file:`` directory may open its partitions
+        late."""
         for group in self._names().keys() & self._host.replicas.keys():
             server = self.server_of(group)
             if server is None or not server.replica.term:

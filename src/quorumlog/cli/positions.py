@@ -90,7 +90,11 @@ def absolute(position: Position) -> Start:
 async def resolve(
     client: "AsyncClient", topic: str, partitions: Sequence[int], position: Position
 ) -> Start | dict[int, Start]:
-    """Return ``position`` as a consumer takes it. No ``partitions`` means all."""
+    """Return ``position`` as a consumer takes it. No ``partitions`` means all.
+
+    A count becomes a start for each partition. It counts offsets, so a compacted partition can have
+    fewer records after that start.
+    """
     if not isinstance(position, int) or position >= 0:
         return absolute(position)
     return {
@@ -106,7 +110,7 @@ async def event_time_hint(
     """Return a hint if the user has probably meant an event time with ``--from`` or ``--until``.
 
     That is so if ``time`` precedes the appends of a topic that begins with older events, as
-    after an import. Only the first batch that is found is examined.
+    after old data was loaded from a file. Only the first batch that is found is examined.
     """
     for partition in partitions:
         for batch in await client.fetch(topic, partition, max_bytes=1):

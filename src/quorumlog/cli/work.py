@@ -6,7 +6,10 @@ handler hangs:
 
 1. At the first signal, it takes no further jobs, and waits ``--grace`` for the running ones.
 2. It gives the unfinished jobs back, and leaves the queue.
-3. If that takes more than ``LEAVE_S``, or at a second signal, it exits at once.
+3. If that takes more than ``LEAVE_S`` (4 s), or at a second signal, it exits at once.
+
+A *job* is one delivery of a record to this consumer. A *dead letter* is a record that the queue has
+given up after its last attempt.
 """
 
 import asyncio
@@ -195,7 +198,8 @@ def work(
     of_store = None
     if events is not None:
         of_store = {"types": handlers.import_event_types(events), "subject_keys": subject_keys}
-    # One record must not end all consumers of the queue.
+    # With `survives`, `sys.exit` in a handler does not end the work. Otherwise one record could end
+    # all consumers of the queue.
     consumer = _QueueConsumer(context, WorkOptions(**of_work, survives=True), options, of_store)
     if not logging.getLogger().handlers:  # otherwise the handler's module has set up its own
         from quorumlog.node.main import configure_logging
@@ -239,6 +243,7 @@ class _QueueConsumer:
     of_store: dict[str, Any] | None
 
     def run_tasks(self, handler: handlers.Handler) -> None:
+        """Run an ``async def`` handler in a new event loop, until a signal stops the work."""
         from quorumlog.client.groups.queue import work_in_tasks
         from quorumlog.runtime.logger import get_logger
 
@@ -248,6 +253,7 @@ class _QueueConsumer:
             nonlocal is_working
             loop = asyncio.get_running_loop()
             stop = asyncio.Event()
+            # It has no deadline until the first signal.
             limit = asyncio.timeout(None)
 
             def begin_to_stop() -> None:
@@ -270,6 +276,8 @@ class _QueueConsumer:
                             is_working = False
 
         def on_exit(error: BaseException) -> None:
+            """Handle SystemExit or KeyboardInterrupt of any task. The loop continues unless this
+            raises."""
             if isinstance(error, KeyboardInterrupt) and not is_working:
                 raise error
             # A handler that waits for the task gets the error too.
@@ -297,6 +305,8 @@ class _QueueConsumer:
         return store.queue(**{name: self.of_queue[name] for name in names})
 
     def _signals(self, stop: Callable[[], object]) -> AbstractContextManager[None]:
+        """Return a block in which the first signal calls ``stop``, in another thread. If the block
+        does not end in time after that, the process exits with 1."""
         limit_s = self.of_work.grace_s + LEAVE_S
 
         def on_signal() -> None:

@@ -2,6 +2,10 @@
 
 The public methods read ahead or collect all pages, so a node could not limit the memory of a
 request. The gateway uses the routing of the client only through this module.
+
+The *gateway* is the part of a node that serves the JSON API. It makes its calls with an
+``AsyncClient``, whose private members this module uses on purpose. A ``topic_id`` of 0 accepts any
+topic that has the name.
 """
 
 from typing import cast
@@ -36,7 +40,10 @@ class PagedCalls:
         self.records_of_key = client._keyed_calls.read
 
     async def identify(self, topic: str, topic_id: TopicId) -> TopicLayout:
-        """Return the id and the number of partitions of ``topic``, as the cluster has them now."""
+        """Return the id and the number of partitions of ``topic``, as the cluster has them now.
+
+        Raises TopicRecreated if a newer topic than ``topic_id`` has the name.
+        """
         layout = await self._routing.leader_calls.identify(topic, self._timeout_s)
         self._routing.routes.check(topic, topic_id)
         return TopicLayout(topic_id or layout.id, layout.partitions)

@@ -6,6 +6,8 @@ and returns some records and the next place. That call runs on the read thread o
 
 A reader with *selectors* wants only the records of certain keys, prefixes or headers. It waits with
 a *watch* (``watches.py``), which wakes it only for such a record, and lets it skip all others.
+
+The *version* of a record is its number among the records of its key.
 """
 
 import asyncio
@@ -65,7 +67,7 @@ class AsyncRecordReader:
         self._selectors = self._selectors or selectors
 
     def release(self) -> None:
-        """This reader keeps nothing between two reads."""
+        """Do nothing, because this reader keeps nothing between two reads."""
 
     @property
     def offset(self) -> int:

@@ -3,6 +3,10 @@
 The eventsourcing library closes applications and stops subscriptions in ``__del__``. The garbage
 collector calls that at any point of any thread, also while the thread holds the lock that the work
 needs.
+
+So the adapters in this package ask :func:`is_in_finalizer` before they close a log or stop a
+reader. If it is true, they pass that work to ``CLEANER.run``. They call ``CLEANER.start`` earlier,
+when they open a log.
 """
 
 import inspect
@@ -51,6 +55,7 @@ class Cleaner:
         """
         if self._thread is None or sys.is_finalizing():
             return
+        # The thread releases this lock after the call, which ends the second `acquire`.
         running = Lock()
         running.acquire()
         self._jobs.put((function, running))

@@ -4,6 +4,9 @@ A *subject* is the person whose data an event has. Each subject has one key, and
 that data in all events and backups. So the keys are kept apart from the log. The file remembers the
 ids of deleted keys. That lets ``subjects.py`` tell an erased event from a wrong key file. Release
 0.2 did not record deletions, and the functions at the end deal with its files.
+
+To *forget* a subject is to delete its key. An event names the id of its key. If no key has that id,
+the id is either recorded as forgotten, and the event is erased, or the key is *lost*.
 """
 
 import os
@@ -255,7 +258,7 @@ def has_old_keys(keys: SubjectKeys) -> bool:
 
 
 def record_as_forgotten(keys: SqliteSubjectKeys, ids: Collection[bytes]) -> None:
-    """Let keys that ``keys`` does not have count as deleted."""
+    """Record the ``ids`` of lost keys as deleted, so that their events count as erased."""
     with keys._errors(), keys._connection:
         keys._connection.executemany(
             "INSERT OR IGNORE INTO subject_keys_forgotten VALUES (?)", [(each,) for each in ids]

@@ -1,7 +1,8 @@
 """The ETags of the keys of tables, and writes with preconditions.
 
-A tag has the id of the table and the revision of the key: ``"5f3a9c1e-12-7"``. A table that is
-created again repeats revisions, but not its id.
+A tag has the id of the table and the revision of the key. In ``"5f3a9c1e-12-7"``, the revision is
+7, and the rest is the id. A key's *revision* is the number of the transaction that changed it last.
+A table that is created again repeats revisions, but not its id.
 
 The routes that put and delete a key call :func:`commit_if` if the request has ``If-Match`` or
 ``If-None-Match``. In this module, revision 0 means that the key does not exist.
@@ -34,6 +35,10 @@ async def commit_if(
     The leader compares only with one revision, so this guesses it, and learns the right one from a
     failure. That needs no permission to read.
 
+    Args:
+        new_transaction: returns a transaction with the write, and any comparisons of the caller's
+            own. It is called again for each guess.
+
     Returns:
         Whether the key existed, and the revision of the transaction.
 
@@ -48,7 +53,8 @@ async def commit_if(
         else:
             transaction.if_revision(key, expected)
             if preconditions.failing(etag_of(table, expected) if expected else None):
-                # No guess was possible. This fails, but only after the check of the permission.
+                # No guess was possible, so `expected` is 0. The two comparisons contradict each
+                # other, so the commit fails, but only after the check of the permission.
                 transaction.if_present(key)
         try:
             return expected != 0, (await transaction.commit()).revision

@@ -10,6 +10,9 @@ Programmers who come from SQLite write its addresses, such as ``:memory:`` and
 ``file:data?mode=ro``. Each of these either means here what it means there, or is refused with the
 spelling that works. None is taken for a directory with a strange name (decision 0077).
 
+``mode`` is as in SQLite: ``ro`` only reads, ``rw`` needs existing data, and ``rwc`` also creates
+it. With ``exclusive``, the node runs in the client's process, and serves no other process.
+
 The *options* ``mode`` and ``exclusive`` can be in the address or be arguments of ``connect``. Both
 kinds are merged into one dict of texts, in which ``exclusive`` is "1" or "0". Errors quote no value
 of an unknown option, because it may be a secret.
@@ -139,7 +142,7 @@ def _name_in(rest: str) -> str:
 
 
 def _memory(name: str, options: dict[str, str]) -> MemoryAddress:
-    # The node of memory: is always in the process of its client.
+    # `exclusive` changes nothing, because the node of memory: is always in its client's process.
     others = {key: value for key, value in options.items() if key != "exclusive"}
     _refuse_options(others, "memory:", harmless_modes=("rwc", "memory"))
     return MemoryAddress(name)

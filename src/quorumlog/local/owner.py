@@ -1,7 +1,8 @@
 """Lets a process that root has started serve a directory as the user who owns the data.
 
-A command under sudo must not leave files that the service cannot write. So ``process.py`` calls
-:func:`become_owner` before it creates any file.
+A command under sudo must not leave files that the service cannot write. So ``process.py``, the
+background process that serves a ``file:`` directory, calls :func:`become_owner` before it creates
+any file. The user of the client's own process does not change.
 
 The change of user is simple, but imports must keep working after it. The node imports many modules
 only when it needs them, and the owner may be unable to read the Python of root. There are two

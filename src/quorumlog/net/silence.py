@@ -2,6 +2,9 @@
 
 A machine that loses its power or its network closes no connection. Without this, the other side
 would keep the connection for many minutes.
+
+The HTTP server and the TCP streams of ``net/tcp_streams`` create a :class:`SilenceWatch` for each
+connection.
 """
 
 import asyncio
@@ -21,10 +24,12 @@ _KEEPALIVE: Final = (
 """The kernel probes a connection after 5 idle seconds, and ends it after 3 probes, 2 s apart."""
 
 _SILENT_MS: Final = 11_000
+"""The same time as the keepalive takes: 5 s + 3 * 2 s."""
 _INTERVAL_S: Final = 2.0
 
 _TCP_INFO: Final = struct.Struct("3xB20xI24xII")
-"""Of Linux's ``tcp_info``: probes, unacked, last_data_recv and last_ack_recv."""
+"""Four fields of Linux's ``tcp_info``: the unanswered probes, the unacknowledged segments, and the
+ms since the last data and since the last acknowledgment arrived."""
 
 
 class SilenceWatch:
@@ -36,7 +41,8 @@ class SilenceWatch:
     """
 
     def __init__(self, connected: Any, abort: Callable[[], None]) -> None:
-        """``connected`` is a socket. Call :meth:`stop` when it is closed."""
+        """``connected`` is a socket. Call :meth:`stop` when it is closed. ``abort`` is called if
+        the other side is silent, and has to end the connection."""
         self._socket = connected
         self._abort = abort
         self._timer: asyncio.TimerHandle | None = None

@@ -16,6 +16,17 @@ The life of a node has four phases. :class:`~quorumlog.node.lifecycle.Lifecycle`
 
 The *metadata* is the Raft group that has the cluster's nodes and topics. The *tags* of a node are
 the names and values that gossip spreads about it, such as its id and its address.
+
+The main parts are the *host*, which runs the replicas of Raft groups; the *controller*, which keeps
+the metadata and acts on it; and the *broker*, which serves the requests of clients.
+
+Three kinds of subclasses override private methods:
+
+- A *worker* is one of several processes of a node (``node/workers/worker.py``). The workers change
+  how the directory is held, and the first one reports the health and the metrics of all. For
+  the others, their removal from the cluster is no failure.
+- ``SupervisedNode`` (``node/systemd.py``) adds a task that reports to systemd.
+- The node of ``quorumlog.testing`` keeps its disk in memory, and skips ``_leave_cluster``.
 """
 
 import asyncio
@@ -147,6 +158,7 @@ class Node(KeepsFormerNames):
     create a new object to start the node again.
     """
 
+    # The private members with these names also work without their underscore.
     _former_names = ("connector_for", "host", "broker", "gate")
 
     def __init__(self, config: NodeConfig) -> None:
@@ -657,7 +669,11 @@ class Node(KeepsFormerNames):
             self._fail(error)
 
     async def _follow_level(self) -> None:
-        """Mark the directory of a node that has joined while the feature level was raised."""
+        """Mark the directory of a node that has joined while the feature level was raised.
+
+        The *feature level* is the oldest release that may run in the cluster. The mark makes older
+        releases refuse the directory.
+        """
         controller, bootstrap = self._controller, self._bootstrap
         while True:
             await controller.wait_applied(
@@ -685,6 +701,7 @@ class Node(KeepsFormerNames):
         )
 
     def _fail(self, error: BaseException) -> None:
+        """Report that the node cannot continue. This stops nothing: the owner closes the node."""
         self.failure = failure_of(error)
         self.failed.set()
 

@@ -1,8 +1,12 @@
 """The SQL statements of a relay. None of them waits for a row that a transaction has locked.
 
-A *relay* (:mod:`.work`) lists the oldest rows of the outbox, reads them in batches, and deletes
-them after they were appended. It *marks* a row that has failed with its error. A row is identified
-by its id and its uuid, because a database can use an id again, for example after TRUNCATE.
+An *outbox* is an SQL table into which a program inserts records within its own transactions. A
+*relay* (:mod:`.work`) lists the oldest rows of the outbox, reads them in batches, and deletes them
+after they were appended to their topics. A row is identified by its id and its uuid, because a
+database can use an id again, for example after TRUNCATE.
+
+The relay *marks* a row that has failed with its error. Such a row *waits* if its topic or partition
+may accept it later. Otherwise it is *refused*, and stays until the program retries or discards it.
 """
 
 import uuid
@@ -20,7 +24,8 @@ from quorumlog.protocol.table_limits import MAX_COMMAND_BYTES
 from quorumlog.runtime.sql_drivers import sqlstate
 
 _LISTED_ROWS: Final = 10_000
-"""A search passes all failed rows. So one search serves many batches."""
+"""The most rows that ``oldest`` lists. Its query has to skip all failed rows each time, so one
+result serves many batches."""
 _BATCH_BYTES: Final = MAX_COMMAND_BYTES // 2
 _MARKED_ROWS: Final = 200
 """Of one statement, which has four parameters for each row."""
@@ -100,6 +105,11 @@ class Rows:
 
         It always begins at the lowest id, because a row can commit after one with a higher id. It
         is one statement, so that it lists no row without the earlier ones of its transaction.
+
+        Args:
+            without_topics: the topics that wait.
+            without_errors: the errors with which the rows of waiting partitions are marked. Each
+                names its topic and partition.
         """
         columns = self._table.c
 
@@ -130,7 +140,8 @@ class Rows:
         return [((id, row_uuid), topic) for id, row_uuid, topic in found]
 
     async def read(self, rows: Sequence[RowId]) -> Batch:
-        """Return as many of ``rows`` as fit into one batch."""
+        """Return as many of ``rows`` as fit into one batch. The caller continues with the rows
+        after the first ``covered`` ones."""
         columns = self._table.c
         key, value, headers = (
             sql.func.coalesce(sql.func.length(column), 0)

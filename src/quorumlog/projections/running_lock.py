@@ -1,8 +1,12 @@
 """The lock that lets only one runner work on a version of a projection.
 
-It is a row of ``quorumlog_projection_locks``, so it depends on no session, and works through any
-pool. Each transaction of the runner first writes to this row, if it still is the owner. So no other
-runner can take the lock during a transaction, and one that has lost it changes nothing.
+A *projection* applies events to SQL tables, its *read model*, with the program's *handlers*. A
+*runner* does that work, and stores its *position* in the events in the same transactions. Each
+*version* of a projection has its own position and lock. ``session.py`` uses :class:`RunningLock`.
+
+The lock is a row of ``quorumlog_projection_locks``, so it depends on no session, and works through
+any pool. Each transaction of the runner first writes to this row, if it still is the owner. So no
+other runner can take the lock during a transaction, and one that has lost it changes nothing.
 
 On a server the row is a lease, which ends by the clock of the database. With SQLite all runners are
 on one machine, and a lock file shows whether the owner still runs.
@@ -92,11 +96,12 @@ class _LockRow(NamedTuple):
 
 
 class LockLost(Exception):
-    """Another runner has taken the lock."""
+    """Another runner has taken the lock. This runner then opens a new session."""
 
 
 class TransactionRemains(TimeoutError):
-    """The database still runs a transaction on a lost connection of this runner."""
+    """The database still runs a transaction on a lost connection of this runner. The runner
+    tries again, and does not count this as a failed try."""
 
 
 def new_owner() -> str:

@@ -15,6 +15,10 @@ offset  size  field       meaning (little-endian)
 20      8     sequence    of the request with which that consumer got it
 28      8     due_ms      it is not delivered before this time of the table's clock
 ======  ====  ==========  ==================================================================
+
+A consumer is *lost* if its lease ends while it holds the record. Its *token* is a number that
+identifies it. The *table's clock* is the one by which the table also ends leases. The *number* of a
+chunk is its first offset divided by 64, and a ``Source`` is the partition that has the record.
 """
 
 import struct
@@ -31,7 +35,8 @@ WAS_LOST: Final = 2
 MAX_ATTEMPTS: Final = 10_000
 
 State = tuple[int, int, int, int, int, int, int, int]
-"""The fields in their stored order. It takes a fraction of the time to make a :class:`Pending`."""
+"""The fields in their stored order. It is much faster to make than a :class:`Pending`. The
+following constants are indexes into it."""
 PLACE: Final = 0
 FLAGS: Final = 1
 KEY_HASH: Final = 4

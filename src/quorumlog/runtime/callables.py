@@ -3,6 +3,10 @@
 The call of an ``async def`` function or of a generator runs none of its code. A decorator hides
 what a function is, so its definition decides only what is refused early. The result of each call
 decides the rest. In all functions, ``what`` names the function in the error, as in "the handler".
+
+A caller that cannot await uses :func:`check_plain` when it gets the function, and :func:`ran` on
+each result. A caller in an event loop uses :func:`check_function`, and then :func:`completed`.
+*Plain* means neither ``async def`` nor a generator.
 """
 
 import functools

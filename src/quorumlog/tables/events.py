@@ -4,6 +4,10 @@ The state in memory has only the newest *row* of each key, so earlier changes co
 *revision* of a change is the offset of its first row, plus one. A *watch* reads forward from a
 revision. A *history* reads one key backward: each row has ``previous``, the offset of the key's
 earlier row plus one. Compaction removes old rows, which ends a history, and fails a watch.
+
+Each replica's ``TableServer`` has one :class:`Events`. A *row* is one record of the table's log,
+and all rows of a transaction have the same revision. Keys that begin with ``OWN`` are the table's
+own, such as those of leases, and watches leave them out.
 """
 
 from bisect import bisect_left
@@ -55,7 +59,8 @@ class Events:
         self._decoded_bytes = 0
 
     def watched(self, request: pb.WatchRequest, revision: int) -> pb.WatchResponse:
-        """Some changes from ``revision`` on, which must be committed. There may be none.
+        """Some changes from ``revision`` on, which must be committed. There may be none. The watch
+        continues at ``next_revision`` of the response.
 
         Raises:
             RevisionCompacted
@@ -98,7 +103,10 @@ class Events:
         return self._decoded[key].rows
 
     def history(self, key: bytes, cursor: int) -> pb.HistoryResponse:
-        """Some committed changes of ``key``, back from the one at offset ``cursor - 1``."""
+        """Some committed changes of ``key``, back from the one at offset ``cursor - 1``.
+
+        The ``cursor`` of the response is that of the next page, or 0 at the end of the history.
+        """
         if cursor > self._log.end:
             raise InvalidArgument(f"the cursor {cursor} is not from a response of this table")
         response = pb.HistoryResponse()

@@ -30,7 +30,10 @@ async def stage_topic(
     broker: Broker, name: str, partitions: int, replicas: int, settings: Settings, owner: str
 ) -> RaftGroupId:
     """Create a staged topic, and return the Raft group of its first partition, which
-    identifies it."""
+    identifies it. The restore passes that number to :func:`activate_topic`.
+
+    With ``replicas`` 0, the topic gets the default number.
+    """
     check_topic_name(name)
     check_not_reserved(name)
     if settings.get("table"):
@@ -55,6 +58,7 @@ async def stage_topic(
 
 async def activate_topic(broker: Broker, name: str, first_group: RaftGroupId) -> None:
     """Bring a staged topic into service. The call can be repeated."""
+    # This command changes nothing. After it, this node's metadata has all earlier commands.
     await apply_command(broker, BARRIER)
     metadata = broker.metadata
     if metadata.has_topic(name) and metadata.partition(name, 0).group == first_group:

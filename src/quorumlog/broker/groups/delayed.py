@@ -7,6 +7,11 @@ A *state* is what the queue stores about one unfinished record, and a *chunk* ha
 consecutive offsets (``protocol/pending_jobs.py``). There are two clocks. The delay before another
 attempt counts by the table's clock. A time that the producer has scheduled counts by the wall
 clock, and its state has the flag ``IS_SCHEDULED``.
+
+The *table's clock* is that of the table which stores the queue; it also ends leases. The owner,
+``queue_state.py``, calls :meth:`Delayed.take_due` as time passes, and makes the returned records
+available to queue consumers. In an ordered queue, a record is *blocked* while an earlier record of
+its key is unfinished.
 """
 
 from collections.abc import Callable, Sequence
@@ -123,6 +128,9 @@ class Delayed:
         self, times: Times, is_blocked: Callable[[int, State], bool]
     ) -> tuple[int, list[State]] | None:
         """Remove and return the states of one chunk whose time has come. None: no timer is due.
+
+        The result is the number of the chunk, and its due states. These can be none although other
+        chunks are due, so the caller continues until it gets None.
 
         Those that are blocked stay without a timer, until :meth:`unblock` is called for them.
         """

@@ -93,7 +93,11 @@ def check_survives(
     topic: Topic, is_removed: Callable[[NodeId], bool], given_up: Container[NodeId] = ()
 ) -> None:
     """Raise UnsafeChange if a partition could not elect a leader without the removed nodes, and
-    without the ``given_up``, which are down and being removed."""
+    without the ``given_up``, which are down and being removed.
+
+    An undeletion calls this first. The replicas of a kept topic are closed, so they did not move
+    when their nodes were removed.
+    """
     for partition in topic.partitions:
         # During a reassignment, an election may need a majority of the old and of the new voters.
         for voters in filter(None, (partition.replicas, partition.pending_replicas)):

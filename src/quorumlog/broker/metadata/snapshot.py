@@ -1,5 +1,9 @@
 """A snapshot of the cluster's metadata as JSON with sorted keys, so equal states give equal bytes.
 
+The metadata is the state of the Raft group that has the cluster's nodes, topics and settings.
+``MetadataState`` encodes itself with :func:`encode`, and is restored with :func:`decode`. A restore
+from a backup also uses both, to write the metadata of the new cluster.
+
 ====================  ==========================================================================
 key                   value
 ====================  ==========================================================================
@@ -8,13 +12,15 @@ key                   value
                       ``next_group``, ``next_producer_id`` and ``free_index``
 ``nodes``             ``[[id, name, address, version, status, liveness, absent_since_ms], ...]``
 ``removed``           the ids of removed nodes
-``voters``            ``[index, [id, ...]]``
+``voters``            ``[index, [id, ...]]``: those of the metadata's own Raft group, after the
+                      index of the command that set them
 ``settings``          the fields of :class:`ClusterSettings`
 ``topics``            ``[{name, replicas, config, partitions}, ...]``; ``config`` has the fields of
                       :class:`TopicConfig`. With ``target_replicas`` and ``owner`` if stored
 ``partitions``        ``[[group, replicas, pending_replicas, superseded_replicas,
                       reassignment_index, config_index], ...]``, in the order of their numbers.
-                      A pinned one has ``true`` as a seventh element
+                      A pinned one, whose nodes an operator has chosen, has ``true`` as a seventh
+                      element. :class:`PartitionInfo` explains the fields
 ``permissions``       ``{on, rules, tokens, subjects}``; only if any of them is set. Releases that
                       would ignore it do not read format 6
 ``level``             the feature level, such as ``0.3``; only after it was raised
@@ -246,6 +252,7 @@ def _decode_contents(tree: dict[str, Any]) -> Contents:
 
 def _decode_quotas(tree: dict[str, Any]) -> Quotas:
     for limits in tree.values():
+        # The keys of `LOWEST` are the names of all limits.
         _check_keys(limits, LOWEST)
     return Quotas(
         {subject: {name: int(limits[name]) for name in limits} for subject, limits in tree.items()}

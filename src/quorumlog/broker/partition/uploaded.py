@@ -8,6 +8,11 @@ its replicated state, lists their objects::
 
 Fetches and the key index come here for the offsets before the local log. ``catalog.recent`` are the
 newest objects, which are known without a request to the bucket.
+
+Objects can disappear during a read: retention deletes the oldest ones, which raises
+``catalog.first_number``, and an *erasure* rewrites objects without their deleted records, which
+changes ``catalog.generation``. A replica is *serving* if it leads, and has applied all commands of
+earlier terms.
 """
 
 import asyncio
@@ -125,8 +130,11 @@ class UploadedRecords:
         return await self._read(offset, lambda catalog: self._reader.batch_at(catalog, offset))
 
     async def batches_at(self, offsets: Sequence[int]) -> dict[int, Batch]:
-        """The batches of the first ``offsets``, at least of one, up to the size of a page and
-        about a second. They may be spread over as many objects."""
+        """The batches that contain the first ``offsets``, by offset, for a read by key.
+
+        Each offset may need a download from another object. So this stops after about a second
+        or ``PAGE_BYTES``, and the result can lack later offsets. It always has the first one.
+        """
         by_offset: dict[int, Batch] = {}
         end_s = asyncio.get_running_loop().time() + _PAGE_S
         size_bytes = 0
@@ -192,6 +200,7 @@ class UploadedRecords:
             except FileNotFoundError as error:
                 await self._check_is_removed(catalog, error)
             except StorageError as error:
+                # `on_lost` starts a check of the partition's objects. A missing key is no loss.
                 if not isinstance(error, KeyMissing | WrongKey):
                     self._reader.storage.on_lost(replica.group)
                 raise

@@ -135,6 +135,10 @@ class KeyIndexReconciler:
         """The Raft groups that have a store on disk; None: the directory was not listed yet."""
 
     async def reconcile(self) -> float | None:
+        """Open, close and advance the indexes. The controller calls this in a loop.
+
+        Returns the seconds until the next call, or None if no partition here needs an index.
+        """
         assigned = {
             partition.group
             for topic, partition in self._metadata.groups_of(self._node_id)

@@ -6,7 +6,9 @@ the results to the command line and the console.
 
 A *series* is a flat array of rates per second: ``WIDTH`` kinds of rates for each interval, the
 oldest interval first, and at most ``KEPT_INTERVALS`` intervals. So ``series[-WIDTH:]`` is the
-newest interval. A topic is identified by the Raft group of its first partition.
+newest interval. The four kinds are appended records, appended bytes, fetched records and fetched
+bytes. An interval has 5 s, and 60 are kept. A topic is identified by the Raft group of its first
+partition, and its series counts only the traffic at this node.
 """
 
 import asyncio
@@ -98,6 +100,7 @@ class RateMeter:
         for number, (group, machine) in enumerate([*self._machines.items()], 1):
             if number % _PER_TURN == 0:
                 await asyncio.sleep(0)
+            # The name keeps this reading apart from that of the metrics.
             counts = machine.traffic.take("rates")
             if counts and metadata.group(group) is not None:
                 topic = metadata.topic_of(group).partitions[0].group

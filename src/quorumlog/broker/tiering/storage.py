@@ -61,11 +61,13 @@ class ObjectStorage:
     if the node has none.
 
     Attributes:
-        failure: the text of the last failure.
+        failure: the text of the last failure. The requests do not count their errors: their callers
+            pass them to :meth:`failed`.
         check_may_change: awaited before each upload and deletion. That of a node raises ConfigError
             if the bucket is not the cluster's, and Unavailable if that is not known.
+            ``BucketIdentity`` sets it.
         on_lost: called with a partition of which a reader has found an object missing, damaged or
-            archived.
+            archived. ``ObjectCheck`` sets it, and then checks the objects of that partition.
     """
 
     def __init__(self, config: TieringConfig) -> None:
@@ -88,7 +90,8 @@ class ObjectStorage:
         await self.put_unchecked(name, data)
 
     async def put_unchecked(self, name: str, data: bytes) -> None:
-        """For the announcement of a node, by which it finds out whether the bucket is right."""
+        """Upload without ``check_may_change``. This is for a node's *announcement*, a small object
+        by which the nodes find out whether they have the same bucket."""
         await self._bucket.put(name, data)
         self.uploaded_bytes += len(data)
 

@@ -3,6 +3,9 @@
 The nodes do the check, and this module prints their report. An object is *lost* if it is missing or
 differs from what the node has uploaded. It is *archived* if the provider has moved it to a class of
 storage that cannot be read at once.
+
+The report also counts the objects by *folder*, which is named after the cluster that has written
+them, and by encryption *key*. An operator learns from this which folders and keys are still needed.
 """
 
 import dataclasses
@@ -95,6 +98,7 @@ def _print_objects(objects: Sequence["LostObject"]) -> None:
 
 def _print_last_resort(partition: "PartitionReport") -> None:
     """Print how to give up the lost records, so that readers no longer fail at them."""
+    # The offset after the last lost record, or 0 if that is unknown.
     end = max(flawed.next_offset for flawed in partition.lost)
     if partition.is_deleted:
         print(f"  Put them back, or give up the topic: `quorumlog topic purge {partition.topic}`")

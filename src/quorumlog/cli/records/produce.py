@@ -1,7 +1,8 @@
 """``quorumlog produce``: appends the lines or rows of files as records.
 
 Plain lines, and JSON from a pipe, are appended as they come (``sending.py``). Everything else is an
-import, which checks all its files before it appends (``import_run.py``).
+*import*, which checks all its files before it appends (``import_run.py``). Several files, and the
+options ``--resume``, ``--dry-run`` and ``--store-rejects``, make an import of those two kinds too.
 """
 
 from collections.abc import Sequence
@@ -174,7 +175,8 @@ class _Command:
         from quorumlog.cli.records.import_run import ImportRun
 
         self._tally = ImportTally(len(files)) if resumes else self._new_tally()
-        # Before the event loop runs, in which Ctrl-C would not end the wait for a pipe.
+        # A pipe is copied to a temporary file, because an import reads its input before it appends.
+        # That is done before the event loop, in which Ctrl-C would not end the wait for a pipe.
         first.store()
         run = ImportRun(self._request, self._format, files, first, self._tally)
         with_client(self._request.context, run.run)
@@ -185,7 +187,9 @@ class _Command:
         return Tally("line" if self._format == "lines" else "record")
 
     def _report_success(self, rejected: int, waiting: Sequence[str]) -> None:
-        """``rejected`` and ``waiting`` are as in ``ImportRun``."""
+        """Print the result. ``rejected`` is the number of rows that ``--store-rejects`` has set
+        aside. ``waiting`` names the files whose half-written last line is left for the next import.
+        """
         request, tally = self._request, self._tally
         if request.context.json:
             result = {"topic": request.topic, **tally.summary()}

@@ -3,6 +3,11 @@
 Consumers of several topics and members of consumer groups use it. A *search* lists the topics of
 the cluster, and checks each new one. Tables, dead letters and snapshots never match. A topic that
 only a prefix selects is *dropped* without an error when it is deleted or may not be read.
+
+A consumer calls :meth:`TopicFinder.find` at its start, and then runs :meth:`TopicFinder.watch` as a
+task. It passes the errors of its reads to :meth:`TopicFinder.drops`. Dead letters and snapshots are
+the topics in which queues and event stores keep these. A *layout* is the id of a topic and its
+number of partitions.
 """
 
 import asyncio
@@ -108,7 +113,8 @@ class TopicFinder:
         on_found: Callable[[dict[str, TopicLayout]], Awaitable[None]],
         on_error: Callable[[QuorumlogError], None],
     ) -> None:
-        """Search again and again, until an error is final."""
+        """Search again and again, until an error is final, which ``on_error`` gets. After each
+        search, ``on_found`` gets all matching topics, not only the new ones."""
         while True:
             await asyncio.sleep(SEARCH_S)
             try:
@@ -144,8 +150,9 @@ class TopicFinder:
                 raise
 
     def drops(self, topic: str, error: QuorumlogError) -> bool:
-        """Whether this error of a read only ends the subscription to ``topic``. If so, a later
-        search can find the topic again."""
+        """Whether this error of a read only ends the subscription to ``topic``. If so, the
+        topic is dropped here, and a later search can find it again. Otherwise the caller has to
+        handle the error."""
         is_gone = isinstance(error, UnknownTopic | TopicRecreated | PermissionDenied)
         if not is_gone or isinstance(error, ClusterRestored) or not self.matches(topic):
             return False

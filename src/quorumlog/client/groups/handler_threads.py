@@ -45,7 +45,10 @@ class HandlerThreads:
     async def call(
         self, context: Context, function: Callable[[Any], object], job: object
     ) -> object:
-        """Return ``function(job)``. If this is cancelled, the function is not begun any more."""
+        """Return ``function(job)``, which a thread calls with the variables of ``context``.
+
+        If this is cancelled, the function is not begun any more. One that has begun runs on.
+        """
         called: Future[_Result] = Future()
         self._calls.put((called, lambda: context.run(function, job)))
         result, error = await asyncio.wrap_future(called)

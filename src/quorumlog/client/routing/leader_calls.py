@@ -5,6 +5,13 @@ goes to the leader that ``Routes`` has cached, and each failure corrects that ca
 
 A write also has a *doubt* (``protocol/doubt.py``). It notes that a failed attempt may have taken
 effect, so that the call does not report a definite failure afterwards.
+
+The blocking client can begin a call in the program's own thread, outside of the event loop
+(``runtime/calling_thread.py``). If the leader is known, the first attempt is made there.
+``await enter_loop()`` moves the rest of the coroutine into the event loop.
+
+Time limits count by a ``LoopClock``, which leaves out the time in which the event loop was blocked.
+A *topic id* tells a topic from an earlier one with the same name. ``ANY_TOPIC`` is 0, and so false.
 """
 
 import asyncio
@@ -195,7 +202,8 @@ class LeaderCalls:
                 except QuorumlogError as error:
                     await self._note_attempt(call, address, error)
                     hint = error.leader if isinstance(error, NotLeader) else None
-                    # Until their election, all followers name the leader that has failed.
+                    # A new hint is followed without a pause. Any other gets the pause, because
+                    # until their election, all followers name the leader that has failed.
                     if hint not in (None, address, avoid, followed):
                         followed = hint
                         continue

@@ -1,5 +1,9 @@
 """Converts the state of an aggregate to data for MessagePack and back, for stored snapshots.
 
+An *aggregate* is an object of the program whose state is computed from the events of one stream. A
+*snapshot* stores that state, so that a load need not replay all events. ``snapshots.py`` calls
+:meth:`StateCodec.to_plain` to write one, and :meth:`StateCodec.from_plain` to read it.
+
 A state must come back exactly, with its types, private attributes and shared objects. None, bool,
 float, str, bytes and small ints stay as they are. Every other value is a list: the name of its
 class, and then its parts. These values are numbered in the order in which they are complete. An
@@ -99,6 +103,7 @@ class StateCodec:
 
         def convert(value: Any) -> object:
             cls = type if isinstance(value, type) else type(value)
+            # MessagePack has no integers beyond 64 bits, so a larger one is stored as text.
             if cls in _PLAIN or (cls is int and value.bit_length() < 64):
                 return value
             if id(value) in seen:

@@ -3,9 +3,9 @@
 A cell is the JSON text of one value. Each value keeps all its digits. Where JSON has no such value
 or type, the user gets a note that says what it becomes.
 
-The import of a Parquet file calls :func:`columns_of` once, and gets a function for each column
-that converts many values at a time. Three descriptions of a field decide what that function
-does:
+When ``quorumlog produce`` imports a Parquet file, its rows become records with JSON values. The
+import calls :func:`columns_of` once, and gets a function for each column that converts many values
+at a time. Three descriptions of a field decide what that function does:
 
 - ``kind`` is the type of Arrow in which pyarrow reads the field.
 - ``original`` is the type that the field had before it was written, if the file tells it.
@@ -123,7 +123,8 @@ class _Builder:
     """Makes the :class:`Column` for one column of a file, with those of the fields inside it.
 
     Args:
-        leaves: the rest of ``ParquetFile.leaves``. The builder takes those of its column.
+        leaves: the rest of ``ParquetFile.leaves``. The builder takes those of its column. All
+            builders share this iterator, so each field without children must take exactly one.
         is_by_arrow: whether pyarrow, or its library in C++, has written the file.
     """
 

@@ -12,6 +12,10 @@ without protobuf's objects, because this runs for every record::
 
 The *deltas* of a stored batch are the offsets of its records, counted from its first offset. They
 have gaps after compaction.
+
+A large batch would block the event loop. So :func:`translate` and its helpers are generators: they
+add up estimated costs in a ``Work``, and yield nothing after each ``SLICE`` of about 1 ms. The
+caller lets other tasks run there (``in_slices``), and takes the return value as the result.
 """
 
 import struct
@@ -96,7 +100,11 @@ def end_of_records(data: Buffer) -> int:
 
 def marker(offset: int) -> bytes:
     """Return the control batch with which Kafka commits a transaction. A client that knows it moves
-    its position past ``offset``, and gives nothing to the program."""
+    its position past ``offset``, and gives nothing to the program.
+
+    There is no transaction. Fetch sends this if compaction has removed the last records of a
+    partition, so that the client still reaches its end.
+    """
     no_deltas = zigzag(0) + zigzag(0)
     key = zigzag(len(_COMMIT_KEY)) + _COMMIT_KEY
     value = zigzag(len(_COMMIT_VALUE)) + _COMMIT_VALUE
@@ -162,6 +170,7 @@ def _records(
         if data[end] != RECORD_TAG:
             data, end = _only_records(data[end:]), 0
         size = data[end + 1]
+        # A varint below 0x80 has only this byte.
         if size < 0x80:
             at = end + 2
         else:
@@ -237,6 +246,7 @@ def _records(
     # Without any event time, the batch says that its time is that of the append.
     attributes = 0 if has_times else layout.LOG_APPEND_TIME
     times = (first_ms, largest_ms) if has_times else (append_time_ms, append_time_ms)
+    # Kafka's leader epoch is the term.
     return _batch(start, stop, header.term, attributes, times, count, chunks)
 
 

@@ -1,7 +1,11 @@
 """The members of a consumer group of Kafka's clients, as keys of the group's table.
 
-All keys about members end with one lease, which the coordinator renews. So a group becomes empty
-also if it has lost its coordinator and no member asks the next one.
+Each group has a table, and the node that leads that table is the group's *coordinator*. All keys
+about members end with one lease, which the coordinator renews. So a group becomes empty also if it
+has lost its coordinator and no member asks the next one.
+
+The number of a lease is the revision that created it, and ``state.skipped.stop`` is the revision of
+the last restore from a backup. So only a lease with a higher number was granted since then.
 
 The coordinator appends :func:`writes` after each change, and the next coordinator continues with
 :func:`load`, so that a failover needs no rebalance. The keys are
@@ -83,6 +87,7 @@ def summary(state: TableState, group: Group | None) -> tuple[State, str]:
 
 def load(group: Group, state: TableState, now_s: float) -> None:
     """Fill a new ``group``. If the stored members cannot be read, they have to join again."""
+    # Kafka's generation is a signed number of 32 bits.
     group.generation = (keys.number_of(value_of(state, keys.KAFKA_GENERATION)) or 0) % (1 << 31)
     group.protocol_type = protocol_type_of(state)
     if lease_of(state):
@@ -192,7 +197,9 @@ def _shown(group: Group) -> Iterator[tuple[str, bytes]]:
         topics = list(group.topics_of(member))
         # In JSON, a topic also takes two quotes and a comma.
         room_bytes -= sum(len(topic) + 3 for topic in topics)
+        # A seat is the name under which a static member keeps its partitions.
         seat = "" if member.instance is None else f"@{member.instance}"
         client = f"{member.host}:{member.client_id}"
+        # When less than an eighth of the room is left, members are shown without their topics.
         shown = keys.Member(seat, topics if room_bytes >= _MAX_SHOWN_BYTES // 8 else [], client, 0)
         yield keys.KAFKA_MEMBER + member.id, keys.encode(shown)

@@ -51,3 +51,6 @@ def _refuse(request: DeleteGroupsRequest, error: QuorumlogError) -> DeleteGroups
 
 
 API: Final = Api(DeleteGroupsRequest, CHECKED, _handle, _refuse)
+"""The declaration by which the Kafka port finds the handler. ``CHECKED`` means that the handler
+checks the permissions itself. ``_refuse`` gives the response if ``_handle`` raises a
+QuorumlogError."""

@@ -5,7 +5,9 @@ The response waits until all members have joined, or their time is over. It name
 *generation* of the group, and one member as its *leader*. Only the leader gets all subscriptions.
 It computes the assignment, and sends it with SyncGroup.
 
-The first join creates the table of the group. ``kafka/groups/rebalance.py`` has the rules.
+Each group is stored in a table, which its first join creates. The node that leads this table is the
+group's *coordinator*, and any other node refuses the request. ``kafka/groups/rebalance.py`` has the
+rules.
 """
 
 from typing import Final
@@ -51,6 +53,7 @@ async def _handle(call: Call, request: JoinGroupRequest) -> JoinGroupResponse:
         protocols={protocol.name: bytes(protocol.metadata) for protocol in request.protocols},
     )
     check_member(member, request.protocol_type)
+    # `led` is the group in this coordinator's memory. None: its table does not exist.
     led = await groups.find(table)
     if led is None:
         if member.id:
@@ -61,7 +64,8 @@ async def _handle(call: Call, request: JoinGroupRequest) -> JoinGroupResponse:
         led = await groups.find(table)
     if led is None:
         raise Unavailable(f"table {table!r} was deleted again")
-    # This join could fence the next one of its client, or add a member that never syncs.
+    # The client may have closed its connection during the waits above. This join could then fence
+    # the next one of that client, or add a member that never syncs.
     calls.check_connected(call)
     groups.check_room(member.subscription_bytes)
     try:
@@ -108,3 +112,6 @@ def _refuse(request: JoinGroupRequest, error: QuorumlogError) -> JoinGroupRespon
 
 
 API: Final = Api(JoinGroupRequest, CHECKED, _handle, _refuse)
+"""The declaration by which the Kafka port finds the handler. ``CHECKED`` means that the handler
+checks the permissions itself. ``_refuse`` gives the response if ``_handle`` raises a
+QuorumlogError."""

@@ -39,6 +39,8 @@ async def _handle(call: Call, request: OffsetForLeaderEpochRequest) -> OffsetFor
 async def _look_up(
     call: Call, topic: str, asked: OffsetForLeaderPartition, result: EpochEndOffset
 ) -> None:
+    """Fill ``result`` with the last epoch up to the asked one that has records, and the offset at
+    which later epochs begin. A majority first has to confirm that this node still leads."""
     broker = call.node.broker
     try:
         await call.node.slices.pause_if_due()
@@ -52,3 +54,5 @@ async def _look_up(
 
 
 API: Final = Api(OffsetForLeaderEpochRequest, CHECKED, _handle)
+"""The declaration by which the Kafka port finds the handler. ``CHECKED`` means that the handler
+checks the permissions itself. Each partition has its own error code."""

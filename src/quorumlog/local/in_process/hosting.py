@@ -9,6 +9,9 @@ hands its bytes directly to the event loop of the other::
 
 If a node cannot continue, its connections are ended. The clients then connect again, as after a
 restart of a server, and that starts a new node.
+
+*Due work* is what a node otherwise does at intervals, such as retention and compaction. The node of
+a short program would never reach an interval, so it does this work before it stops.
 """
 
 import asyncio
@@ -37,7 +40,7 @@ def _always() -> bool:
 @dataclass(frozen=True, slots=True)
 class OpenNode:
     """A node that has started. If one of its checks returns False, it stops, and its clients
-    connect again.
+    connect again. Only a read-only node has such checks: they fail when its directory has changed.
 
     Attributes:
         may_receive: called before requests are passed to the node.
@@ -79,7 +82,8 @@ class InProcessNode:
 
     @property
     def has_lost_its_place(self) -> bool:
-        """Whether the node is open, and may not receive requests any more."""
+        """Whether the node is open, and may not receive requests any more, because its directory
+        was moved or overwritten, or has changed under a read-only node."""
         if self._open is None:
             return False
         if self._open.watch is not None:
@@ -98,7 +102,9 @@ class InProcessNode:
         ended. If it was the last one, the node has stopped by then.
 
         Args:
-            store: what the client has seen in the directory of the node.
+            may_write: False for a client that may only read.
+            store: what the client has seen in the directory of the node. With it, the client
+                notices if the data was replaced between two connections.
 
         Raises:
             QuorumlogError: the node cannot start, or has another store.
@@ -130,6 +136,8 @@ class InProcessNode:
         try:
             if store is not None:
                 store.connected()
+                # The watch knows the node's run: the record of this start, with a count of the
+                # requests that may change data. An older copy of the files lacks that state.
                 store.own_run = opened.watch
             _connect(session, link, client_loop)
             await session.ended.wait()
@@ -186,7 +194,7 @@ class InProcessNode:
 
 async def serve_link(session: Session, link: ClientLink) -> None:
     """Connect ``session`` and ``link`` within this event loop, until one of them ends the
-    connection."""
+    connection. Tests use this for a node that they start themselves."""
     _connect(session, link, asyncio.get_running_loop())
     try:
         await link.ended.wait()

@@ -4,7 +4,12 @@
 :class:`NodePeerPort` with its name. Most members only pass the request on to one part. This module
 itself decides whether a new node may join the cluster.
 
-The *feature level* is the oldest release that may run in the cluster.
+The *feature level* is the oldest release that may run in the cluster. Before it is raised, each
+node *marks* its data directory with the level, so that older releases refuse the directory.
+
+``Bootstrap`` forms or joins the cluster, and has this node's stored *identity*. A *seat* is the id,
+name and address of a node. *Tags* are the names and values that gossip spreads about a node, and
+*long tags* are those that do not fit into gossip.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -63,7 +68,7 @@ class NodePeerPort:
         )
 
     async def join(self, request: peer_pb2.JoinRequest) -> peer_pb2.JoinReply:
-        """Register a node with this cluster.
+        """Register a node with this cluster. The new node sends the request from its bootstrap.
 
         Raises:
             Unavailable: this node is not in a cluster yet, or it cannot reach the new node at its
@@ -80,6 +85,7 @@ class NodePeerPort:
         node = NodeInfo(
             NodeId(seat.node_id), seat.name, seat.address, self._version_of(seat.node_id)
         )
+        # This node calls the new one back, to check the address that it advertises.
         objection = await objection_to(node, identity.cluster_id, self._calls.identify)
         if objection:
             raise Unavailable(f"{node.name} cannot join: {objection}")

@@ -26,8 +26,8 @@ from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.tables.commands import TOKENS_PER_TABLE
 
 BELOW_ALL_LOCKS: Final = TOKENS_PER_TABLE
-"""The tokens of a table begin at the number of its Raft group times this. No table has Raft group
-0, so every lock of a cluster has higher tokens."""
+"""A lock is stored in a table. The tokens of a table begin at the number of its Raft group times
+this. No table has Raft group 0, so every lock of a cluster has higher tokens."""
 
 
 class TokenLimit:
@@ -61,6 +61,7 @@ class TokenLimit:
         that raises it, and one that moves the start of the log and repeats the state.
         """
         header, body = batch.header, batch.body
+        # A truncation is the command that deletes the older records of a key. It has no token.
         if header.kind is not Kind.COMMAND or truncation_of(body):
             return batch
         if is_client_state_command(body):

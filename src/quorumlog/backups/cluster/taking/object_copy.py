@@ -4,9 +4,14 @@ Each pass of a backup calls :meth:`ObjectCopies.update` after it has copied the 
 partition's *catalog* lists the *originals*, in pages. An *erasure* rewrites originals without their
 deleted records, and gives the catalog a new *generation*.
 
-A copy has the format of the bucket, and the key of the backup. If the original has that key too, a
-node checks it, and the store copies it. Otherwise a node decrypts it, and this process encrypts it.
-Later backups use the same copy, until the partition deletes or rewrites the original.
+A *pass* is one round of a backup over all Raft groups. An *extent* is the catalog's entry for one
+original, with its offsets, size and checksum. The manifest of a backup does not name each copy, but
+*lists* of copies, which :meth:`ObjectCopies.save` writes.
+
+A copy has the format of the bucket, and the encryption key of the backup. If the original has that
+key too, a node checks it, and the *store* (the service that has the bucket) copies it. Otherwise a
+node decrypts it, and this process, which takes the backup, encrypts it. Later backups use the same
+copy, until the partition deletes or rewrites the original.
 
 A backup that copies everything again takes an object whose original is lost from the last backup.
 """
@@ -50,7 +55,8 @@ from quorumlog.runtime.tasks import for_each
 from quorumlog.types import RaftGroupId
 
 LIST_OBJECTS: Final = 512
-"""The objects in one list. A backup writes only the first and the last list of a partition."""
+"""The most objects in one list. An unchanged list is used again, so a backup that continues another
+usually writes only the first and the last list of a partition."""
 
 _OBJECTS_AT_ONCE: Final = 4
 
@@ -139,7 +145,8 @@ class ObjectCopies:
 
     async def update(self, read: Read, end_offset: int) -> None:
         """Copy the objects that precede a copy of the log which begins at ``end_offset``. Those
-        that no node can read stay :meth:`lacking`.
+        that no node can read stay :meth:`lacking`. ``read`` asks a node for the partition's state,
+        which has the catalog.
 
         Raises:
             Unavailable: the nodes or a bucket were away for too long.

@@ -12,6 +12,12 @@ turn of :meth:`ObjectCheck.reconcile` does the first of these that applies:
    page of the *slow* check, which goes round all partitions for ever. Each has its own pace.
 
 ``quorumlog cluster check-objects`` calls :meth:`ObjectCheck.check` for all pages.
+
+A partition's *catalog* lists its objects in the bucket. An object is *lost* if it is missing,
+damaged or archived. The check repairs nothing: it logs and counts such objects. The *keys* are the
+names of encryption keys. ``BucketIdentity`` gets them from here, so that a node which lacks a key
+in use is found out. It also tells whether this node's bucket is *confirmed* to be the cluster's,
+without which nothing is checked.
 """
 
 from collections.abc import Iterator
@@ -62,7 +68,8 @@ class _Checked:
         quick_from: the next page of a quick check; None: none is due.
         quick_after_s: the quick check has failed, and continues at this time.
         slow_from: the next page of the slow check.
-        keys: by page, the ``key_ends`` of its last check.
+        keys: by page and name of a key, the offset after the last record that needs the key. The
+            name "" is for objects that are not encrypted.
         lost: by page, for the pages that have lost objects.
         seen_s: when this node was last responsible for the partition.
     """
@@ -81,6 +88,7 @@ class _Checked:
         for page, objects in self.lost.items():
             if page in self.catalog.pages and self.catalog.has_records:
                 start = self.catalog.start_offset
+                # A `next_offset` of 0 means that the end of the object is unknown.
                 yield from (each for each in objects if not 0 < each.next_offset <= start)
 
 
@@ -190,6 +198,7 @@ class ObjectCheck:
     # -- in the background -----------------------------------------------------------------------
 
     async def reconcile(self) -> float | None:
+        """Take one turn. Returns the seconds until the next one, or None for the usual second."""
         now_s = self._host.clock.monotonic_s()
         if now_s >= self._listed_s + _TICK_S or not self._checked:
             self._listed_s = now_s
@@ -299,6 +308,8 @@ class ObjectCheck:
         return None
 
     def _request_interval_s(self) -> float:
+        """The time for each request of the slow check. Within the two limits, a day has one request
+        for each ``_BYTES_PER_DAILY_REQUEST`` of the checked partitions."""
         size_bytes = sum(each.catalog.size_bytes for each in self._checked.values())
         interval_s = _DAY_S * _BYTES_PER_DAILY_REQUEST / max(size_bytes, 1)
         return min(max(interval_s, _FASTEST_S), _SLOWEST_S)
