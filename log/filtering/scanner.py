@@ -129,6 +129,7 @@ class Scanner:
                     max_bytes = min(max_bytes, known.size_bytes)
                     stop = min(end, known.end)
             read = self._view.committed_slice(self._view.index_of_offset(start), max_bytes)
+            # `max_bytes` limits the stored bytes. This also limits their size after decompression.
             batches = first_batches(batch for batch in read if batch.header.base_offset < stop)
             next_start = min(batches[-1].header.next_offset, end)
             return Scanned(self._matching(batches, wanted), next_start)
@@ -272,6 +273,7 @@ class Scanner:
             with opened:
                 if opened.header != segment.header:
                     return  # compaction has replaced the segment
+                # The file gets the header of its last batch, which ties it to this content.
                 last_byte_position, _ = next(read_headers(opened, where))
                 write_ranges(self._disk, opened, ranges, last_byte_position)
             index.is_saved = len(ranges) == len(index.ranges)

@@ -4,8 +4,8 @@ The inference of pyarrow is not used: it rounds numbers, turns some strings into
 zone, and does not say which value has caused an error.
 
 A field has no ordinary type if it changes its kind, or has numbers that neither int64 nor float64
-holds. A stream has seen only a sample, so it asks the user for a type. A caller that shows all
-values gets a decimal if one holds them all, and otherwise JSON text.
+holds. A stream has seen only a sample, so it asks the user for a type. The export to Parquet
+checks all values first, and gets a decimal if one holds them all, and otherwise JSON text.
 
 ``json_columns.py`` passes parsed values to :meth:`JsonTypes.add`, and builds its schema from
 :meth:`JsonTypes.fields`. It also sets the two flags of that class. In a parsed value, a ``Number``
@@ -140,9 +140,11 @@ class JsonTypes:
     """The types of the fields that ``given``, the schema from the user, does not name.
 
     Attributes:
-        sees_all: the caller shows every value before it uses the types. A field without an
-            ordinary type then becomes a decimal or text, and is no error.
-        is_final: the schema was published, so a value must fit it.
+        sees_all: the caller checks every value before it uses the types, although it need not add
+            those that already fit. A field without an ordinary type then becomes a decimal or
+            text, and is no error.
+        is_final: the schema was published, so a value must fit it. A stream sets this after its
+            sample, and an export after all values.
     """
 
     def __init__(self, given: pa.Schema) -> None:
@@ -166,7 +168,7 @@ class JsonTypes:
         return any(each.conflict is None and not each.numbers.is_ordinary() for each in shapes)
 
     def add(self, document: dict[str, Any]) -> None:
-        """Widen the types for a result of ``load``. Raises Misfit."""
+        """Widen the types for a result of ``json_values.load``. Raises Misfit."""
         for name, value in document.items():
             if name not in self._given:
                 self._add(self._child(self._root, name), value)

@@ -89,6 +89,8 @@ def find_uploads(
     """Read the newest snapshot through ``last_index``, and the log after it. The log may be in use,
     damaged, or encrypted with other ``keys``. Blocks.
 
+    ``last_index`` only selects the snapshot. The log is always read to its end.
+
     Raises:
         UnusableDirectory: there is no log in ``directory``.
     """

@@ -21,8 +21,8 @@ KEPT_INTERVALS: Final = 60
 WIDTH: Final = 4
 
 Series = Sequence[float]
-"""``WIDTH`` numbers for each interval, oldest first: the records and the bytes per second that
-clients wrote, and those that they read."""
+"""``WIDTH`` numbers for each interval, oldest first: appended records, appended bytes, fetched
+records and fetched bytes, each per second. A node counts only its own traffic."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,8 +33,10 @@ class Usage:
         sizes: the bytes of the segments of each open replica.
         space: that of its file system, or None if that has no limit.
         rates: the traffic of the whole node.
-        topic_rates: the traffic of each topic that had any.
-        uploaded: the bytes of each partition in object storage.
+        topic_rates: the kept intervals of the topic that the request names. If it names none, the
+            newest interval of each topic that had traffic in it.
+        uploaded: the bytes of each partition in object storage. Followers report them too, so
+            they must not be summed over the nodes.
         bucket: None for a node of release 0.3.
     """
 

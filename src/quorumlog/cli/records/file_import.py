@@ -54,8 +54,9 @@ class FileImport:
         """Raises ComparisonFailed if another command has imported a part of a file meanwhile."""
         self._tally.imported = sum(step.skipped for step in steps)
         steps = [step for step in steps if step.file.records]
-        # With --again, an unfinished import is one that this command has begun. So a file must not
-        # count as finished while the command can be interrupted in a later one.
+        # --again imports a finished file from its start, and continues an unfinished one. So files
+        # are marked as finished only after the last one. Otherwise the repetition of an interrupted
+        # command with --again would append its first files once more.
         unfinished: list[dict[str, str]] = []
         for step in steps:
             # The last step always commits, and so waits for the records of killed commands.

@@ -6,7 +6,9 @@
 2. They all have one mode and one group of users, whichever program has started the node.
    :class:`InheritingDisk` copies both from the *identity*, the file ``node.json``.
 
-A directory that has the identity belongs to a node.
+A directory that has the identity belongs to a node. The process that is about to serve a directory
+runs the check before it takes the lock: ``local/process.py``, or ``local/in_process/exclusive.py``
+in the exclusive mode.
 """
 
 import os
@@ -26,6 +28,7 @@ _SOCKETS: Final = tuple(
     for suffix in ("", ".new")
 )
 _BEFORE_IDENTITY: Final = {
+    # The serving process writes its id, its process group and the namespace of these ids.
     shared.LOCK_NAME: rb"(\d+ \d+ \S+\n *)?",
     "node.lock": rb"",
     "node.lock.new": rb"",
@@ -36,7 +39,8 @@ _BEFORE_IDENTITY: Final = {
 """The files that a first start creates before the identity, and what each begins with. They exist
 without an identity while that start runs, and if it has failed."""
 _LOCK_DIRECTORIES: Final = ("node.lock", "node.lock.new")
-"""Each is a file at first, and later a directory that has only the file ``lock``."""
+"""Each is a file at first, and later a directory that has only the file ``lock``. Release 0.1
+cannot lock a directory, and so cannot start on newer data (decision 0037)."""
 _AFTER_IDENTITY: Final = (
     "groups",
     "groups.list",

@@ -78,7 +78,7 @@ class ProblemWatch:
                 first one has ended.
             read_node: adds the metrics that cost little and cannot hang. They are always new.
             refusal: returns why the node does not use its files for TLS.
-            waiting_moves: returns why moves wait, by the name of the partition.
+            waiting_moves: returns why moves of replicas wait, by the name of the partition.
             bucket_fault: returns why the node cannot read the cluster's objects.
         """
         self._bucket_fault = bucket_fault
@@ -97,7 +97,8 @@ class ProblemWatch:
         self._recent: _Survey | None = None
 
     async def run(self) -> NoReturn:
-        """Keep the history, also if no operator asks and no Prometheus scrapes."""
+        """Keep the history, also if no operator asks and no Prometheus scrapes. ``node/node.py``
+        runs this as a task."""
         while True:
             await asyncio.sleep(INTERVAL_S)
             try:
