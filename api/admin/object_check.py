@@ -53,6 +53,7 @@ async def check_objects(broker: Broker, request: pb.CheckObjectsRequest) -> pb.C
     if not broker.bucket.is_confirmed:
         await broker.bucket.settled_access()
         # A cluster without any bucket has had no reason to read the files of its deleted topics.
+        # `kept` has the catalogs of objects of the deleted topics that this node holds.
         await broker.bucket.kept.update()
     loop = asyncio.get_running_loop()
     end_s = loop.time() + _BUDGET_S
@@ -77,7 +78,10 @@ async def check_objects(broker: Broker, request: pb.CheckObjectsRequest) -> pb.C
 async def _check_page(
     broker: Broker, group: RaftGroupId, page: int
 ) -> pb.CheckObjectsResponse.Part | None:
-    """Check one page of objects. Returns None if another node is responsible for the partition."""
+    """Check one page of objects. Returns None if another node is responsible for the partition.
+
+    A part with an error has no next page, so it ends the check of its partition.
+    """
     part = pb.CheckObjectsResponse.Part(group=group)
     try:
         async with asyncio.timeout(_PAGE_LIMIT_S):
@@ -92,6 +96,7 @@ async def _check_page(
         return part
     part.objects = result.objects
     part.size_bytes = result.size_bytes
+    # These count the objects in the folder of each cluster, and those with each encryption key.
     part.folders.update(result.folders)
     part.keys.update(result.keys)
     for lost in result.lost:

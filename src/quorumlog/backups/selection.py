@@ -37,6 +37,7 @@ class Copy(NamedTuple):
 
     Attributes:
         point_ms: the backup has all batches that its node had at this time. 0: it is not known.
+            The earliest one among the copies is the time at which a restore tries to end all logs.
         point_index: the node had at least the batches through this one at that time.
         created_ms: the end of the backup.
         had_bucket: whether its node may have used object storage.
@@ -58,7 +59,8 @@ class Backups:
     Attributes:
         newest: the newest copy of each Raft group.
         started_ms: the start of the first backup.
-        gap: names the first and the last backup, if they are a minute or more apart.
+        gap: names the first and the last backup, if they are a minute or more apart. A restore
+            that has gone back in time adds this text to its advice.
     """
 
     def __init__(
@@ -164,6 +166,10 @@ class Backups:
         """Return the offset up to which a majority of the replicas had the records when they were
         copied. A later leader may have replaced the records after it. A replica without a backup
         counts as having all.
+
+        A restore trusts a copy up to this offset, or further if the log shows that more was
+        committed. Later records are not removed for that reason. But a batch that refers to them,
+        such as a checkpoint, counts as referring to missing records (``Outline.trusted_end``).
         """
         if partition.pending_replicas:
             return _NO_LIMIT

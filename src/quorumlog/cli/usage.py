@@ -24,7 +24,7 @@ _KINDS: Final = {"consumer": "consumer group", "queue": "queue", "checkpoint": "
 
 
 def rate_cells(rates: "RatesInfo | None") -> tuple[str | None, str | None]:
-    """Return the newest records and bytes per second, in and out."""
+    """Return the newest records and bytes per second, in and out. A table prints None as "-"."""
     if rates is None:
         return None, None
     return (

@@ -31,6 +31,7 @@ _MARKS: Final = {
     codecs.BOM_UTF16_BE: "utf-16-be",
     codecs.BOM_UTF8: "utf-8",
 }
+"""The byte order marks. That of UTF-32 LE comes first, because it begins with that of UTF-16 LE."""
 
 
 def is_binary(head: bytes) -> bool:
@@ -111,6 +112,10 @@ def text_lines(
 
     Bytes that are not text raise InvalidArgument, unless ``keeps_bad_bytes``. Half a character at
     the end of the file never does, because the rest may follow. ``has_bad_bytes`` finds both.
+    The readers of CSV and JSON lines keep bad bytes, so that these spoil only their own row.
+
+    A file that is written meanwhile raises InvalidArgument too. But it may grow if
+    ``Source.end_at`` has fixed where the reading ends.
     """
     encoding = encoding_of(source.head, encoding)
     decoder = codecs.getincrementaldecoder(encoding)("surrogateescape")

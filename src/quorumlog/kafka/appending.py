@@ -73,6 +73,7 @@ class Appender:
 
         sender = Sender(topic, partition, draft.producer_id)
         number = BatchNumber(draft.producer_epoch, draft.sequence)
+        # True if this batch was refused or lost before. All refusals of the sender are then void.
         is_repeated = self._refused.start_again(sender, number)
 
         def append_in_turn() -> "asyncio.Future[ProduceAck]":
@@ -92,16 +93,23 @@ class Appender:
         return outcome
 
     def _check_turn(self, sender: Sender, number: BatchNumber) -> None:
-        """Raise Refusal if an earlier batch of the sender may still come."""
+        """Raise Refusal if an earlier batch of the sender may still come.
+
+        The code is ``NOT_ENOUGH_REPLICAS``, because every client retries after it. After the error
+        for a gap in the sequence, librdkafka would begin a new epoch, and repeat in it the
+        unanswered batches of all partitions.
+        """
         topic = sender.topic
         partition = sender.partition
+        # None if the partition does not know the producer, and 0 if it knows another epoch.
         expected = self._broker.next_sequence(topic, partition, sender.producer_id, number.epoch)
         if number.sequence == (expected or 0) % KAFKA_SEQUENCES:
             return
         is_early = self._refused.awaits_retry(sender, number.epoch)
         if expected is None and not is_early:
             # An unknown producer may begin anywhere. But its first batch may be on its way back
-            # from an earlier leader, and could not be stored after this one.
+            # from an earlier leader, and could not be stored after this one. A refusal makes the
+            # producer send its oldest batch again, and a repeated batch skips this check.
             _, term, _ = self._broker.leader_epochs(topic, partition, ANY_TOPIC)
             # In the first term of the partition, there was no earlier leader.
             is_early = term > 1

@@ -113,6 +113,8 @@ async def managed_topic(call: Call, name: str) -> Topic:
     cleanup policy could set a retention limit on a topic that must keep every key.
     """
     check_name(name)
+    # Checked first, so that a caller without the permission adds nothing to the metadata's log.
+    # STORED means the topic or the table that has this name now.
     call.check((MANAGE, STORED, name))
     # An empty change goes through the log of the metadata, behind all earlier changes.
     no_change = metadata_pb2.Command(alter_topic=metadata_pb2.AlterTopic(name=name))
@@ -139,6 +141,7 @@ async def until_led(call: Call, names: Iterable[str]) -> None:
     """
     metadata = call.node.broker.metadata
     topics = [metadata.topic(name) for name in names if metadata.has_topic(name)]
+    # CannotVouch means that this node may know less about the cluster than others.
     with suppress(CannotVouch):  # the change is made nevertheless
         await call.node.cluster.view(
             [partition for topic in topics for partition in topic.partitions]

@@ -52,6 +52,7 @@ class Credentials(NamedTuple):
     origin: str = ""
 
     def __repr__(self) -> str:
+        # Without the token, which is a secret.
         return f"Credentials(subject={self.subject!r}, is_node={self.is_node})"
 
 
@@ -137,6 +138,9 @@ def credentials_of_http(
     authorization: str, certificate: Mapping[str, Any] | None, origin: str = ""
 ) -> Credentials:
     """Return the credentials of an HTTP request.
+
+    If it has both a token and a certificate, only the token counts. So services can share one
+    certificate, and still have different permissions.
 
     Args:
         authorization: the value of that header, or ``""``.

@@ -45,6 +45,8 @@ class NodeThread(LoopThread):
         self.nodes: dict[object, InProcessNode] = {}
         # They must outlast the functions of `atexit`, which may use a client or close it.
         self._executors = new_threads(nodes=_BUSY_NODES, closes_at_exit=False)
+        # The loop keeps its own time. `shares_clock` would replace that with `time.monotonic`, for
+        # other threads to read.
         super().__init__(shares_clock=False, name="quorumlog-node")
 
     def executors(self) -> Executors:
@@ -86,7 +88,12 @@ at_fork(after_in_child=_process.reset)
 
 
 def node_thread() -> NodeThread:
-    """Return the thread of this process. The first call starts it. Raises WrongContext."""
+    """Return the thread of this process. The first call starts it.
+
+    Raises:
+        WrongContext: no thread can run, because the interpreter is ending, or because gevent or
+            eventlet has replaced the threads.
+    """
     with _process.lock:
         if _process.thread is None:
             check_threads("this client")

@@ -151,7 +151,7 @@ class Certificates:
 
     def own_problem(self) -> str:
         """Return why a node that trusts the same authorities would refuse this certificate, or
-        ``""``. This blocks."""
+        ``""``. It explains a connection that a node has refused. This blocks."""
         if not self.files.cert:
             return (
                 "this client has none: pass one (--tls-cert and --tls-key), or start the nodes "
@@ -264,7 +264,9 @@ class NodeCertificates(Certificates):
         """Return the lifetimes of ``node`` and, unless it has none in use, of the ``authority``
         that has to be replaced first. This reads no file.
 
-        The certificate of the node ends early if an intermediate one in its file does.
+        The certificate of the node ends early if an intermediate one in its file does. An authority
+        is in use unless it is short-lived and another one lasts longer, or it expired a while ago
+        (:func:`in_use` has the limits).
         """
         loaded = self._loaded
         own, *issuers = loaded.chain
