@@ -67,7 +67,7 @@ def _blocks(
         # Before the line is read, because an array of all rows may exceed the limit of a line.
         raise InvalidArgument(f"line 1: {_ONE_A_LINE}, as `jq -c '.[]'` prints them for an array")
     first = 1
-    for lines in text_lines(source, options.encoding, keeps_bad_bytes=True):
+    for lines in text_lines(source, options.encoding):
         yield _block(lines, first, encoding, parse)
         first += len(lines)
 
@@ -172,7 +172,7 @@ class _RowParser:
         options = self._options
         decode = json.JSONDecoder(parse_float=Number, parse_int=Number).decode
         with self._source.extra_pass():
-            lines = text_lines(self._source, options.encoding, keeps_bad_bytes=True)
+            lines = text_lines(self._source, options.encoding)
             for number, line in enumerate(chain.from_iterable(lines), 1):
                 try:
                     row = decode(line.strip(_SPACE))

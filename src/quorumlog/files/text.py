@@ -21,8 +21,7 @@ MAX_LINE_CHARACTERS: Final = 8 * MAX_CONFIGURED_RECORD_BYTES
 
 _SAMPLE_BYTES: Final = 8192
 _CONTROL: Final = re.compile(rb"[\x01-\x08\x0e-\x1a]")
-_NUL: Final = re.compile("\0")
-_NUL_OR_BAD_BYTE: Final = re.compile("[\0\ud800-\udfff]")
+_BAD_BYTE: Final = re.compile("[\ud800-\udfff]")
 """The decoder turns a byte that is not text into a lone surrogate."""
 _MARKS: Final = {
     codecs.BOM_UTF32_LE: "utf-32-le",
@@ -104,22 +103,18 @@ def _block(lines: list[bytes], first: int, key_sep: str | None) -> Block:
     return Block(numbers, records, bad_rows=bad_rows, text_of=lambda at: text_of_line(numbers[at]))
 
 
-def text_lines(
-    source: Source, encoding: str | None, keeps_bad_bytes: bool = False
-) -> Iterator[list[str]]:
+def text_lines(source: Source, encoding: str | None) -> Iterator[list[str]]:
     """Yield the lines that have arrived, with their ends (LF, CRLF or CR), and without a byte order
     mark.
 
-    Bytes that are not text raise InvalidArgument, unless ``keeps_bad_bytes``. Half a character at
-    the end of the file never does, because the rest may follow. ``has_bad_bytes`` finds both.
-    The readers of CSV and JSON lines keep bad bytes, so that these spoil only their own row.
+    Bytes that are not text stay in their line, so that they spoil only their own row. So does half
+    a character at the end of the file. ``has_bad_bytes`` finds both.
 
-    A file that is written meanwhile raises InvalidArgument too. But it may grow if
+    A NUL byte raises InvalidArgument. So does a file that is written meanwhile, but it may grow if
     ``Source.end_at`` has fixed where the reading ends.
     """
     encoding = encoding_of(source.head, encoding)
     decoder = codecs.getincrementaldecoder(encoding)("surrogateescape")
-    refused = _NUL if keeps_bad_bytes else _NUL_OR_BAD_BYTE
     rest: list[str] = []  # the parts of the line whose end has not arrived
     rest_characters, number = 0, 1
     for data in source.chunks():
@@ -130,14 +125,10 @@ def text_lines(
             raise not_text(f"line {number} or a later one", encoding) from None
         if number == 1 and not rest_characters:
             text = text.lstrip("\ufeff")
-        # The search is slow, and most text cannot have what it looks for.
-        found = refused.search(text) if "\0" in text or not text.isascii() else None
-        if found:
-            lines_until_found = _split("".join(rest) + text[: found.end()])
-            place = f"line {number + len(lines_until_found) - 1}"
-            if found[0] == "\0":
-                raise InvalidArgument(f"{place} has a NUL byte: the file is binary or damaged")
-            raise not_text(place, encoding)
+        if "\0" in text:
+            lines_until_nul = _split("".join(rest) + text[: text.index("\0") + 1])
+            place = f"line {number + len(lines_until_nul) - 1}"
+            raise InvalidArgument(f"{place} has a NUL byte: the file is binary or damaged")
         follows_cr = bool(rest) and rest[-1].endswith("\r")
         rest.append(text)
         rest_characters += len(text)
@@ -164,7 +155,7 @@ def is_cut_off(text: str) -> bool:
 
 def has_bad_bytes(text: str) -> bool:
     """Whether ``text``, decoded with ``surrogateescape``, had bytes that are not valid."""
-    return not text.isascii() and _NUL_OR_BAD_BYTE.search(text) is not None
+    return not text.isascii() and _BAD_BYTE.search(text) is not None
 
 
 def not_text(place: str, encoding: str) -> InvalidArgument:

@@ -98,7 +98,7 @@ class Layout:
 
 def lines_of(source: Source, encoding: str) -> Iterator[str]:
     """Begin a pass through the lines. Bytes that are not text spoil only the row that has them."""
-    return chain.from_iterable(text_lines(source, encoding, keeps_bad_bytes=True))
+    return chain.from_iterable(text_lines(source, encoding))
 
 
 def layout_of(source: Source, options: ReadOptions, notify: Notify) -> Layout | None:
