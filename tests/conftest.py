@@ -55,6 +55,9 @@ def pytest_configure(config: pytest.Config) -> None:
     # A shell lets its background processes ignore SIGINT, and their children inherit that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    # So does nohup with SIGHUP. A handler has the same effect here, and children do not inherit it.
+    if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, lambda number, frame: None)
     _hide_contexts(config)
 
 

@@ -316,13 +316,13 @@ async def test_the_outcome_is_unknown_only_if_a_node_may_have_the_append(
 def test_a_command_that_was_sent_twice_is_no_failure_if_the_next_read_fails(
     stores, monkeypatch, command_id
 ):
-    async def append_twice(*arguments):
+    async def append_twice(*arguments, **options):
         """As after a lost response."""
-        await append(*arguments)
+        await append(*arguments, **options)
         monkeypatch.setattr(KeyedCalls, "read", fail)
-        return await append(*arguments)
+        return await append(*arguments, **options)
 
-    async def fail(*arguments):
+    async def fail(*arguments, **options):
         raise quorumlog.Unavailable("no node answers")
 
     histories, append = histories_of(stores[0]), KeyedCalls.append

@@ -89,7 +89,7 @@ def test_a_livelock_ends_the_run(loop: SimLoop) -> None:
 
 
 def test_starting_a_thread_raises_an_error(loop: SimLoop) -> None:
-    with pytest.raises(SimulationError, match="Worker"):
+    with pytest.raises(SimulationError, match="Executor"):
         loop.run_until_complete(asyncio.to_thread(int))
 
 

@@ -11,10 +11,14 @@ from importlib import import_module
 
 from quorumlog.broker.partition import client_state, client_state_commands, snapshot, start_command
 from quorumlog.errors import ProtocolError
-from quorumlog.log.format.batch import Kind
 from quorumlog.log.key_index import truncation
 from quorumlog.tables import rows
 from quorumlog.tables._pb import stored_pb2
+
+try:
+    from quorumlog.log.format.batch import Kind
+except ImportError:  # up to release 0.3
+    from quorumlog.log.batch import Kind
 
 keys = import_module("quorumlog.groups.keys")  # the path that all releases have
 
