@@ -15,6 +15,10 @@ commit, the table's leader sends them to the leaders of their targets with ``Del
 
 The methods with capital letters are the calls of ``table.proto``. ``api/services.py`` creates the
 service. The handlers ignore ``caller``, because permissions are checked before a handler runs.
+``Services.run`` calls :meth:`TableService.run` while the node runs.
+
+An ``Admission`` (``protocol/leader_epochs.py``) notes the epoch in which an attempt has arrived.
+The table's server checks it before the append, and raises ``NotLeader`` if that epoch has ended.
 """
 
 import asyncio
@@ -65,7 +69,8 @@ R = TypeVar("R", bound=_Response)
 _SHARED_COMMANDS: Final = 8
 _SHARED_REQUESTS: Final = limits.MAX_OPERATIONS // _SHARED_COMMANDS
 """Requests with at most ``_SHARED_COMMANDS`` commands share a batch with those of other clients, up
-to this number of requests."""
+to this number of requests. They then share one write and its messages between nodes. Only requests
+with equal admissions share a batch."""
 
 CallTables = Callable[[str, str, Any, float], Awaitable[Any]]
 """Calls a method of this service at another node: address, method, request, timeout in seconds."""

@@ -255,7 +255,8 @@ class _JsonStage:
 
         Python reads the pieces that are *sparse* (their values lack most fields of the schema), or
         that pyarrow cannot parse with the schema so far. The columns of the others are kept, up to
-        a limit, so that an ordinary sample is parsed only once.
+        a limit, so that an ordinary sample is parsed only once. Python checks a sparse piece
+        faster, because pyarrow would build columns for all the missing fields.
         """
         first = self._queue[0]
         self._learn(replace(first, stop=min(first.stop, FIRST_ROWS)))

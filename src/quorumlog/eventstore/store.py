@@ -8,6 +8,12 @@ the key of that subject.
 ``opening.py`` creates the store for a directory. ``Client.event_store`` returns the subclass
 ``TopicEventStore``. Both set ``_snapshots``, the place for the stored snapshots of aggregates.
 
+``_cache`` has the recent snapshots in memory. A snapshot with a *span* is presumed to be current,
+so a command on it skips the read, and the log checks the span with the append. ``expect_change``
+and ``drop_span`` remove the spans that this store's own appends and deletions make outdated.
+``dropping`` tolerates the errors of deleting stored snapshots, for which a program may lack the
+permission.
+
 The class has the methods of ``AsyncEventStore`` (``aio.py``). Most of them are generated from that
 class, the constructor too. The methods before the comment that names ``tools/blocking.py`` are
 written by hand, because they behave differently:

@@ -7,6 +7,10 @@ ends the connection, and the client asks another node (decision 0065).
 Metadata, DescribeCluster and FindCoordinator take their answers from :meth:`Cluster.view`. A
 *broker* is a running node with a Kafka port, whose address the others learn by gossip.
 The class ``Broker`` is something else: this node's own access to the metadata and its replicas.
+
+Two callers ignore the result of ``view``. A failed InitProducerId calls it so that a node which is
+cut off ends the connection. ``topic_changes.until_led`` calls it to wait for the first leaders of
+new partitions, and suppresses ``CannotVouch``.
 """
 
 import asyncio

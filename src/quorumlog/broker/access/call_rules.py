@@ -10,6 +10,10 @@ Only nodes may call a method that is missing here, so a forgotten row opens noth
 ``costs.py`` defines the costs. A *vital* request is one on which leases, consumer groups or
 operators depend, so it does not wait behind other requests. The ``PROGLOG`` costs are those of the
 service ``log.v1.Log``.
+
+The Kafka port uses this module too. Its CreateTopics takes its needs from the row of
+``CreateTopic``, and ``kafka/pacing.py`` calls :func:`charged`.
+``api/writing/produce_stream.py`` calls :func:`produce_cost` for each message while rates are set.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

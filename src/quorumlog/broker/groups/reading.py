@@ -6,7 +6,7 @@ leader of the table reads them in two ways:
 - A :class:`LaneReader` reads ahead in one partition, a *lane*. The records that it has read and
   that have no state yet are *fresh*.
 - A :class:`Rereader` reads single records again whose contents are no longer in memory, for another
-  attempt or for the dead-letter topic.
+  attempt (``queue_server.py``) or for the dead-letter topic (``dead_letters.py``).
 
 ``queue_server.py`` runs one ``LaneReader`` task for each lane, and the queue delivers the
 records in ``lane.fresh``. A ``Source`` names a partition, and a ``Pending`` is one unfinished
@@ -65,7 +65,10 @@ class LaneReader:
     ) -> None:
         """``end`` is for dead letters: it returns the offset up to which they are redriven.
         ``on_read`` is called after ``lane.fresh`` has grown.
-        ``on_beyond_end`` gets the next offset to read, if the partition ends before it."""
+        ``on_beyond_end`` gets the next offset to read, if the partition ends before it. That
+        happens if the only replica has lost records that were not synced, or has got older files.
+        The callback is ``PositionCheck.check``, which moves the queue's position back and makes the
+        leader load the queue again."""
         self.has_begun = asyncio.Event()
         """Set when the first fetch, which does not wait for new records, has ended. A queue that is
         being loaded waits briefly for this, so that its first delivery can use every lane."""

@@ -10,7 +10,7 @@ the room of a disk, and no node has to store a reservation.
 ``reconcilers/placement/move_room.py`` uses :attr:`DiskRoom.shortages` to make moves wait. Code that
 chooses nodes for new replicas uses :meth:`DiskRoom.pick`. A *report* (``Usage``) tells the free
 space of a node and the sizes of its replicas. The ``pending_replicas`` of a partition are its nodes
-after the move.
+after the move. ``broker/admin/cluster.py`` also reads ``shortages``, to refuse an operator's move.
 """
 
 from collections import Counter

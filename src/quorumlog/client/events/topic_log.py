@@ -6,7 +6,8 @@ count the records of that key. All calls carry the id that the topic had at the 
 store never continues in another topic of the same name.
 
 ``eventstore/ports.py`` describes the methods of both classes. An event store for threads reaches
-them through ``client/blocking/topic_log.py``.
+them through ``client/blocking/topic_log.py``. The method ``event_store`` of both clients creates
+the log, and so does ``ConnectedTopicLog`` for the eventsourcing module.
 """
 
 import asyncio
@@ -260,7 +261,8 @@ class TopicReader:
 
     - The records of one key before ``end_offset`` are found through the key index.
     - A reader that waits for certain records gets them from a *slot* in the feed that all such
-      readers of the client share (``consuming/selection_feed.py``).
+      readers of the client share (``consuming/selection_feed.py``). Without the feed, each append
+      would be sent and decoded once for each of possibly thousands of subscriptions.
     - Otherwise it fetches all batches. It also does so to catch up with the start of its slot.
 
     The slot has the selected records from ``slot.start`` on, which is None until the node knows the

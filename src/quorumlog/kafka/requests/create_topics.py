@@ -8,6 +8,9 @@ checked and nothing is created.
 The node makes the *native call*, ``create_topic`` of quorumlog's own client, with the caller's
 permissions. The response waits until this node knows the topics, and a short time for their first
 leaders, so that the client can use them at once.
+
+``kafka/apis.py`` registers ``API``. Its rule ``CHECKED`` only admits the caller. The handler must
+check the permission for each topic itself, because Kafka refuses topics one by one.
 """
 
 from dataclasses import replace

@@ -8,6 +8,9 @@ partition.
 A *scrape* is one reading of the node's metrics, for which ``node_metrics.py`` calls
 :meth:`CheckpointLagMetrics.collect`. ``slices.pause_if_due`` lets other tasks of the event loop run
 during long loops.
+
+``max_names`` is the node's setting ``metrics_max_names``. It bounds the number of series, which
+would otherwise grow with each name that a client gives to a checkpoint.
 """
 
 import heapq

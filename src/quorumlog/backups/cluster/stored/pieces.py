@@ -113,6 +113,9 @@ async def find_originals(
 ) -> tuple[list[Piece], str]:
     """Look in the old cluster's bucket for the objects of ``catalog`` with ``wanted`` offsets.
 
+    A missing or damaged object does not end the search. The restore names all offsets that it
+    lacks, and with ``--allow-missing`` it uses the other pieces. The error is only for its message.
+
     Returns:
         A piece for each of them whose head can be read, and the error of one that cannot, or an
             empty text.
@@ -121,7 +124,8 @@ async def find_originals(
     failures: list[str] = []
     keys = storage.config.keys
     # The empty cluster id makes the reader treat all folders of the bucket as those of another
-    # cluster, which may have rewritten objects since the backup.
+    # cluster, which may have rewritten objects since the backup. If an object or a page is missing,
+    # the reader then looks for the one that an erasure has put in its place.
     reader = BucketReader(storage, lambda: "")
 
     async def look_for(listed: ListedObject) -> None:
@@ -148,6 +152,7 @@ async def find_originals(
                 failures.append(str(error))
     finally:
         await reader.close()
+    # The objects are read concurrently. With `min`, the error does not depend on their order.
     return pieces, min(failures, default="")
 
 

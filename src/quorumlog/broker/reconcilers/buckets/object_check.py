@@ -18,6 +18,10 @@ damaged or archived. The check repairs nothing: it logs and counts such objects.
 names of encryption keys. ``BucketIdentity`` gets them from here, so that a node which lacks a key
 in use is found out. It also tells whether this node's bucket is *confirmed* to be the cluster's,
 without which nothing is checked.
+
+A node that lacks a key in use is *unfit*: ``holders.py`` transfers its leaderships of partitions
+with objects to replicas that are not. The controller runs ``reconcile`` among its periodic
+reconcilers, and ``node_metrics.py`` calls ``count_lost`` for the metric of lost objects.
 """
 
 from collections.abc import Iterator
