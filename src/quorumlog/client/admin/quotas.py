@@ -17,8 +17,9 @@ from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.quotas import LOWEST, check_limits
 
 _SURVEY_S: Final = 2.0
-"""For a list, the node asks all other nodes, and waits up to this time for them. The client adds it
-to the time limit of each attempt."""
+"""The client adds this to the time limit of each attempt to get a list, because the node first asks
+the other running nodes. The node does not get this value: it has its own, shorter limits
+(``broker/peer_calls.py``), such as one second for the list of clients."""
 
 
 @dataclass(frozen=True, slots=True)
