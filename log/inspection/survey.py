@@ -238,18 +238,35 @@ class _Walk:
             except ProtocolError as error:
                 stop = _Stop(byte_position, expected, str(error))
                 break
-            _, body_crc, body_length, count, its_index, its_term, its_offset, its_ms, *rest = fields
-            is_next = its_index == index and its_offset == offset
-            if not is_next or its_term < term or its_ms < timestamp_ms:
+            # All fields, in the order of the format. A BatchHeader for each batch would be slower.
+            (
+                _magic,
+                body_crc,
+                body_length,
+                record_count,
+                batch_index,
+                batch_term,
+                batch_offset,
+                batch_ms,
+                _producer_id,
+                _sequence,
+                _producer_epoch,
+                _kind,
+                _codec,
+                _flags,
+                index_count,
+            ) = fields
+            is_next = batch_index == index and batch_offset == offset
+            if not is_next or batch_term < term or batch_ms < timestamp_ms:
                 found = (
-                    f"batch {its_index} at offset {its_offset}, term {its_term} after {term}, "
-                    f"time {its_ms} after {timestamp_ms}"
+                    f"batch {batch_index} at offset {batch_offset}, term {batch_term} after "
+                    f"{term}, time {batch_ms} after {timestamp_ms}"
                 )
                 stop = _Stop(byte_position, expected, found)
                 break
             behind = byte_position + HEADER_SIZE + body_length
-            # The last field of the header is the number of indexes that the batch covers.
-            after = Point(Index(index + rest[-1]), Offset(offset + count), Term(its_term), its_ms)
+            next_index = Index(index + index_count)
+            after = Point(next_index, Offset(offset + record_count), Term(batch_term), batch_ms)
             if behind > self._end or not self._is_within(after):
                 stop = _Stop(byte_position, expected, f"a batch that ends at {behind}")
                 break
@@ -266,7 +283,7 @@ class _Walk:
                 stop = _Stop(byte_position, expected, wrong, behind, after)
                 break
             byte_position = behind
-            index, offset, term, timestamp_ms = after.index, after.offset, after.term, its_ms
+            index, offset, term, timestamp_ms = after.index, after.offset, after.term, batch_ms
         return Run(start, byte_position, begin, Point(index, offset, term, timestamp_ms)), stop
 
     def _view(self, byte_position: int, size_bytes: int) -> memoryview:

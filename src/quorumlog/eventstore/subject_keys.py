@@ -62,7 +62,9 @@ class SubjectKey(NamedTuple):
     """An encryption key. A subject that was forgotten can get a new one later, with another id.
 
     Attributes:
-        id: ``KEY_ID_BYTES`` random bytes. They are stored with each event.
+        id: ``KEY_ID_BYTES`` bytes that tell this key from all others. They are stored with each
+            event. ``SqliteSubjectKeys`` makes them of a fixed mark of 3 bytes and 5 random bytes.
+            In keys of release 0.2, all bytes are random.
         secret: 32 random bytes.
     """
 

@@ -32,29 +32,72 @@ _MONTHS: Final = (
     *("january", "february", "march", "april", "may", "june", "july"),
     *("august", "september", "october", "november", "december"),
 )
-_NUMBER: Final = re.compile(r"-?\d{1,20}(\.\d{1,20})?([eE]\+?\d\d?)?", re.ASCII)
+
+_WHOLE_PART: Final = r"-?\d{1,20}"
+_DECIMALS: Final = r"\.\d{1,20}"
+_EXPONENT: Final = r"[eE]\+?\d\d?"
+_NUMBER: Final = re.compile(f"{_WHOLE_PART}({_DECIMALS})?({_EXPONENT})?", re.ASCII)
+"""A count since 1970, such as ``1372672800``, ``-0.5`` or ``1.37e9``."""
 _MOST_DIGITS: Final = 29
 """After the seconds: a ``_NUMBER`` has up to 20 after its point, and may count nanoseconds."""
 _FRACTION: Final = re.compile(r"[.,](\d+)")
-_WEEKDAY: Final = r"(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? )?"
-_CLOCK: Final = (
-    r"(?:(?:[T:]|,? )(?P<hour>\d\d?):(?P<minute>\d\d)"
-    r"(?::(?P<second>\d\d)(?:[.,](?P<fraction>\d+))?)?(?: ?(?P<half>[ap])m)?"
-    r" ?(?P<utc>Z|UTC|GMT)?(?:(?P<sign>[+-])(?P<hours>\d\d)(?::?(?P<minutes>[0-5]\d))?)?)?"
+"""The digits after the seconds in a time of ISO 8601."""
+
+# The parts of a date.
+_WEEKDAY: Final = r"(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? "
+_YEAR: Final = r"(?P<year>\d{4})"
+_MONTH_NUMBER: Final = r"(?P<month>\d\d?)"
+_MONTH_NAME: Final = r"(?P<month>[a-z]{3,9})"
+_DAY: Final = r"(?P<day>\d\d?)"
+_ORDINAL_ENDINGS: Final = "st|nd|rd|th"
+_BETWEEN_NUMBERS: Final = "[-/.]"
+_AROUND_NAME: Final = "[-/ ]"
+
+_YEAR_FIRST_DATE: Final = f"{_YEAR}{_BETWEEN_NUMBERS}{_MONTH_NUMBER}{_BETWEEN_NUMBERS}{_DAY}"
+"""Such as ``2013-07-01``."""
+_YEAR_LAST_DATE: Final = (
+    rf"(?P<one>\d\d?){_BETWEEN_NUMBERS}(?P<other>\d\d?){_BETWEEN_NUMBERS}{_YEAR}"
 )
-"""The optional time of day after a date. ``half`` is the a or p of AM and PM. ``sign``,
-``hours`` and ``minutes`` are the offset of its zone."""
+"""Such as ``01/07/2013``. Either ``one`` or ``other`` is the day."""
+_DAY_AND_NAME_DATE: Final = (
+    rf"{_DAY}(?:{_ORDINAL_ENDINGS}|\.)?{_AROUND_NAME}{_MONTH_NAME}[.,]?{_AROUND_NAME}{_YEAR}"
+)
+"""Such as ``1st July 2013`` or ``01-Jul-2013``."""
+_NAME_AND_DAY_DATE: Final = rf"{_MONTH_NAME}\.? {_DAY}(?:{_ORDINAL_ENDINGS})?,? {_YEAR}"
+"""Such as ``Jul 1, 2013``."""
+
+# The parts of the time of day after a date.
+_AFTER_DATE: Final = "(?:[T:]|,? )"
+_HOUR_AND_MINUTE: Final = r"(?P<hour>\d\d?):(?P<minute>\d\d)"
+_SECOND: Final = r":(?P<second>\d\d)(?:[.,](?P<fraction>\d+))?"
+_AM_OR_PM: Final = " ?(?P<half>[ap])m"
+_UTC_NAME: Final = "(?P<utc>Z|UTC|GMT)"
+_ZONE_OFFSET: Final = r"(?P<sign>[+-])(?P<hours>\d\d)(?::?(?P<minutes>[0-5]\d))?"
+
+_CLOCK: Final = (
+    f"{_AFTER_DATE}{_HOUR_AND_MINUTE}(?:{_SECOND})?(?:{_AM_OR_PM})?"
+    f" ?{_UTC_NAME}?(?:{_ZONE_OFFSET})?"
+)
+"""Such as ``T22:00:00.5+02:00`` or ``, 10:00 pm UTC``. All after the minute is optional."""
+
+
+def _spelling(date: str) -> re.Pattern[str]:
+    """Return the expression for ``date`` with an optional weekday and an optional time of day."""
+    return re.compile(f"(?:{_WEEKDAY})?{date}(?:{_CLOCK})?", re.ASCII | re.IGNORECASE)
+
+
+_DAY_OR_MONTH_FIRST: Final = _spelling(_YEAR_LAST_DATE)
 _SPELLINGS: Final = [
-    re.compile(_WEEKDAY + date + _CLOCK, re.ASCII | re.IGNORECASE)
-    for date in (
-        # 2013-07-01, 01/07/2013, 1st July 2013, Jul 1, 2013
-        r"(?P<year>\d{4})[-/.](?P<month>\d\d?)[-/.](?P<day>\d\d?)",
-        r"(?P<one>\d\d?)[-/.](?P<other>\d\d?)[-/.](?P<year>\d{4})",
-        r"(?P<day>\d\d?)(?:st|nd|rd|th|\.)?[-/ ](?P<month>[a-z]{3,9})[.,]?[-/ ](?P<year>\d{4})",
-        r"(?P<month>[a-z]{3,9})\.? (?P<day>\d\d?)(?:st|nd|rd|th)?,? (?P<year>\d{4})",
-    )
+    _spelling(_YEAR_FIRST_DATE),
+    _DAY_OR_MONTH_FIRST,
+    _spelling(_DAY_AND_NAME_DATE),
+    _spelling(_NAME_AND_DAY_DATE),
 ]
-_DAY_OR_MONTH_FIRST: Final = _SPELLINGS[1]
+
+_YEAR_DIRECTIVE: Final = "%[YyGcxFD]"
+"""Finds a directive of ``strptime`` that includes the year."""
+_CLOCK_DIRECTIVE: Final = "%[HIMSfRTXcklr]"
+"""Finds a directive of ``strptime`` that includes a part of the time of day."""
 
 
 class Time(NamedTuple):
@@ -163,7 +206,7 @@ def _parse(text: str, form: str | None) -> Time:
 
 def _time_by_pattern(text: str, pattern: str) -> Time:
     """Return what ``strptime`` reads, without the changes that it makes silently."""
-    if not re.search("%[YyGcxFD]", pattern):
+    if not re.search(_YEAR_DIRECTIVE, pattern):
         # It would be 1900.
         raise InvalidArgument(
             f"the format {pattern!r} has no year: add the year to the times, and %Y to "
@@ -178,7 +221,7 @@ def _time_by_pattern(text: str, pattern: str) -> Time:
     # It drops the name of a zone. The only others that it accepts are those of this machine.
     if "%Z" in pattern and moment.tzinfo is None and re.search("UTC|GMT", text.upper()):
         moment = moment.replace(tzinfo=UTC)
-    has_clock = re.search("%[HIMSfRTXcklr]", pattern) is not None
+    has_clock = re.search(_CLOCK_DIRECTIVE, pattern) is not None
     return Time(moment, f"{moment.microsecond:06}", is_date=not has_clock)
 
 

@@ -62,6 +62,7 @@ if TYPE_CHECKING:
     from quorumlog.backups.cluster.stored.archive import Archive
     from quorumlog.backups.cluster.stored.manifest import Manifest
     from quorumlog.backups.cluster.taking.backup import Options
+    from quorumlog.backups.restore import RestoredNode
     from quorumlog.log.segments.key_ring import KeyRing
     from quorumlog.ports import Bucket
 
@@ -475,16 +476,13 @@ def cluster_restore(
     may lack records.
     """
     from quorumlog.backups.cluster.restoring.node import restore_cluster
-    from quorumlog.backups.cluster.restoring.plan import Plan
     from quorumlog.backups.cluster.restoring.point import Point
     from quorumlog.embedded.directory import typed_errors
     from quorumlog.embedded.options import key_files
     from quorumlog.log.backup.destination import Destination
-    from quorumlog.runtime.system import SystemClock, SystemDisk, real_path
+    from quorumlog.runtime.system import SystemDisk, real_path
 
-    if planned is not None and (nodes or time_ms or backup_id):
-        raise click.UsageError("--plan excludes --nodes, --at and --backup, because it has them")
-    given_plan = None if planned is None else Plan.parse(planned)
+    given_plan = _parse_plan(planned, has_other_options=bool(nodes or time_ms or backup_id))
     if given_plan is not None:
         backup_id = given_plan.backup
         time_ms = given_plan.time_ms or None
@@ -504,9 +502,7 @@ def cluster_restore(
             point = await Point.find(
                 archive, ring, backup_id, time_ms, bucket=bucket, allow_missing=allow_missing
             )
-            now_ms = SystemClock().wall_ms()
-            rng = random.SystemRandom()
-            plan = given_plan or Plan.new(point.last.id, time_ms or 0, now_ms, int(nodes or 1), rng)
+            plan = given_plan or _new_plan(point, time_ms, nodes)
             # Only the first command prints plans. A command with --plan is one of the others.
             others = [] if given_plan else plan.of_all_nodes[1:]
 
@@ -516,21 +512,64 @@ def cluster_restore(
 
             restored = await restore_cluster(point, plan, disk, destination, ring, on_start)
         if context.json:
-            more = {"plans": [*map(str, others)], **asdict(restored)}
-            more["complete"] = has_everything(restored) and not shortfalls.lines
-            print_json({"directory": target, **_point_document(point), **more})
-            return restored.is_consistent
-        print(
-            f"restored {plural(restored.topics, 'topic')} as of {local_time(point.time_ms)} to "
-            f"{target}, node {plan.number} of {plan.nodes} of the new cluster {restored.cluster_id}"
-        )
-        print_findings(restored)
-        _print_how_to_serve(target, object_storage, keys, plan)
+            print_json(_restore_document(target, point, others, restored, shortfalls.lines))
+        else:
+            _print_restored(target, point, plan, restored)
+            _print_how_to_serve(target, object_storage, keys, plan)
         return restored.is_consistent
 
     with typed_errors(path), Destination(disk, path, replaces=False) as destination:
         is_consistent = run_async(main(destination))
-    return shortfalls.exit_code() if is_consistent or allow_missing else INCOMPLETE
+    if not is_consistent and not allow_missing:
+        return INCOMPLETE
+    return shortfalls.exit_code()
+
+
+def _parse_plan(text: str | None, *, has_other_options: bool) -> "Plan | None":
+    """Return the plan of ``--plan``, or None without that option. ``has_other_options`` says
+    whether the command also has an option whose value a plan contains."""
+    from quorumlog.backups.cluster.restoring.plan import Plan
+
+    if text is None:
+        return None
+    if has_other_options:
+        raise click.UsageError("--plan excludes --nodes, --at and --backup, because it has them")
+    return Plan.parse(text)
+
+
+def _new_plan(point: "Point", time_ms: int | None, nodes: str | None) -> "Plan":
+    """Return the plan for the first node of a new cluster, from ``--at`` and ``--nodes``."""
+    from quorumlog.backups.cluster.restoring.plan import Plan
+    from quorumlog.runtime.system import SystemClock
+
+    now_ms = SystemClock().wall_ms()
+    return Plan.new(point.last.id, time_ms or 0, now_ms, int(nodes or 1), random.SystemRandom())
+
+
+def _restore_document(
+    target: str,
+    point: "Point",
+    others: "list[Plan]",
+    restored: "RestoredNode",
+    shortfalls: Sequence[str],
+) -> dict[str, Any]:
+    """Return what ``--json`` says about a restored node. ``others`` are the plans of the other
+    nodes."""
+    return {
+        "directory": target,
+        **_point_document(point),
+        "plans": [str(plan) for plan in others],
+        **asdict(restored),
+        "complete": has_everything(restored) and not shortfalls,
+    }
+
+
+def _print_restored(target: str, point: "Point", plan: "Plan", restored: "RestoredNode") -> None:
+    print(
+        f"restored {plural(restored.topics, 'topic')} as of {local_time(point.time_ms)} to "
+        f"{target}, node {plan.number} of {plan.nodes} of the new cluster {restored.cluster_id}"
+    )
+    print_findings(restored)
 
 
 def _restore_command(

@@ -223,11 +223,13 @@ def consume(
     filters = _filters(filters, context.json)
 
     async def work(client: "AsyncClient") -> None:
+        start_position = await resolve(client, topic, partition, start)
+        end_position = None if end is None else await resolve(client, topic, partition, end)
         consumer = client.consumer(
             topic,
             partitions=partition or None,
-            start=await resolve(client, topic, partition, start),
-            end=None if end is None else await resolve(client, topic, partition, end),
+            start=start_position,
+            end=end_position,
             follow=follow or count is not None,
             retry_timeout_s=context.timeout_s,
             checkpoint=checkpoint,
@@ -236,18 +238,12 @@ def consume(
             **filters,
         )
         async with consumer:
-            times = [each for each in (start, end) if isinstance(each, datetime)]
-            if times and (
-                hint := await event_time_hint(client, topic, consumer.partitions, min(times))
-            ):
-                print_note(hint, context.json)
-            with ExitStack() as cleanup:
-                target = _open_output(format, cleanup)
-                commits = checkpoint is not None and not format.is_deferred
-                # The rows of a stream, and those that were committed, stay valid after a failure.
-                if not (follow or commits):
-                    cleanup.enter_context(_marked_on_failure(target))
-                positions = await _print(consumer, target, count, commits)
+            await _hint_at_event_times(client, topic, consumer, [start, end], context.json)
+            # A deferred output is of use only at its end, so nothing is committed before.
+            commits = checkpoint is not None and not format.is_deferred
+            positions = await _print_in_format(
+                consumer, format, count, follow=follow, commits=commits
+            )
             if checkpoint is not None:
                 await consumer._commit_positions(positions)
 
@@ -322,6 +318,36 @@ def _require_parquet() -> None:
     from quorumlog.files.formats import require_parquet  # which imports all readers of files
 
     require_parquet()
+
+
+async def _hint_at_event_times(
+    client: "AsyncClient",
+    topic: str,
+    consumer: "Consumer",
+    bounds: list[Position | None],
+    as_json: bool,
+) -> None:
+    """Print a note if the user has probably meant event times. ``bounds`` are the values of --from
+    and --until, whose times are those of the append."""
+    times = [bound for bound in bounds if isinstance(bound, datetime)]
+    if not times:
+        return
+    hint = await event_time_hint(client, topic, consumer.partitions, min(times))
+    if hint:
+        print_note(hint, as_json)
+
+
+async def _print_in_format(
+    consumer: "Consumer", format: _Format, count: int | None, *, follow: bool, commits: bool
+) -> dict[int, int]:
+    """Open the output for ``format``, and :func:`_print` the records to it. Returns the positions
+    after them, by partition."""
+    with ExitStack() as cleanup:
+        output = _open_output(format, cleanup)
+        # The rows of a stream, and those that were committed, stay valid after a failure.
+        if not (follow or commits):
+            cleanup.enter_context(_marked_on_failure(output))
+        return await _print(consumer, output, count, commits)
 
 
 def _open_output(format: _Format, cleanup: ExitStack) -> Output:

@@ -145,7 +145,18 @@ class Planner:
 
         The file's own imports come first, and then the one with the most records.
         """
-        counts = {each.progress.records for each in candidates}
+        steps = self._matching_steps(file, candidates)
+        steps = self._eligible_steps(file, steps)
+        if not steps:
+            return None
+        longest = max(steps, key=lambda step: step.skipped)
+        self._taken.add(longest.id)
+        return longest
+
+    def _matching_steps(self, file: CheckedFile, candidates: list[Import]) -> list[Step]:
+        """Return a step for each candidate with whose records ``file`` begins."""
+        counts = {earlier.progress.records for earlier in candidates}
+        # For each count, the digest of that number of records at the start of the file.
         digests = digests_of(file.blocks(), {count for count in counts if count <= file.records})
         steps = []
         for earlier in candidates:
@@ -156,21 +167,24 @@ class Planner:
                 # The rows of this CSV file are the same, but are read in another way now. For
                 # example, a new row with 9.5 has turned an imported 10 into 10.0.
                 steps.append(self._continuing(file, earlier, file.reinterpreted[earlier.id]))
-        own = self._own_imports(file)
-        own_steps = [step for step in steps if step.earlier in own]
-        if own and not own_steps:
-            # The file has changed since its last import. An older and shorter one may still match,
-            # but to continue that would double the rows in between.
-            steps = [
-                step
-                for step in steps
-                if step.skipped == file.records or step.skipped > own[0].progress.records
-            ]
-        if not steps:
-            return None
-        step = max(own_steps or steps, key=lambda step: step.skipped)
-        self._taken.add(step.id)
-        return step
+        return steps
+
+    def _eligible_steps(self, file: CheckedFile, steps: list[Step]) -> list[Step]:
+        """Return those of the matching ``steps`` that may be chosen for ``file``."""
+        own_imports = self._own_imports(file)
+        if not own_imports:
+            return steps
+        own_steps = [step for step in steps if step.earlier in own_imports]
+        if own_steps:
+            return own_steps
+        # The file has changed since its last import. An older and shorter one may still match,
+        # but to continue that would double the rows in between.
+        last_import = own_imports[0]
+        return [
+            step
+            for step in steps
+            if step.skipped == file.records or step.skipped > last_import.progress.records
+        ]
 
     def _continuing(self, file: CheckedFile, earlier: Import, skipped: int) -> Step:
         """Return the step that continues ``earlier`` after ``skipped`` records of ``file``."""

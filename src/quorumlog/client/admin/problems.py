@@ -70,11 +70,13 @@ def _no_metadata_leader(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator
 
 def _without_leader(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
     if count := info.partitions_without_leader:
-        # The status names only the first partitions. The dots remain if there are more.
-        named = ", ".join([*status.leaderless, "..."][:count])
-        which = f": {named}" if status.leaderless else ""
+        message = f"{_partitions_have(count)} no leader"
+        if status.leaderless:
+            # The status names only the first partitions. The dots remain if there are more.
+            names = [*status.leaderless, "..."][:count]
+            message += f": {', '.join(names)}"
         yield _Finding(
-            f"{_partitions_have(count)} no leader{which}",
+            message,
             "Start a majority of the replicas. `quorumlog topic describe` shows their nodes.",
         )
 
@@ -86,7 +88,6 @@ def _under_replicated(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_
             for node in info.nodes
             if node.replicas_in_sync is not None and node.replicas_in_sync < node.replicas
         ]
-        where = f"; replicas on {', '.join(sorted(behind))} are not in sync" if behind else ""
         if not behind and not info.partitions_without_leader:
             # No replica is known to be behind, so replicas are missing altogether.
             yield _Finding(
@@ -95,8 +96,11 @@ def _under_replicated(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_
                 "metadata's leader logs what prevents that as `replicas_not_added`.",
             )
             return
+        message = f"{_partitions_have(count)} too few replicas in sync"
+        if behind:
+            message += f"; replicas on {', '.join(sorted(behind))} are not in sync"
         yield _Finding(
-            f"{_partitions_have(count)} too few replicas in sync{where}",
+            message,
             "Start the nodes that are down, and stop no further one until the replicas have "
             "caught up.",
         )
@@ -112,13 +116,7 @@ def _node_down(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding
         if any(worker.state in _RUNNING for worker in node.workers):
             continue
         if node.state not in _RUNNING:
-            state = f"has {node.state}" if node.state in ("failed", "left") else "is not in gossip"
-            remove = f", or run `quorumlog cluster remove {_name(node)}` if it will not return"
-            yield _Finding(
-                f"{_name(node)} is down: it {state}",
-                f"Start it{remove if info.has_majority else ''}.",
-                node.id,
-            )
+            yield _not_running(node, info)
         elif status.reporting_nodes and not _is_old(node):
             yield _Finding(
                 f"{_name(node)} does not respond to {_name_of(info, info.node_id)}, so its "
@@ -126,6 +124,18 @@ def _node_down(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding
                 f"Check that it runs, and that other nodes can connect to {node.address}.",
                 node.id,
             )
+
+
+def _not_running(node: NodeInfo, info: ClusterInfo) -> _Finding:
+    """Return the finding for a node that gossip does not show as running."""
+    reason = "it is not in gossip"
+    if node.state in ("failed", "left"):
+        reason = f"it has {node.state}"
+    action = "Start it"
+    # A removal changes the metadata, which needs a majority.
+    if info.has_majority:
+        action += f", or run `quorumlog cluster remove {_name(node)}` if it will not return"
+    return _Finding(f"{_name(node)} is down: {reason}", f"{action}.", node.id)
 
 
 def _workers_down(node: NodeInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
@@ -144,12 +154,16 @@ def _unknown(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
     # If the node that answers is too old, it has not asked any node for its problems.
     has_asked = bool(status.reporting_nodes)
     for node in _without_report(info, status):
-        is_old = _is_old(node) if has_asked else node.id == info.node_id
+        if has_asked:
+            is_old = _is_old(node)
+            unreported = "its problems"
+        else:
+            is_old = node.id == info.node_id
+            unreported = "the problems of any node"
         if is_old and node.state in _RUNNING:
-            whose = "its problems" if has_asked else "the problems of any node"
             yield _Finding(
-                f"{_name(node)} runs release {node.version}, which does not report {whose}, such "
-                "as a full disk",
+                f"{_name(node)} runs release {node.version}, which does not report {unreported}, "
+                "such as a full disk",
                 "Upgrade it. Until then, see the logs and metrics.",
                 node.id,
             )
@@ -164,13 +178,16 @@ def _replicas_closed(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_F
     action = "Correct the cause, and restart the node if the replica stays closed."
     named = info.closed[:MAX_CLOSED]
     for replica in named:
-        what = f"{replica.topic}/{replica.partition}" if replica.topic else "the cluster's metadata"
+        what = "the cluster's metadata"
+        if replica.topic:
+            what = f"{replica.topic}/{replica.partition}"
         message = (
             f"{_name_of(info, replica.node)} has closed its replica of {what}: {replica.reason}"
         )
         yield _Finding(message, action, replica.node, replica.topic)
     if more := info.replicas_closed - len(named):
-        message = f"{more:,} more replica{'s' * (more != 1)} closed"
+        noun = "replica" if more == 1 else "replicas"
+        message = f"{more:,} more {noun} closed"
         yield _Finding(message, "See `quorumlog topic describe`, or the logs of the nodes.")
 
 
@@ -178,10 +195,17 @@ def _clocks_disagree(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_F
     for node in info.nodes:
         if node.clock == "disputed":
             message = f"the clock of {_name(node)} differs from those of most nodes"
-            if (ahead_ms := node.clock_ahead_ms) is not None:
-                where = "ahead of" if ahead_ms >= 0 else "behind"
-                message += f": {abs(ahead_ms) / 1000:,.1f} s {where} {_name_of(info, info.node_id)}"
+            if node.clock_ahead_ms is not None:
+                message += f": {_lead_or_lag(node.clock_ahead_ms)} {_name_of(info, info.node_id)}"
             yield _Finding(message, "Synchronize the clocks of all nodes.", node.id)
+
+
+def _lead_or_lag(ahead_ms: float) -> str:
+    """Return how a clock differs from another one, such as ``2.5 s behind``."""
+    difference = f"{abs(ahead_ms) / 1000:,.1f} s"
+    if ahead_ms >= 0:
+        return f"{difference} ahead of"
+    return f"{difference} behind"
 
 
 def _without_report(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[NodeInfo]:

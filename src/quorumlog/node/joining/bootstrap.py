@@ -47,6 +47,8 @@ LEVEL_TAG = "level"
 """The gossip tag with the highest feature level at which a node would form a cluster."""
 
 _ROUND_S = 0.2
+_CALL_TIMEOUT_S = 2.0
+"""How long a node waits for the response to a call about a proposal."""
 _ABORT_ROUNDS = 15
 """The coordinator aborts if a node has not accepted in this number of rounds: it may never
 return."""
@@ -60,6 +62,8 @@ Accepted = peer_pb2.BOOTSTRAP_STATE_ACCEPTED
 Decided = peer_pb2.BOOTSTRAP_STATE_DECIDED
 Aborted = peer_pb2.BOOTSTRAP_STATE_ABORTED
 Refused = peer_pb2.BOOTSTRAP_STATE_REFUSED
+_NO_RESPONSE = peer_pb2.BOOTSTRAP_STATE_UNSPECIFIED
+"""The state that a caller records for a node that has not responded."""
 
 
 class Calls(Protocol):
@@ -269,7 +273,9 @@ class Bootstrap:
         """Get the proposal from the coordinator and accept it. :meth:`_learn_outcome` reports the
         acceptance."""
         query = peer_pb2.BootstrapQuery(node_id=self.identity.node_id)
-        reply = await self._calls.call(coordinator.address, "BootstrapStatus", query, 2.0)
+        reply = await self._calls.call(
+            coordinator.address, "BootstrapStatus", query, _CALL_TIMEOUT_S
+        )
         if reply.node_id == coordinator.node_id and reply.HasField("proposal"):
             await self.prepare(reply.proposal)
 
@@ -292,13 +298,13 @@ class Bootstrap:
             await self._send_to_members(proposal, "BootstrapAbort")
 
     async def _send_to_members(self, proposal: Proposal, method: str) -> list[int]:
-        """Send ``proposal`` to the other nodes. Returns their states, 0 for those that do not
-        respond."""
+        """Send ``proposal`` to the other nodes. Returns their states. A node that does not respond
+        has ``_NO_RESPONSE``, unless it has reported its acceptance by itself."""
         message = _encode(proposal)
         others = self._others(proposal)
         states = await self._call_all(others, method, message)
         return [
-            Accepted if not state and seat.node_id in self._accepted_by else state
+            Accepted if state == _NO_RESPONSE and seat.node_id in self._accepted_by else state
             for seat, state in zip(others, states, strict=True)
         ]
 
@@ -307,20 +313,21 @@ class Bootstrap:
 
     async def _call_all(self, seats: Iterable[Seat], method: str, message: Any) -> list[int]:
         """Call the nodes of ``seats`` concurrently, and return their states in the same order.
-        The state is 0 if a node does not respond, or another node responds at its address."""
+        The state is ``_NO_RESPONSE`` if a node does not respond, or another node responds at its
+        address."""
 
         async def call(seat: Seat) -> int:
             try:
-                reply = await self._calls.call(seat.address, method, message, 2.0)
+                reply = await self._calls.call(seat.address, method, message, _CALL_TIMEOUT_S)
             except QuorumlogError as error:
                 _log.debug("bootstrap_member_silent", node=seat.node_id, error=str(error))
                 self._problem = f"{seat.name} does not respond at {seat.address}: {error}"
-                return 0
+                return _NO_RESPONSE
             if reply.node_id != seat.node_id:
                 self._problem = (
                     f"another node responds at {seat.address}, the address of {seat.name}"
                 )
-                return 0
+                return _NO_RESPONSE
             return int(reply.state)
 
         return list(await asyncio.gather(*(call(seat) for seat in seats)))
@@ -341,7 +348,7 @@ class Bootstrap:
         ]
         coordinator = [seat for seat in others if seat.node_id == proposal.coordinator]
         states = await self._call_all(coordinator, "BootstrapStatus", query)
-        if not any(states):
+        if all(state == _NO_RESPONSE for state in states):
             rest = [seat for seat in others if seat.node_id != proposal.coordinator]
             their_states = await self._call_all(rest, "BootstrapStatus", query)
             states = [state for state in their_states if state == Decided]
