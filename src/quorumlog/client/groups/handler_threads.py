@@ -29,6 +29,8 @@ class HandlerThreads:
     Unlike a ``ThreadPoolExecutor``, it starts no further thread in the event loop. A start waits
     for the GIL several times, and 40 of them can block the loop for longer than a lease lasts.
     Instead, the thread that takes a call starts the next thread, if it was the last idle one.
+    If the system refuses a thread, the pool goes on with those that it has, and tries again when
+    one of them takes a call.
     """
 
     def __init__(self, limit: int) -> None:
@@ -37,6 +39,7 @@ class HandlerThreads:
             SimpleQueue()
         )
         self._idle = 0
+        self._has_warned = False
         self._counting = threading.Lock()
         self._threads: set[threading.Thread] = set()
         self._start()
@@ -71,7 +74,10 @@ class HandlerThreads:
             running[0].join()
 
     def _start(self) -> None:
-        """Start a thread, unless one is idle or the limit is reached."""
+        """Start a thread, unless one is idle or the limit is reached.
+
+        Raises RuntimeError if the system refuses the thread.
+        """
         with self._counting:
             if self._idle or not self._unstarted:
                 return
@@ -79,7 +85,23 @@ class HandlerThreads:
             self._unstarted -= 1
         thread = threading.Thread(target=self._serve, name="quorumlog-handler", daemon=True)
         self._threads.add(thread)
-        thread.start()
+        try:
+            thread.start()
+        except RuntimeError:
+            # Otherwise this thread would count as idle for ever, and no further one would start.
+            self._threads.discard(thread)
+            with self._counting:
+                self._idle -= 1
+                self._unstarted += 1
+            raise
+
+    def _warn_once(self, error: RuntimeError) -> None:
+        """Log only the first refused thread, because each further job may try the start again."""
+        with self._counting:
+            if self._has_warned:
+                return
+            self._has_warned = True
+        _log.warning("worker_thread_not_started", error=str(error))
 
     def _serve(self) -> None:
         while (call := self._calls.get()) is not None:
@@ -99,7 +121,7 @@ class HandlerThreads:
             try:
                 self._start()
             except RuntimeError as error:  # the system's limit of threads
-                _log.warning("worker_thread_not_started", error=str(error))
+                self._warn_once(error)
         result: _Result
         forks_before = affinity.forks()
         try:
