@@ -212,7 +212,7 @@ def _time_by_pattern(text: str, pattern: str) -> Time:
             f"the format {pattern!r} has no year: add the year to the times, and %Y to "
             "--time-format"
         )
-    moment = datetime.strptime(text, pattern)  # noqa: DTZ007
+    moment = datetime.strptime(text, pattern)  # noqa: DTZ007  # the zone may be in the text
     # With %H, it ignores AM and PM.
     if "%p" in pattern and f"{moment:%p}".lower() not in text.lower():
         raise InvalidArgument(

@@ -354,14 +354,14 @@ def _open_output(format: _Format, cleanup: ExitStack) -> Output:
     if not format.is_deferred:
         return _open_stream(format)
     if format.name == "csv":
-        spool = cleanup.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+        spool = cleanup.enter_context(tempfile.TemporaryFile())  # noqa: SIM115  # closed by cleanup
         return CsvFieldsOutput(spool, format.escapes, format.notify)
     _require_parquet()
     from quorumlog.files.export.parquet import ParquetFieldsOutput, ParquetOutput
 
     if not format.has_fields:
         return ParquetOutput(print_bytes)
-    spool = cleanup.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+    spool = cleanup.enter_context(tempfile.TemporaryFile())  # noqa: SIM115  # closed by cleanup
     return ParquetFieldsOutput(spool, format.types, format.notify)
 
 
