@@ -8,11 +8,11 @@ Executors, threads and sockets raise an error.
 
 import asyncio
 import heapq
+import traceback
 import warnings
 from asyncio import events
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine
-from contextlib import suppress
 from contextvars import Context, copy_context
 from typing import Any, Final, TypeVar, TypeVarTuple
 from weakref import WeakSet
@@ -84,6 +84,19 @@ class _Handle(events.TimerHandle):
         self._source_traceback = None
         self._when = when
         self._scheduled = False
+
+
+def _free_frames(error: BaseException | None) -> None:
+    """Drop the local variables of the calls that ``error`` and its predecessors have ended.
+
+    An exit stack keeps its errors in a reference cycle. A coroutine in their frames that was never
+    started would then be collected later, and Python would warn of it in another test.
+    """
+    seen: set[int] = set()
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        traceback.clear_frames(error.__traceback__)
+        error = error.__context__
 
 
 class SimLoop(asyncio.BaseEventLoop):
@@ -296,11 +309,11 @@ class SimLoop(asyncio.BaseEventLoop):
             task._log_destroy_pending = False
             # A finally block may await, use objects that no longer work, or create a coroutine that
             # can no longer be started.
-            with (
-                warnings.catch_warnings(action="ignore", category=RuntimeWarning),
-                suppress(BaseException),
-            ):
-                task.get_coro().close()
+            with warnings.catch_warnings(action="ignore", category=RuntimeWarning):
+                try:
+                    task.get_coro().close()
+                except BaseException as error:
+                    _free_frames(error)
         self._ready.clear()
         self._timers.clear()
         self.close()

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import warnings
 from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack
 
 import pytest
 
@@ -125,6 +126,26 @@ def test_a_generator_that_a_killed_process_has_dropped_causes_no_warning() -> No
     loop.dispose()
     with warnings.catch_warnings(record=True, action="always") as caught:
         del loop, process
+        gc.collect()
+    assert not caught
+
+
+def test_a_task_that_an_exit_stack_creates_too_late_causes_no_warning() -> None:
+    async def close() -> None:
+        await asyncio.create_task(asyncio.sleep(1))
+
+    async def work() -> None:
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(close)
+            stack.push_async_callback(close)
+            await asyncio.sleep(100)
+
+    loop = SimLoop()
+    loop.spawn(Process("p"), work(), "work")
+    loop.run_until_complete(asyncio.sleep(1))
+    with warnings.catch_warnings(record=True, action="always") as caught:
+        loop.dispose()
+        del loop
         gc.collect()
     assert not caught
 
