@@ -60,6 +60,7 @@ class MovedModules:
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         if name in STUBS:
+            # As below, this class is a loader without deriving from importlib.abc.Loader.
             return ModuleSpec(name, self)  # type: ignore[arg-type]
         if name.startswith(_PREFIXES):  # every import of the program passes here
             for old, new in MOVED.items():

@@ -209,7 +209,7 @@ async def test_an_interrupted_transfer_continues_where_the_receiver_is() -> None
     cluster.wire.cut.clear()
     await until(lambda: is_level(cluster, lost, leader), 60)
     assert max(byte_positions) >= 4 * messages.MAX_CHUNK_BYTES
-    assert byte_positions.count(0) == 1, "the transfer began anew"
+    assert byte_positions.count(0) == 1, "the transfer started again at byte 0"
     await cluster.close()
 
 

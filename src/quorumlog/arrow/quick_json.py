@@ -8,7 +8,7 @@ and its result is checked and then cast to the wanted type.
 
 The caller is :mod:`.json_columns`. A *value* is the value of one record: a JSON object, as bytes.
 *Exact* means that no value is changed, and for floats :mod:`.floats` defines that. A number is
-*doubtful* if it has so many digits that the parser may have rounded it.
+*doubtful* if its text has ``_LONG_NUMBER_BYTES`` bytes or more, because the parser may round it.
 """
 
 import re
@@ -88,6 +88,7 @@ class QuickParser:
             if table.schema != self._schema:
                 table = table.cast(self._schema)
         except (pa.ArrowInvalid, pa.ArrowNotImplementedError):
+            # No error is lost: the caller converts the same values in Python, and names a bad one.
             return None
         (batch,) = table.to_batches()
         return batch

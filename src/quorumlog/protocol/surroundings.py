@@ -6,9 +6,9 @@ others would suffer from it. So the node tells each client its *surroundings*, a
 ``Terms``. A client whose own surroundings outrank them can start a better node, and the old one
 *hands over* the directory.
 
-The client decides that in ``client/directory/connector.py``, when it connects. If the node neither
-*stands in* for the client's surroundings nor is outranked by them, the client uses it, and tells it
-that it would prefer a node of its own.
+The client decides that in ``client/directory/connector.py``, when it connects. The surroundings
+of the node may lack something that the client has, although the client's own do not outrank them.
+The client then uses the node, and tells it that it would prefer a node of its own.
 """
 
 import os

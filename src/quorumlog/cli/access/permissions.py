@@ -2,7 +2,7 @@
 
 A *rule* allows or denies one operation on one resource to a principal. ``allow``, ``deny`` and
 ``remove`` take the same arguments: operations and resources, or a role such as ``--producer``,
-which stands for the rules that such a program needs.
+which the command expands to the rules that such a program needs.
 """
 
 from collections.abc import Callable
