@@ -149,7 +149,6 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         renewer = Renewer(nodes, tls, token or "", store) if has_renewer else None
         super().__init__(nodes, rng, clock or SystemClock(), recorder, renewer, request_timeout_s)
         self._connector = connector
-        self._producers: dict[Producer[Any], None] = {}
         self._consumers: dict[Consumer[Any] | MultiTopicConsumer[Any], None] = {}
 
     async def __aenter__(self) -> "AsyncClient":
@@ -175,7 +174,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             self._nodes.abandon()
             return
         self._nodes.affinity.check_loop(asyncio.get_running_loop())
-        producers = list(self._producers)
+        producers = self._producers
         unacknowledged = {producer: producer._unacknowledged_records() for producer in producers}
         for producer in producers:
             producer.abort()
@@ -190,7 +189,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
 
     async def _close_dropped(self) -> None:
         """Close a client that the program cannot use any more. Its records are still delivered."""
-        for producer in list(self._producers):
+        for producer in self._producers:
             with suppress(QuorumlogError):  # futures and callbacks have got the errors
                 await producer.flush()
         await self.close()
@@ -294,9 +293,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 codec,
                 partitioner,
             ),
-            lambda closed: self._producers.pop(closed, None),
+            lambda closed: self._outputs.producers.pop(closed, None),
         )
-        self._producers[producer] = None
+        self._outputs.producers[producer] = None
         return producer
 
     async def append_at(

@@ -33,9 +33,11 @@ if TYPE_CHECKING:
     from quorumlog.client.consuming.reader import ReaderServices
     from quorumlog.client.consuming.selection_feed import Feeds
     from quorumlog.client.groups.joining import GroupServices
+    from quorumlog.client.output_barrier import OutputBarrier
     from quorumlog.client.producing.accumulator import ProducerIdentity
     from quorumlog.client.producing.conditional import ConditionalAppends
     from quorumlog.client.producing.partition_sender import SenderServices
+    from quorumlog.client.producing.producer import Producer
     from quorumlog.client.tables import TableCalls
 
 
@@ -116,6 +118,17 @@ class ClientParts(KeepsFormerNames, QuotaClient):
         )
 
     @part
+    def _outputs(self) -> "OutputBarrier":
+        from quorumlog.client.output_barrier import OutputBarrier
+
+        return OutputBarrier()
+
+    @property
+    def _producers(self) -> "list[Producer[Any]]":
+        """The open producers."""
+        return list(self._outputs.producers) if "_outputs" in vars(self) else []
+
+    @part
     def _sender_services(self) -> "SenderServices":
         from quorumlog.client.producing.link import ProduceLinks
         from quorumlog.client.producing.partition_sender import SenderServices
@@ -131,6 +144,7 @@ class ClientParts(KeepsFormerNames, QuotaClient):
             self._nodes.affinity,
             self._recorder,
             self._nodes.worded,
+            self._outputs,
         )
 
     @part
@@ -139,7 +153,9 @@ class ClientParts(KeepsFormerNames, QuotaClient):
         from quorumlog.client.consuming.tail import TailLinks
 
         tails = TailLinks(self._nodes, self._tasks)
-        return ReaderServices(self._nodes, self._routes, self._leader_calls, tails, self._rng)
+        return ReaderServices(
+            self._nodes, self._routes, self._leader_calls, tails, self._rng, self._outputs
+        )
 
     @part
     def _feeds(self) -> "Feeds":

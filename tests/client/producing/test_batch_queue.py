@@ -24,7 +24,7 @@ def queue_of(loop: asyncio.AbstractEventLoop, counts: list[int]) -> BatchQueue:
     queue = BatchQueue()
     queue.adopt(ProducerIdentity(7, 0))
     for count in counts:
-        queue.open = OpenBatch(deadline_s=10.0, limit_bytes=100)
+        queue.open = OpenBatch(deadline_s=10.0, limit_bytes=100, number=1)
         future: asyncio.Future[RunMetadata] = loop.create_future()
         queue.open.add_chunk(b"x" * count, count, future)
         queue.seal()

@@ -16,6 +16,7 @@ from typing import Generic, Self, TypeVar
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.blocking.record_inbox import RecordInbox
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
+from quorumlog.client.output_barrier import OutputBarrier
 from quorumlog.client.producing.callbacks import OnDelivery
 from quorumlog.client.producing.encoding import ValueItem, iterate
 from quorumlog.client.producing.producer import SUBMIT_RECORDS, BulkSend, Producer
@@ -49,6 +50,8 @@ class SyncProducer(Handle, Generic[V]):
         self._producer = producer
         self._background = background
         self._inbox = RecordInbox(producer, background)
+        self._outputs = producer._services.outputs
+        producer._shares_futures = True
 
     def _reopen(self, fresh: Self) -> None:
         if not self._producer._closed:
@@ -88,7 +91,7 @@ class SyncProducer(Handle, Generic[V]):
             submitting = self._producer.submit(
                 value, key=key, headers=headers, partition=partition, timestamp=timestamp
             )
-            return _for_threads(await submitting)
+            return _ThreadFuture(await submitting, self._outputs)
 
         return self._background.run(queue())
 
@@ -131,7 +134,10 @@ class SyncProducer(Handle, Generic[V]):
 
         async def queue() -> list[SyncSubmittedRun]:
             runs = await self._producer.submit_many(records, partition=partition)
-            return [SyncSubmittedRun(run.positions, _for_threads(run.acknowledged)) for run in runs]
+            return [
+                SyncSubmittedRun(run.positions, _ThreadFuture(run.acknowledged, self._outputs))
+                for run in runs
+            ]
 
         return self._background.run(queue())
 
@@ -202,17 +208,33 @@ class SyncProducer(Handle, Generic[V]):
         self._background.run(self._producer.close())
 
 
-def _for_threads(source: "asyncio.Future[T]") -> "concurrent.futures.Future[T]":
-    target: concurrent.futures.Future[T] = concurrent.futures.Future()
-    source.add_done_callback(lambda done: _copy(done, target))
-    return target
+class _ThreadFuture(concurrent.futures.Future[T]):
+    """The outcome of ``source`` for threads. It tells the barrier if the program takes an error."""
 
+    def __init__(self, source: "asyncio.Future[T]", outputs: OutputBarrier) -> None:
+        super().__init__()
+        self._source = source
+        self._watched = outputs.watched
+        source.add_done_callback(self._copy)
 
-def _copy(source: "asyncio.Future[T]", target: "concurrent.futures.Future[T]") -> None:
-    if not target.set_running_or_notify_cancel():
-        return
-    error = source.exception()
-    if error is not None:
-        target.set_exception(error)
-    else:
-        target.set_result(source.result())
+    def result(self, timeout: float | None = None) -> T:
+        self.exception(timeout)
+        return super().result()
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        # Before the wait, because a commit may count the failure before this thread wakes.
+        self._watched.add(self._source)
+        try:
+            return super().exception(timeout)
+        except BaseException:
+            self._watched.discard(self._source)
+            raise
+
+    def _copy(self, source: "asyncio.Future[T]") -> None:
+        if not self.set_running_or_notify_cancel():
+            return
+        error = source.exception()
+        if error is not None:
+            self.set_exception(error)
+        else:
+            self.set_result(source.result())

@@ -17,6 +17,7 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.client.consuming import tail
 from quorumlog.client.consuming.consumed import batches_from, has_records
 from quorumlog.client.consuming.tail import TailLinks
+from quorumlog.client.output_barrier import OutputBarrier
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.routing.retry import BACKOFF_S, can_retry, unserved
@@ -69,6 +70,7 @@ class ReaderServices:
     leader_calls: LeaderCalls
     tails: TailLinks
     rng: random.Random
+    outputs: OutputBarrier
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,13 +40,16 @@ class OpenBatch:
         "callbacks",
         "chunk_futures",
         "deadline_s",
+        "number",
         "parts",
         "record_count",
         "record_futures",
         "size_bytes",
     )
 
-    def __init__(self, deadline_s: float, limit_bytes: int) -> None:
+    def __init__(self, deadline_s: float, limit_bytes: int, number: int) -> None:
+        self.number = number
+        """Ascends with the batches of a sender. The halves of a split batch share it."""
         self._limit_bytes = limit_bytes
         self.deadline_s = deadline_s
         self.parts: list[bytes] = []
@@ -98,6 +101,7 @@ class OpenBatch:
         if compression_level is not None:
             body, codec = shrink(body, compression_level)
         return SealedBatch(
+            self.number,
             body,
             crc32c(body),
             codec,
@@ -119,6 +123,7 @@ class SealedBatch:
     after an attempt whose outcome is unknown: the log may have the batch, or may still receive it.
     """
 
+    number: int
     body: bytes
     body_crc: int
     codec: int
@@ -169,6 +174,7 @@ class SealedBatch:
             end = first + count
             halves.append(
                 SealedBatch(
+                    self.number,
                     stored,
                     crc32c(stored),
                     codec,
@@ -205,17 +211,17 @@ class SealedBatch:
         positions = _positions(self.callbacks, topic, partition, base_offset, timestamp_ms)
         return zip(self.callbacks.values(), positions, strict=True)
 
+    def futures(self) -> "dict[asyncio.Future[Any], int]":
+        """Return all futures, each with the number of its records."""
+        futures: dict[asyncio.Future[Any], int] = dict.fromkeys(self.record_futures.values(), 1)
+        futures.update((future, count) for future, _, count in self.chunk_futures)
+        return futures
+
     def fail(self, error: QuorumlogError) -> Calls | None:
         """Fail all futures, and return the callbacks that are due."""
-        futures: list[asyncio.Future[RecordMetadata] | asyncio.Future[RunMetadata]] = []
-        futures.extend(self.record_futures.values())
-        futures.extend(future for future, _, _ in self.chunk_futures)
-        for future in futures:
+        for future in self.futures():
             if not future.done():
                 future.set_exception(error)
-                # Retrieved, so that asyncio does not log it: flush() and close() raise the error if
-                # the program never awaits the future.
-                future.exception()
         return ((each, error) for each in self.callbacks.values()) if self.callbacks else None
 
 

@@ -13,6 +13,10 @@ OnDelivery: TypeAlias = Callable[[RecordMetadata | QuorumlogError], object]
 Calls: TypeAlias = Iterator[tuple[OnDelivery, RecordMetadata | QuorumlogError]]
 
 
+def no_callback(outcome: RecordMetadata | QuorumlogError) -> None:
+    """The callback of a record for which the program has passed none."""
+
+
 def not_callable(on_delivery: object) -> InvalidArgument:
     return InvalidArgument(f"on_delivery must be a function, not {type(on_delivery).__name__}")
 

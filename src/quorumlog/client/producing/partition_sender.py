@@ -13,6 +13,7 @@ from typing import Final, Protocol
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.models import RunMetadata
+from quorumlog.client.output_barrier import OutputBarrier
 from quorumlog.client.producing.accumulator import OpenBatch, ProducerIdentity, SealedBatch
 from quorumlog.client.producing.batch_queue import BatchQueue
 from quorumlog.client.producing.callbacks import DueCallbacks
@@ -67,6 +68,7 @@ class SenderServices:
     affinity: Affinity
     metrics: Recorder | None
     worded: Callable[[QuorumlogError], QuorumlogError]
+    outputs: OutputBarrier
 
 
 class SenderOwner(Protocol):
@@ -109,8 +111,8 @@ class SenderOwner(Protocol):
         """A batch of ``partition`` was closed for further records."""
         ...
 
-    def _failed(self, error: QuorumlogError) -> None:
-        """A batch has failed."""
+    def _failed(self, batch: SealedBatch, error: QuorumlogError) -> None:
+        """A batch has failed, and its futures have the error."""
         ...
 
 
@@ -153,6 +155,9 @@ class PartitionSender:
         self._timer: asyncio.TimerHandle | None = None
         self._due_s = 0.0
         self._last_error: QuorumlogError | None = None
+        self._batch_number = 0
+        self._barriers: dict[int, asyncio.Future[None]] = {}
+        """Each ends when no batch up to its number is left."""
 
     @property
     def empty(self) -> bool:
@@ -169,6 +174,16 @@ class PartitionSender:
         if batch is None or not batch.add_chunk(encoded, record_count, future):
             self.begin_batch().add_chunk(encoded, record_count, future)
         return future
+
+    def send_now(self) -> "asyncio.Future[None]":
+        """Stop collecting records. Returns a shared future that ends when the present batches are
+        acknowledged or have failed. The sender must not be empty."""
+        # Behind a waiting batch, the open one could not be sent any sooner.
+        if self.queue.open is not None and not self.queue.waiting:
+            self.queue.seal()
+            self._owner._sealed(self._partition)
+        self._advance()
+        return self._barriers.setdefault(self._batch_number, self._loop.create_future())
 
     def abort(self) -> None:
         """Fail all batches immediately."""
@@ -190,7 +205,10 @@ class PartitionSender:
             self._owner._sealed(self._partition)
         elif not queue.in_flight and not queue.waiting:
             self._progress_s = now_s
-        queue.open = OpenBatch(now_s + self._delivery_timeout_s, self._owner._batch_bytes)
+        self._batch_number += 1
+        queue.open = OpenBatch(
+            now_s + self._delivery_timeout_s, self._owner._batch_bytes, self._batch_number
+        )
         self._advance()
         return queue.open
 
@@ -356,6 +374,14 @@ class PartitionSender:
             metrics.produced(self._topic, batch.record_count, batch.size_bytes)
         if calls := batch.acknowledge(self._topic, self._partition, base_offset, timestamp_ms):
             self._owner._callbacks.add(calls, self._loop)
+        if self._barriers:
+            self._end_barriers()
+
+    def _end_barriers(self) -> None:
+        first = self.queue.first
+        for number in list(self._barriers):
+            if first is None or number < first.number:
+                self._barriers.pop(number).set_result(None)
 
     def _handle_failure(self, error: QuorumlogError) -> None:
         """Decide how to continue after the first unacknowledged batch was refused."""
@@ -398,11 +424,12 @@ class PartitionSender:
     def _fail_batches(self, lost: list[tuple[SealedBatch, QuorumlogError]]) -> None:
         for batch, error in lost:
             self._owner._released(batch.size_bytes)
-            self._owner._failed(error)
             if (metrics := self._services.metrics) is not None:
                 metrics.not_produced(self._topic, batch.record_count, error.reason)
             if calls := batch.fail(error):
                 self._owner._callbacks.add(calls, self._loop)
+            self._owner._failed(batch, error)
+        self._end_barriers()
 
     def _set_timer(self) -> None:
         """Start the timer for deadlines and stalls, if a batch is unacknowledged."""

@@ -21,7 +21,7 @@ from datetime import datetime
 from functools import partial
 from threading import get_ident
 from types import TracebackType
-from typing import Final, Generic, Protocol
+from typing import Any, Final, Generic, Protocol
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.client_state import checked_token
@@ -31,8 +31,8 @@ from quorumlog.client.defaults import (
     DEFAULT_DELIVERY_TIMEOUT_S,
 )
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
-from quorumlog.client.producing.accumulator import Receiver
-from quorumlog.client.producing.callbacks import DueCallbacks, OnDelivery, not_callable
+from quorumlog.client.producing.accumulator import Receiver, SealedBatch
+from quorumlog.client.producing.callbacks import DueCallbacks, OnDelivery, no_callback, not_callable
 from quorumlog.client.producing.encoding import (
     Chunk,
     ValueItem,
@@ -240,6 +240,8 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._turn_end_bytes = 0
         """At this size of the buffer, ``produce`` lets the event loop run."""
         self._inbox: Inbox | None = None
+        self._shares_futures = False
+        """Whether the library reads the futures of records too, for a thread or a span."""
         watch(self)
 
     async def __aenter__(self) -> "Producer[V]":
@@ -278,6 +280,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         future = await self.submit(
             value, key=key, headers=headers, partition=partition, timestamp=timestamp
         )
+        self._services.outputs.watched.add(future)
         with self._waiting():
             return await future
 
@@ -470,6 +473,14 @@ class Producer(KeepsFormerNames, Generic[V]):
         """The size of the records that are not acknowledged yet."""
         return self._buffered_bytes
 
+    def _send_now(self) -> "list[asyncio.Future[None]]":
+        """Send the accepted records. Returns futures that end when all of them have an outcome."""
+        if self._inbox is not None and not self._closed:
+            self._inbox.empty()
+        if not self._buffered_bytes:
+            return []
+        return [sender.send_now() for sender in self._senders.values() if not sender.empty]
+
     def _unacknowledged_records(self) -> int:
         if self._closed or self._waiting_calls or self._services.affinity.was_forked:
             return 0
@@ -515,9 +526,24 @@ class Producer(KeepsFormerNames, Generic[V]):
     def _sealed(self, partition: int) -> None:
         self._sticky.batch_complete(partition, self._partitions())
 
-    def _failed(self, error: QuorumlogError) -> None:
+    def _failed(self, batch: SealedBatch, error: QuorumlogError) -> None:
         if self._unreported is None:
             self._unreported = error
+        outputs = self._services.outputs
+        if unwatched := sum(each is no_callback for each in batch.callbacks.values()):
+            outputs.note_lost(unwatched, error)
+        for future, record_count in batch.futures().items():
+            outputs.note_failed(future, record_count, error)
+            future.add_done_callback(self._after_failure)
+
+    def _after_failure(self, future: "asyncio.Future[Any]") -> None:
+        """Runs after the tasks and callbacks that have waited for ``future``."""
+        if future.cancelled():
+            return
+        # asyncio has no public way to ask whether an exception was retrieved.
+        if not self._shares_futures and not getattr(future, "_log_traceback", True):
+            self._services.outputs.watched.add(future)
+        future.exception()  # so that asyncio does not log it: `flush` and `close` raise it
 
     # ------------------------------------------------------------------------------ inside
 
@@ -758,7 +784,8 @@ class BulkSend(Generic[V]):
 
     async def add(self, records: Sequence[RecordLike | ValueItem[V]]) -> None:
         """Queue ``records``, waiting for space in the buffer. Raises what ``submit_many`` does."""
-        for chunk in await self._producer.submit_many(records, partition=self._partition):
+        async for chunk in self._producer._submit_runs(records, partition=self._partition):
+            self._producer._services.outputs.watched.add(chunk.acknowledged)
             self._pending.append(chunk.acknowledged)
         while self._pending and self._pending[0].done():
             self._take(self._pending.popleft())

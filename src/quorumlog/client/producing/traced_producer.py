@@ -38,6 +38,7 @@ class TracedProducer(Producer[V]):
         super().__init__(topic, services, options, on_closed)
         self._tracer = hooks.tracer
         self._traced_records = 0
+        self._shares_futures = True
 
     async def submit(
         self,
