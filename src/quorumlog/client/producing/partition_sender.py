@@ -111,7 +111,7 @@ class SenderOwner(Protocol):
         """A batch of ``partition`` was closed for further records."""
         ...
 
-    def _failed(self, batch: SealedBatch, error: QuorumlogError) -> None:
+    def _batch_failed(self, batch: SealedBatch, error: QuorumlogError) -> None:
         """A batch has failed, and its futures have the error."""
         ...
 
@@ -428,7 +428,7 @@ class PartitionSender:
                 metrics.not_produced(self._topic, batch.record_count, error.reason)
             if calls := batch.fail(error):
                 self._owner._callbacks.add(calls, self._loop)
-            self._owner._failed(batch, error)
+            self._owner._batch_failed(batch, error)
         self._end_barriers()
 
     def _set_timer(self) -> None:

@@ -526,9 +526,12 @@ class Producer(KeepsFormerNames, Generic[V]):
     def _sealed(self, partition: int) -> None:
         self._sticky.batch_complete(partition, self._partitions())
 
-    def _failed(self, batch: SealedBatch, error: QuorumlogError) -> None:
+    def _failed(self, error: QuorumlogError) -> None:
         if self._unreported is None:
             self._unreported = error
+
+    def _batch_failed(self, batch: SealedBatch, error: QuorumlogError) -> None:
+        self._failed(error)
         outputs = self._services.outputs
         if unwatched := sum(each is no_callback for each in batch.callbacks.values()):
             outputs.note_lost(unwatched, error)
