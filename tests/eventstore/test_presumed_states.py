@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from random import Random
 from uuid import UUID, uuid4
 
+import pydantic
 import pytest
 
 import quorumlog
@@ -42,16 +43,16 @@ def histories_of(store, **options):
     return store.aggregates(History, History.apply, **options)
 
 
-class Watched:
-    """A decision that notes the states which it gets."""
+def watching(decide=History.count):
+    """Return a decision that notes the states which it gets. It captures nothing mutable, because
+    the command would then read first."""
 
-    def __init__(self, decide=History.count):
-        self._decide = decide
-        self.seen = []
+    def watched(history):
+        watched.seen.append(history.numbers)
+        return watched.decide(history)
 
-    def __call__(self, history):
-        self.seen.append(history.numbers)
-        return self._decide(history)
+    watched.seen, watched.decide = [], decide
+    return watched
 
 
 @pytest.fixture
@@ -110,6 +111,19 @@ def test_a_command_is_one_request_and_the_first_is_two(stores, requests):
     assert requests() == ["read", "append"]
 
 
+class Order(pydantic.BaseModel):
+    items: list[str]
+
+
+def test_a_command_with_plain_data_is_one_request(stores, requests):
+    histories, captured = histories_of(stores[0]), ("text", uuid4())
+    histories.execute("a", History.count)
+    for argument in (7, [1.5], {"a": {None}}, History([1]), Order(items=["tea"])):
+        requests()
+        histories.execute("a", lambda history, _: captured and history.count(), argument)
+        assert requests() == ["append"], argument
+
+
 @pytest.mark.long
 def test_a_long_stream_needs_its_snapshot_once(stores, requests):
     histories, elsewhere = map(histories_of, stores)
@@ -158,7 +172,7 @@ def test_writers_that_take_turns_stop_presuming(stores, requests):
         each.execute("a", History.count)
     requests()
     for each in writers * 2:
-        decide = Watched()
+        decide = watching()
         each.execute("a", decide)
         assert (requests(), len(decide.seen)) == (["read", "read", "append"], 1)
     writers[1].execute("a", History.count)
@@ -216,7 +230,7 @@ def test_a_decision_on_an_outdated_state_counts_for_nothing(pair, decide):
     store, other = pair
     histories_of(store).execute("a", History.count)
     other.append("a", NewEvent(1, "counted"))
-    watched = Watched(decide)
+    watched = watching(decide)
     assert histories_of(store).execute("a", watched).state.numbers == [0, 1, 2]
     assert watched.seen == [[0], [0, 1]]
 
@@ -235,7 +249,7 @@ def test_a_decision_on_the_present_state_is_made_once(pair):
     store, other = pair
     histories = histories_of(store)
     histories.execute("a", History.count)
-    failing, idle, appending = Watched(refuse_unless_two), Watched(lambda _: None), Watched()
+    failing, idle, appending = watching(refuse_unless_two), watching(lambda _: None), watching()
     with pytest.raises(ValueError, match="refused"):
         histories.execute("a", failing)
     assert histories.execute("a", idle).appended is None
@@ -259,7 +273,7 @@ def test_the_writes_of_the_same_store_never_cause_a_second_decision(pair):
         for _ in range(2):
             histories.execute("a", History.count)
         write()
-        present, decide = [event.data for event in store.load("a")], Watched()
+        present, decide = [event.data for event in store.load("a")], watching()
         histories.execute("a", decide)
         assert decide.seen == [present]
 
@@ -276,7 +290,7 @@ def test_max_attempts_limits_the_decisions_and_leaves_one_for_the_present_state(
         histories.execute(stream, History.count)
     other.append("a", NewEvent(1, "counted"))
     assert histories.execute("a", History.count).state.numbers == [0, 1, 2]
-    losing = Watched(lose_race)
+    losing = watching(lose_race)
     with pytest.raises(quorumlog.WrongExpectedVersion):
         histories.execute("b", losing)
     assert len(losing.seen) == max_attempts
@@ -357,7 +371,7 @@ def test_a_forgotten_subject_outdates_the_state(pair):
     store, other = pair
     histories_of(store).execute("a", lambda _: NewEvent("secret", "told", subject="ada"))
     other.forget("ada")
-    decide = Watched()
+    decide = watching()
     histories_of(store).execute("a", decide)
     assert decide.seen == [[None]]
 
@@ -413,10 +427,10 @@ async def test_a_restore_outdates_the_state_although_all_offsets_are_the_same(tm
 @pytest.mark.long
 def test_every_command_gives_what_folding_all_events_gives(pair):
     def decide(history, subject, timestamp):
-        seen.append(history.events)
+        decide.seen = history.events
         return [NewEvent(len(history.events), "counted", subject=subject, timestamp=timestamp)]
 
-    rng, seen = Random(1), []
+    rng = Random(1)
     for _ in range(150):
         store, stream = pair[rng.random() < 0.2], rng.choice("ab")
         action = rng.choices(
@@ -437,4 +451,4 @@ def test_every_command_gives_what_folding_all_events_gives(pair):
             options = rng.choice([None, None, None, "ada"]), rng.choice([None, 1000])
             done = histories.execute(stream, decide, *options, metadata={"user": "ada"})
             events = list(map(describe, store.load(stream)))
-            assert (seen[-1], done.state.events) == (events[:-1], events)
+            assert (decide.seen, done.state.events) == (events[:-1], events)

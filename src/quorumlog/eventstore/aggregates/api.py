@@ -59,7 +59,8 @@ class Aggregates(Generic[S]):
             caused_by, metadata: as in :meth:`EventStore.append`.
 
         Raises:
-            WrongExpectedVersion: other writers were faster in all attempts. Nothing was appended.
+            WrongExpectedVersion: other writers were faster in all attempts, or in one that has
+                consumed an input of ``decide``, such as a file. Nothing was appended.
             OutcomeUnknown: the events may have been appended. Repeat the call only with the same
                 ``command_id``.
         """
@@ -104,7 +105,8 @@ class AsyncAggregates(Generic[S]):
             caused_by, metadata: as in :meth:`EventStore.append`.
 
         Raises:
-            WrongExpectedVersion: other writers were faster in all attempts. Nothing was appended.
+            WrongExpectedVersion: other writers were faster in all attempts, or in one that has
+                consumed an input of ``decide``, such as a file. Nothing was appended.
             OutcomeUnknown: the events may have been appended. Repeat the call only with the same
                 ``command_id``.
         """

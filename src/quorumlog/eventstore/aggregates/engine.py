@@ -11,7 +11,8 @@ events that it returns. The usual way has three steps:
 If this store has made the last change of the stream, a command skips step 1. It *presumes* that the
 state in memory is the present one, and lets the log check that with the append. Only a successful
 append confirms a presumed state. After any other outcome, also an error of ``decide``, the command
-takes the usual way (decision 0048).
+takes the usual way (decision 0048). So it presumes only if ``decide`` cannot consume its inputs
+(``inputs.py``).
 
 With a *command id*, the ids of the events are derived from it. The log recognizes known ids, so a
 command that the program repeats appends nothing.
@@ -41,6 +42,7 @@ from quorumlog.errors import (
     Unavailable,
     WrongExpectedVersion,
 )
+from quorumlog.eventstore.aggregates.inputs import Inputs, spare_arguments
 from quorumlog.eventstore.aggregates.snapshots import Anchor, Snapshot
 from quorumlog.eventstore.aggregates.states import S, States, Store
 from quorumlog.eventstore.event_ids import is_made_between
@@ -99,9 +101,11 @@ class Command:
         if self.id is not None and not isinstance(self.id, UUID):
             encoded_name("command_id", self.id, MAX_ID_BYTES)
 
-    def events(self, state: object, types: EventTypes) -> list[tuple[str, object]]:
+    def events(
+        self, state: object, arguments: tuple[object, ...], types: EventTypes
+    ) -> list[tuple[str, object]]:
         """Decide, and return each new event with its stream."""
-        decided = self.decide(state, *self.arguments)
+        decided = self.decide(state, *arguments)
         if types._is_event(decided):
             return [(self.stream, decided)]
         if isinstance(decided, (list, tuple, Iterator)):
@@ -174,11 +178,21 @@ class Engine(Generic[S]):
         if cached is not None and self._max_attempts > 1:
             span = await self._states.presumed_span(key, cached)
             if span is not None:
-                presumed = self._decide(command, cached)
+                presumed = self._decide_presumed(command, cached)
+            if span is not None and presumed is not None:
                 result = await self._append_presumed(key, command, presumed, span)
                 if result is not None:
                     return result
         return await self._execute_after_reading(key, command, cached, presumed)
+
+    def _decide_presumed(self, command: Command, cached: Snapshot) -> _Decision | None:
+        """Return a decision that has left the inputs of ``command`` as they were, or None."""
+        spare = spare_arguments(command.decide, command.arguments)
+        if spare is None:
+            return None
+        decision = self._decide(command, spare, cached)
+        # If it has changed the copy, the caller expects that change in its own objects.
+        return decision if spare == command.arguments else None
 
     async def _append_presumed(
         self, key: bytes, command: Command, decision: _Decision, span: KeySpan
@@ -211,11 +225,12 @@ class Engine(Generic[S]):
         is_unchanged = cached is not None and base is not None and base.state is cached.state
         # With other writers, a presumed state would mostly be wrong, and only cost a request.
         is_only_writer = cached is None or is_unchanged
+        inputs = Inputs(command.decide, command.arguments)
         if presumed is not None and is_unchanged:
             decision = replace(presumed, base=base)
             attempts = 1
         else:
-            decision = self._decide(command, base)
+            decision = self._decide(command, inputs.arguments(), base)
             attempts = 1 if presumed is None else 2
         conflicts = 0
         while decision.records:
@@ -226,18 +241,19 @@ class Engine(Generic[S]):
                 if repeated := await self._repeated(key, command):
                     return repeated
                 raise
-            except WrongExpectedVersion:
+            except WrongExpectedVersion as conflict:
                 # Only this error proves that nothing was appended, or will be.
                 conflicts += 1
                 if attempts >= self._max_attempts:
                     raise
+                self._check_inputs(command, inputs, decision, conflict)
             else:
                 return await self._result(
                     key, command, decision, receipt, is_only_writer=is_only_writer
                 )
             delay_s = delay_after(conflicts, _FIRST_DELAY_S, _MAX_DELAY_S)
             await self._calls.sleep(SystemRandom().uniform(0, delay_s))
-            decision = self._decide(command, await self._states.current(key))
+            decision = self._decide(command, inputs.arguments(), await self._states.current(key))
             attempts += 1
             is_only_writer = False
         # The command may fail, or do nothing, only because the state has its events already.
@@ -247,7 +263,28 @@ class Engine(Generic[S]):
             raise decision.error
         return self._aggregate(decision.base)
 
-    def _decide(self, command: Command, base: Snapshot | None) -> _Decision:
+    def _check_inputs(
+        self, command: Command, inputs: Inputs, decision: _Decision, conflict: WrongExpectedVersion
+    ) -> None:
+        """Raise ``conflict`` if ``decision`` has consumed an input that a retry would need.
+
+        An iterator does not tell whether it was used. But then the same state gives other events.
+        """
+        consumable = inputs.consumable()
+        if consumable is None:
+            return
+        again = self._decide(command, inputs.arguments(), decision.base)
+        if [each.value for each in again.records] != [each.value for each in decision.records]:
+            conflict.args = (
+                f"{conflict}. The command is not retried, because its decision has consumed an "
+                f"input ({consumable.__name__}): read the input into a list before `execute`, and "
+                "do not change it in the decision",
+            )
+            raise conflict from again.error
+
+    def _decide(
+        self, command: Command, arguments: tuple[object, ...], base: Snapshot | None
+    ) -> _Decision:
         """Call ``decide`` on a copy of ``base``. An error is returned as a part of the decision,
         because it counts only if ``base`` is the present state.
 
@@ -257,7 +294,7 @@ class Engine(Generic[S]):
         types, states = self._store._types, self._states
         began_ms = time.time_ns() // 1_000_000
         try:
-            events = command.events(states.copy_of(base), types)
+            events = command.events(states.copy_of(base), arguments, types)
             records = new_records(types, events, command.caused_by, command.metadata)
             if not records:
                 return _Decision(base, records)

@@ -1,0 +1,182 @@
+"""Commands whose decision consumes or changes its inputs."""
+
+import io
+import itertools
+import queue
+import sqlite3
+from collections import deque
+from contextlib import closing
+from dataclasses import dataclass, field
+from functools import partial
+from types import SimpleNamespace
+from uuid import uuid4
+
+import pytest
+
+import quorumlog
+from quorumlog.eventstore import AsyncEventStore, EventStore, NewEvent
+
+
+@dataclass
+class Cart:
+    items: list = field(default_factory=list)
+
+    def apply(self, event):
+        self.items += event.data
+
+    def add(self, items):
+        return NewEvent(list(items), "added")
+
+    def take(self, items):
+        return self.add([items.pop() for _ in range(len(items))])
+
+
+@dataclass(frozen=True, slots=True)
+class Order:
+    items: object
+
+
+class Importer:
+    def __init__(self, rows):
+        self.rows = rows
+
+    def __call__(self, cart):
+        return cart.add(self.rows)
+
+
+def closure(method, items):
+    return [lambda cart: method(cart, items)]
+
+
+def in_script(text):
+    return [eval(text, {"rows": iter("xy"), "stack": ["y", "x"]})]
+
+
+def from_queue():
+    items = queue.SimpleQueue()
+    items.put("x")
+    items.put("y")
+    return [lambda cart: cart.add(items.get() for _ in range(items.qsize()))]
+
+
+# Each returns the arguments of a command that adds x and y.
+REPLAYED = {
+    "map": lambda: [Cart.add, map(str.lower, "XY")],
+    "generator": lambda: [Cart.add, (item for item in "xy")],
+    "endless": lambda: [lambda c, i: c.add([next(i), next(i)]), itertools.cycle("xyz")],
+    "passed twice": lambda: [lambda c, a, b: c.add([next(a), next(b)]), *[iter("xy")] * 2],
+}
+CONSUMED = {
+    "in a dict": lambda: [lambda cart, order: cart.add(order["a"][0]), {"a": [iter("xy")]}],
+    "in a dataclass": lambda: [lambda cart, order: cart.add(order.items), Order(iter("xy"))],
+    "in an object": lambda: [lambda cart, importer: importer(cart), Importer(iter("xy"))],
+    "closure": lambda: closure(Cart.add, iter("xy")),
+    "default": lambda: in_script("lambda cart, items=rows: cart.add(items)"),
+    "global": lambda: in_script("lambda cart: [cart.add(rows) for _ in range(1)]"),
+    "partial": lambda: [partial(Cart.add, items=iter("xy"))],
+    "callable": lambda: [Importer(iter("xy"))],
+    "method": lambda: [Importer(iter("xy")).__call__],
+    "file": lambda: [lambda cart, file: cart.add(file.read()), io.StringIO("xy")],
+    "list": lambda: [Cart.take, ["y", "x"]],
+    "deque": lambda: [Cart.take, deque("yx")],
+    "dict": lambda: [lambda cart, order: cart.add(order.pop("items")), {"items": "xy"}],
+    "list in a dataclass": lambda: [lambda cart, order: cart.take(order.items), Order(["y", "x"])],
+    "captured list": lambda: closure(Cart.take, ["y", "x"]),
+    "global list": lambda: in_script("lambda cart: cart.take(stack)"),
+    "queue": from_queue,
+}
+COMMANDS = REPLAYED | CONSUMED
+
+
+@pytest.fixture
+def shop(monkeypatch):
+    """A cart with the item a. ``overtake`` adds b now, and ``race`` before the next append."""
+
+    def overtake():
+        EventStore(log).append("cart", Cart().add("b"))
+
+    def append_second(*arguments):
+        monkeypatch.undo()
+        overtake()
+        return store._append(*arguments)
+
+    with quorumlog.open(None, key_index=True) as log:
+        store = EventStore(log)
+        carts = store.aggregates(Cart, Cart.apply)
+        carts.execute("cart", Cart.add, "a")
+        yield SimpleNamespace(
+            execute=partial(carts.execute, "cart"),
+            events=lambda: ["".join(event.data) for event in store.load("cart")],
+            overtake=overtake,
+            race=partial(monkeypatch.setattr, store, "_append", append_second),
+        )
+
+
+@pytest.mark.parametrize("name", COMMANDS)
+def test_an_outdated_state_in_memory_consumes_no_input(shop, name):
+    shop.overtake()
+    shop.execute(*COMMANDS[name]())
+    assert shop.events() == ["a", "b", "xy"]
+
+
+async def test_an_outdated_state_in_memory_consumes_no_input_with_asyncio():
+    async with quorumlog.open_async(None, key_index=True) as log:
+        first, second = (AsyncEventStore(log).aggregates(Cart, Cart.apply) for _ in range(2))
+        for name, command in COMMANDS.items():
+            await first.execute(name, Cart.add, "a")
+            await second.execute(name, Cart.add, "b")
+            assert (await first.execute(name, *command())).state.items == list("abxy"), name
+
+
+@pytest.mark.parametrize("is_outdated", [False, True])
+def test_the_caller_sees_the_change_of_an_argument_once(shop, is_outdated):
+    if is_outdated:
+        shop.overtake()
+    items = ["z", "y", "x"]
+    shop.execute(lambda cart, items: cart.add(items.pop()), items)
+    assert (items, shop.events()[-1]) == (["z", "y"], "x")
+
+
+@pytest.mark.parametrize("name", REPLAYED)
+def test_a_retry_gets_the_items_of_an_iterator_again(shop, name):
+    shop.race()
+    shop.execute(*REPLAYED[name]())
+    assert shop.events() == ["a", "b", "xy"]
+
+
+@pytest.mark.parametrize("name", CONSUMED)
+def test_a_conflict_is_raised_if_the_input_is_consumed(shop, name):
+    shop.race()
+    with pytest.raises(quorumlog.WrongExpectedVersion, match="has consumed"):
+        shop.execute(*CONSUMED[name]())
+    assert shop.events() == ["a", "b"]
+
+
+def test_a_decision_with_random_values_and_counters_is_retried(shop):
+    def decide(cart, items):
+        calls.append(next(service.numbers))
+        return cart.add([*items, uuid4().hex])
+
+    calls, service = [], SimpleNamespace(numbers=itertools.count(), unused=iter("z"))
+    shop.race()
+    assert shop.execute(decide, ["x"]).state.items[:3] == ["a", "b", "x"]
+    assert calls == [0, 1]
+
+
+def test_a_decision_that_looks_values_up_with_a_cursor_is_retried(shop):
+    with closing(sqlite3.connect(":memory:")) as database:
+        shop.race()
+        shop.execute(lambda cart, rows: cart.add(*rows.execute("SELECT 'x'")), database.cursor())
+    assert shop.events() == ["a", "b", "x"]
+
+
+def test_an_argument_need_not_be_copyable(shop):
+    shop.execute(lambda cart, modules: cart.add(modules[0].__name__), [io])
+    assert shop.events() == ["a", "io"]
+
+
+def test_an_argument_may_contain_itself(shop):
+    items = ["x"]
+    items.append(items)
+    shop.execute(lambda cart, items: cart.add(items[0]), items)
+    assert shop.events() == ["a", "x"]
