@@ -46,7 +46,7 @@ class Reader:
             return self._take()
 
     def waits(self, lock):
-        lock.acquire(timeout=0.001)
+        lock.acquire(True, 0.001)
 
     async def awaits(self, future):
         return await future
