@@ -16,6 +16,7 @@ from quorumlog.errors import InvalidArgument
 from quorumlog.read_back import Misfit, cause_of, check_read_back, field_name
 from quorumlog.runtime import callables
 from quorumlog.scalars import builtin
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import RecordData, RecordLike, V
 
 
@@ -51,6 +52,7 @@ def encoded(codec: Codec[V], value: V | None) -> bytes | None:
     try:
         data = codec.encode(value)
     except Exception as error:
+        reraise_interruption(error)
         raise InvalidArgument(
             f"the codec cannot encode a value of type {type(value).__name__}: {cause_of(error)}"
         ) from error

@@ -26,6 +26,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from quorumlog.scalars import builtin
+from quorumlog.signal_handlers import reraise_interruption
 
 _PLAIN: Final = (str, int, float, type(None), dict, list, tuple)
 _UNSET: Final = object()
@@ -66,6 +67,7 @@ def check_read_back(
     try:
         read = decode(data)
     except Exception as error:
+        reraise_interruption(error)
         if may_convert and isinstance(error, NotImplementedError):
             return
         raise Misfit(f"it could not be read back: {cause_of(error)}") from error
@@ -95,7 +97,8 @@ def _has_equal_fields(written: Any, read: Any) -> bool:
 def _is_equal(written: Any, read: Any) -> bool:
     try:
         return written is read or (written == read) is True
-    except Exception:
+    except Exception as error:
+        reraise_interruption(error)
         # Arrays, signalling NaNs and fields that are not set raise. `_compare` decides.
         return False
 

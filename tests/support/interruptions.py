@@ -113,12 +113,18 @@ class _Point:
         self.locations: list[Hashable] = []
         """The points that the run has passed."""
         self.stack = ""
+        self._entered_function = ""
         self._handler: Callable[[], object] | None = None
 
     def calling(self, handler: Callable[[], object]) -> Self:
         """Call ``handler`` at the point, instead of raising. It may raise :attr:`error` itself."""
         self._handler = handler
         return self
+
+    def was_at_entry_of(self, *names: str) -> bool:
+        """Whether the exception came before the first statement of such a function, which the test
+        itself has called. No ``__exit__`` that is written in Python can clean up then."""
+        return self._entered_function in names
 
     def _is_next(self, location: Hashable) -> bool:
         self.locations.append(location)
@@ -206,6 +212,8 @@ class SignalPoint(_Point):
         self._is_active = False
         self.was_reached = True
         self.stack = _format_stack(traceback.walk_stack(frame))
+        if frame.f_code.co_code[frame.f_lasti] == _RESUME and not _is_in_product(frame.f_back):
+            self._entered_function = frame.f_code.co_name
         try:
             if self._handler is None:
                 raise self.error

@@ -34,6 +34,7 @@ from quorumlog.arrow.record_bounds import Messages, find_records
 from quorumlog.errors import InvalidArgument, UndecodableValue
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.format.records import plain_body
+from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.json_fields import column_names
 from quorumlog.types import Buffer
 
@@ -354,6 +355,7 @@ class Frames:
         first = next(batches)
         return OnePassReader(first.schema, chain([first], batches))
 
+    @complete_read
     async def convert(self, lists: AsyncIterator[Sequence[Part]]) -> AsyncIterator[pa.RecordBatch]:
         """The whole read, for asyncio. Other threads do the work."""
         async for parts in lists:
@@ -364,6 +366,7 @@ class Frames:
         while (batch := await asyncio.to_thread(next, batches, None)) is not None:
             yield batch
 
+    @complete_read
     def _all_batches(
         self, parts: Iterable[Part], on_end: Callable[[], None]
     ) -> Iterator[pa.RecordBatch]:

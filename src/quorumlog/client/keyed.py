@@ -59,6 +59,7 @@ from quorumlog.protocol.leader_epochs import forgotten_outcome
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 from quorumlog.runtime.calling_thread import enter_loop
+from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.scalars import as_bytes
 from quorumlog.tracing import hooks
 from quorumlog.types import (
@@ -305,6 +306,7 @@ class KeyedCalls:
         next_count = min(fitting_count, _MAX_PAGE_GROWTH * request.max_records)
         return RecordPage(records, next_version if next_version >= 0 else None, next_count)
 
+    @complete_read
     async def records(
         self, topic: str, key: bytes, version: int | None, reverse: bool, topic_id: str | None
     ) -> AsyncGenerator[VersionedRecord, None]:
@@ -350,6 +352,7 @@ class KeyedCalls:
 
         await self._at_keys(topic, {key}, topic_id, write)
 
+    @complete_read
     async def keys(
         self, topic: str, prefix: bytes, topic_id: str | None
     ) -> AsyncGenerator[bytes, None]:

@@ -12,6 +12,7 @@ from quorumlog.errors import InvalidArgument, UndecodableValue
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.runtime import checks
+from quorumlog.signal_handlers import reraise_interruption
 
 
 class HasId(Protocol):
@@ -86,6 +87,7 @@ class Values(Generic[V]):
         try:
             return self._codec.decode(data)
         except Exception as error:
+            reraise_interruption(error)
             record = _Undecodable(self._table, 0, revision - 1, data)
             raise UndecodableValue(record, type(error).__name__) from error
 

@@ -14,6 +14,7 @@ from quorumlog.coordination.watches import HOLD_S
 from quorumlog.errors import LockLost, OutcomeUnknown, Unavailable
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.runtime import callables, checks
+from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.logger import get_logger
 
 T = TypeVar("T")
@@ -103,6 +104,7 @@ class AsyncElection:
         response = await self._port.read_lock(pb.ReadLockRequest(lock=self.name))
         return next(iter(holders_of(response)), None)
 
+    @complete_read
     async def observe(self) -> AsyncGenerator[Holder | None, None]:
         """Yield the present leader, and again when the leader or its value has changed. None: there
         is no leader. An observer that is slow gets only the newest state."""

@@ -17,6 +17,7 @@ from quorumlog.errors import ComparisonFailed, InvalidArgument, InvariantViolati
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.runtime import checks
+from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
 
 
@@ -91,6 +92,7 @@ class AsyncTable(KeepsFormerNames, AsyncLocks, Generic[V]):
             request.after = entries[-1].key
         return Listing(entries, min(revisions))
 
+    @complete_read
     async def history(self, key: str) -> AsyncGenerator[Change[V], None]:
         """Return the changes of ``key``, newest first, as far as compaction has kept them."""
         request = pb.HistoryRequest(key=arguments.checked_key(key))

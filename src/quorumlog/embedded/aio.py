@@ -57,6 +57,7 @@ from quorumlog.log.key_index.conditions import checked_versions
 from quorumlog.log.opening.recovery import RecoveryReport
 from quorumlog.ports import Executor
 from quorumlog.runtime.affinity import Affinity
+from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.system import PathArgument, ThreadExecutor, absolute_path
 from quorumlog.runtime.tasks import shielded
@@ -525,6 +526,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
             return self._decoded(self._read_since(time_in_ms(start), read))
         return self._decoded(read(start))
 
+    @complete_read
     async def _read_since(self, time_ms: int, read: _Read) -> AsyncIterator[Any]:
         async for record in read(await self.offset_for_time(time_ms)):
             yield record
@@ -538,6 +540,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         grown, self._grown = self._grown, asyncio.Event()
         grown.set()
 
+    @complete_read
     async def _read(self, cursor: Cursor, end: int | None, follow: bool) -> AsyncIterator[Record]:
         """The records from ``cursor`` up to ``end``. With ``follow`` it waits for more, and ends
         without an error when the log is closed."""
@@ -574,6 +577,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
             await self._grown.wait()
         return True
 
+    @complete_read
     async def _read_versioned(
         self, reader: "AsyncRecordReader", end: int | None, follow: bool
     ) -> AsyncIterator[VersionedRecord]:
@@ -586,6 +590,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
                     return
                 yield record
 
+    @complete_read
     async def _read_backward(
         self, start: int, end: int, wanted: ReadFilter | None
     ) -> AsyncIterator[Record]:
@@ -607,6 +612,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
             self._log._commits.watches,
         )
 
+    @complete_read
     async def _read_pages(self, items: Iterator[Item]) -> AsyncIterator[Item]:
         """``items``, which are read on the read thread, in growing lists."""
         count = _FIRST_PAGE

@@ -12,6 +12,7 @@ from typing import Any, Generic, Self, TypeVar, cast
 
 from quorumlog.codec import Codec, encoded, encoded_item
 from quorumlog.errors import ConfigError, InvalidArgument, UndecodableValue
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Record, RecordLike, VersionedRecord
 
 R = TypeVar("R", Record[Any], VersionedRecord[Any])
@@ -43,13 +44,8 @@ class Coder:
         try:
             value = self._codec.decode(record.value)
         except Exception as error:
-            # A signal handler can raise any exception inside the codec. Only an error that occurs a
-            # second time is caused by the value.
-            try:
-                self._codec.decode(record.value)
-            except Exception:
-                raise UndecodableValue(record, type(error).__name__) from error
-            raise
+            reraise_interruption(error)
+            raise UndecodableValue(record, type(error).__name__) from error
         kind = type(record)
         decoded = tuple.__new__(kind, (record.offset, value) + record[2:])  # noqa: RUF005  # faster
         # A record with an event time has a subclass, which keeps that time in an attribute.
@@ -59,22 +55,43 @@ class Coder:
 
     def decode_all(self, records: Iterator[R]) -> Iterator[R]:
         """Unlike a generator, the result continues after UndecodableValue."""
-        decoded = _Decoded(self.decode, records)
-        decoded._records = records
-        return decoded
+        return _Decoded(self, records)
 
     def decode_async(self, records: AsyncIterator[R]) -> AsyncIterator[R]:
         """As ``decode_all``, for asyncio."""
         return _AsyncDecoded(self, records)
 
 
-class _Decoded(map):  # type: ignore[type-arg]  # `map` takes no type argument at run time
-    """An iterator over decoded records. It is a ``map``, so it adds no Python code to each step.
-    ``close`` ends the read of ``_records``, as it does for a log without a codec."""
+class _Decoded(Generic[R]):
+    """An iterator over decoded records. ``close`` ends the read of ``_records``, as it does for a
+    log without a codec."""
 
-    _records: Iterator[Any]
+    def __init__(self, coder: Coder, records: Iterator[R]) -> None:
+        self._coder = coder
+        self._records: Iterator[R] = records
+        self._next: R | None = None
+        """Stays here while it is decoded, in case a signal handler interrupts that."""
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> R:
+        if self._next is None:
+            for record in self._records:  # after a call of `next`, a signal handler could run
+                self._next = record
+                break
+            else:
+                raise StopIteration
+        try:
+            decoded = self._coder.decode(self._next)
+        except UndecodableValue:
+            self._next = None
+            raise
+        self._next = None
+        return decoded
 
     def close(self) -> None:
+        self._next = None
         cast(Generator[Any, None, None], self._records).close()
 
 

@@ -21,6 +21,7 @@ from quorumlog.log.config import check_number
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.following.follower import FollowedLog
 from quorumlog.log.following.journal import follow_log
+from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, absolute_path
 from quorumlog.scalars import argument, time_in_ms
 from quorumlog.types import Offset, Record, Start, V
@@ -169,6 +170,7 @@ class LogFollower(Generic[V]):
     def _decoded(self, records: Iterator[Any]) -> Iterator[Any]:
         return records if self._coder is None else self._coder.decode_all(records)
 
+    @complete_read
     def _read(self, cursor: Cursor, end: int | None, follow: bool) -> Iterator[Record]:
         """The records from ``cursor`` up to ``end``. With ``follow`` it polls for more until the
         follower is closed."""

@@ -45,6 +45,7 @@ from quorumlog.log.key_index.joining import MAX_JOINED_BYTES, NotIndependent, jo
 from quorumlog.log.key_index.reading import earlier_versions, read_entries
 from quorumlog.log.key_index.store import DamagedIndex, KeyStore
 from quorumlog.log.log import Log
+from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import (
     MAX_VERSION,
@@ -335,6 +336,7 @@ class KeyedLog:
         entries = self._query(partial(self._index.entries, key, 0, 1))
         return KeyStart(*entries[0]) if entries else None
 
+    @complete_read
     def read(
         self, key: bytes, version: int, *, reverse: bool, page: int = _FIRST_PAGE
     ) -> Iterator[VersionedRecord]:
@@ -358,6 +360,7 @@ class KeyedLog:
         version that its next record gets."""
         return self._query(partial(self._index.version_at, key, offset))
 
+    @complete_read
     def keys(self, prefix: bytes) -> Iterator[bytes]:
         """The keys that begin with ``prefix``, sorted, without those whose newest record is a
         tombstone."""

@@ -46,6 +46,7 @@ from quorumlog.log.log import Log
 from quorumlog.log.opening.recovery import RecoveryReport
 from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.ports import Clock, Disk
+from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.system import PathArgument
 from quorumlog.scalars import argument, as_bytes, time_in_ms, whole
@@ -675,6 +676,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
             self._commits.watches.end()
             self._on_fenced()
 
+    @complete_read
     def _read(self, cursor: Cursor, end: int | None, follow: bool) -> Iterator[Record]:
         while end is None or cursor.offset < end:
             self._check_process()
@@ -690,6 +692,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
                     return
                 raise
 
+    @complete_read
     def _read_versioned(
         self, reader: "RecordReader", end: int | None, follow: bool
     ) -> Iterator[VersionedRecord]:

@@ -17,6 +17,7 @@ from quorumlog.errors import IndexOutOfRange, InvalidArgument, OffsetOutOfRange
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.format.records import decode_records
+from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.scalars import argument, whole
 from quorumlog.types import PAGE_BYTES, Index, Offset, Record, Start, VersionedRecord
 
@@ -176,6 +177,7 @@ def take_page(items: Iterator[Item], count: int) -> tuple[list[Item], bool]:
     return page, False
 
 
+@complete_read
 def backward(
     source: Source, start: int, end: int, wanted: ReadFilter | None = None
 ) -> Iterator[Record]:

@@ -51,6 +51,7 @@ from quorumlog.eventstore.translation import (
     time_bound,
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.scalars import argument
 from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, VersionedRecord
 
@@ -274,6 +275,7 @@ class AsyncEventStore:
             raise TimedOut(f"no such event was appended within {timeout_s} seconds") from None
         raise Closed("the event store was closed")
 
+    @complete_read
     async def list_streams(self, prefix: str = "") -> AsyncIterator[str]:
         """The names of the streams that begin with ``prefix``, sorted by code points."""
         async for key in self._log.list_keys(stream_prefix(prefix)):
@@ -356,6 +358,7 @@ class AsyncEventStore:
             return self._open_at_follower
         return self._log._open_reader
 
+    @complete_read
     async def _read(
         self, key: bytes, start: int | datetime | None, reverse: bool, wanted: ReadFilter | None
     ) -> AsyncIterator[Event]:
@@ -379,6 +382,7 @@ class AsyncEventStore:
         for event in await self._events_of(page):
             yield event
 
+    @complete_read
     async def _read_to_end(
         self, start: Start, chosen: EventFilter, allow_follower: bool, wanted: ReadFilter | None
     ) -> AsyncIterator[Event]:

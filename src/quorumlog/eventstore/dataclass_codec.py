@@ -42,6 +42,7 @@ from quorumlog.errors import ConfigError
 from quorumlog.eventstore.pydantic_input import Convert, input_converter
 from quorumlog.read_back import Misfit, cause_of
 from quorumlog.scalars import builtin
+from quorumlog.signal_handlers import reraise_interruption
 
 
 class Converter(NamedTuple):
@@ -101,6 +102,7 @@ def _of_dataclass(cls: type, known: dict[type, Converter]) -> Converter:
             for name, convert in writers:
                 plain[name] = convert(getattr(value, name))
         except Exception as error:
+            reraise_interruption(error)
             raise Misfit(f"{name}: {cause_of(error)}") from error
         return plain
 
@@ -116,6 +118,7 @@ def _of_dataclass(cls: type, known: dict[type, Converter]) -> Converter:
                 elif is_required:
                     raise Misfit("missing")
         except Exception as error:
+            reraise_interruption(error)
             raise Misfit(f"{name}: {cause_of(error)}") from error
         instance = cls(**(with_aliases(arguments) if with_aliases else arguments))
         for name, convert in setters:

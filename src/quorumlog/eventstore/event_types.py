@@ -26,6 +26,7 @@ from quorumlog.read_back import Misfit, cause_of, check_read_back
 from quorumlog.runtime import callables
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.scalars import builtin
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import VersionedRecord
 
 T = TypeVar("T")
@@ -331,6 +332,7 @@ def _encoded(name: str, codec: ClassCodec, data: Any) -> bytes:
     try:
         value = codec.encode(data)
     except Exception as error:
+        reraise_interruption(error)
         raise InvalidArgument(
             f"the data of an event of type {name!r} cannot be encoded: {cause_of(error)}"
         ) from error
@@ -349,6 +351,7 @@ def _decoded(name: str, decode: Callable[[Any], Any], value: Any) -> Any:
     try:
         return decode(value)
     except Exception as error:
+        reraise_interruption(error)
         raise UndecodableEvent(
             name,
             f"{cause_of(error)}. If its class has changed, increase the version and register an "

@@ -61,6 +61,7 @@ from quorumlog.eventstore.translation import (
     time_bound,
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.scalars import argument
 from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, VersionedRecord
 
@@ -102,6 +103,7 @@ class EventStore:
                 return iter(())
         return self._read(self._log.read_key(key, start, reverse=reverse), wanted)
 
+    @complete_read
     def _read(
         self, records: Iterator[VersionedRecord], wanted: ReadFilter | None
     ) -> Iterator[Event]:
@@ -137,6 +139,7 @@ class EventStore:
             reader.filter_by(wanted)
         return self._read_to_end(reader, chosen)
 
+    @complete_read
     def _read_to_end(self, reader: RecordReader, chosen: EventFilter) -> Iterator[Event]:
         end = reader.end_offset
         while reader.offset < end and (records := reader.read(wait=False)):
@@ -316,6 +319,7 @@ class EventStore:
         engine = Engine(self, cls, fold, version, snapshot_every, max_attempts)
         return Aggregates(engine, self._calls)
 
+    @complete_read
     def list_streams(self, prefix: str = "") -> Iterator[str]:
         """The names of the streams that begin with ``prefix``, sorted by code points."""
         for key in self._log.list_keys(stream_prefix(prefix)):

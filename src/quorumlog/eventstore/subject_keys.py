@@ -19,6 +19,7 @@ from typing import Final, NamedTuple, Protocol
 from quorumlog.errors import StorageError
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.system import PathArgument, real_path, refuse_connection_string
+from quorumlog.signal_handlers import reraise_interruption
 
 KEY_ID_BYTES: Final = 8
 _SECRET_BYTES: Final = 32
@@ -229,6 +230,7 @@ class SqliteSubjectKeys:
             try:
                 yield
             except (sqlite3.Error, OSError) as error:
+                reraise_interruption(error)
                 raise StorageError(
                     f"the subject keys in {self._path} cannot be used: {error}"
                 ) from error

@@ -28,6 +28,7 @@ from quorumlog.runtime.affinity import (
     watch_forks_of_uwsgi,
 )
 from quorumlog.runtime.calling_thread import Interruption, is_in_loop
+from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.loop_thread import BorrowedThread, LoopThread
 
 T = TypeVar("T")
@@ -188,6 +189,7 @@ class BackgroundLoop:
 
         return self.run(called())
 
+    @complete_read
     def iterate(self, source: AsyncGenerator[T, None], *, direct: bool = False) -> Iterator[T]:
         """Iterate over ``source``, which must not wait for items that do not exist yet. Raises as
         :meth:`run`. With ``direct``, this uses :meth:`run_direct`."""

@@ -65,6 +65,7 @@ from quorumlog.protocol.table_limits import ALL_TRANSACTIONS
 from quorumlog.protocol.topic_id import first_group_of, text_of
 from quorumlog.runtime import checks
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
+from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.types import Start
 
 Kind = Literal["consumer", "queue"]
@@ -409,6 +410,7 @@ class Group:
             raise InvalidArgument(f"queue {self.name!r} does not read topic {topic!r}")
         return table
 
+    @complete_read
     async def dead_letters(self, topic: str, start: int = 0) -> AsyncGenerator[DeadLetter, None]:
         """Return the records of ``topic`` that the queue has given up and that were not redriven,
         oldest first.

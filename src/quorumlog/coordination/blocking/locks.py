@@ -19,6 +19,7 @@ from quorumlog.coordination.transactions import Transaction
 from quorumlog.errors import Closed, LockBusy, LockLost
 from quorumlog.runtime import callables
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
+from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
 
 T = TypeVar("T")
@@ -219,6 +220,7 @@ class Election(Handle):
                 if error.lease != leadership.token:
                     raise
 
+    @complete_read
     def observe(self) -> Iterator[Holder | None]:
         """Yield the present leader, and again when the leader or its value has changed. None: there
         is no leader. An observer that is slow gets only the newest state.

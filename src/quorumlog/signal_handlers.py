@@ -1,0 +1,53 @@
+"""Recognizes the signal handlers of a program, which run in the middle of other code.
+
+A handler may raise any exception, as the timeouts of Celery and of ``signal.alarm`` do. Code that
+catches ``Exception`` or ``OSError`` must not take that for a bad value or a failed disk.
+
+A handler is recognized by its arguments: Python passes it the frame that it has interrupted.
+"""
+
+import sys
+from types import FrameType
+from typing import Final
+
+_HAS_VARARGS: Final = 0x04
+"""``inspect.CO_VARARGS``. That module is slow to import."""
+
+
+def reraise_interruption(error: BaseException) -> None:
+    """Raise ``error``, which the caller has caught, again if it comes from a signal handler."""
+    trace = error.__traceback__
+    # The first frame is the one that has caught the error.
+    while trace is not None and trace.tb_next is not None:
+        if _is_handler(trace.tb_next.tb_frame, trace.tb_frame):
+            raise error
+        trace = trace.tb_next
+
+
+def has_interrupted(module_prefix: str) -> bool:
+    """Whether the caller runs in a signal handler that has interrupted a call of such a module.
+    That call cannot release its locks before the handler returns."""
+    frame = sys._getframe(1)
+    calls: list[tuple[FrameType, FrameType]] = []
+    while (caller := frame.f_back) is not None:
+        calls.append((frame, caller))
+        if caller.f_globals.get("__name__", "").startswith(module_prefix):
+            if any(_is_handler(*call) for call in calls):
+                return True
+            calls.clear()
+        frame = caller
+    return False
+
+
+def _is_handler(frame: FrameType, caller: FrameType) -> bool:
+    code, values = frame.f_code, frame.f_locals
+    count = code.co_argcount
+    # `del signum, frame` is a common way to mark the arguments of a handler as unused.
+    if count >= 2 and code.co_varnames[count - 1] == "frame" and "frame" not in values:
+        return True
+    arguments = [values.get(name) for name in code.co_varnames[:count]]
+    if code.co_flags & _HAS_VARARGS:
+        rest = values.get(code.co_varnames[count + code.co_kwonlyargcount])
+        if isinstance(rest, tuple):
+            arguments += rest
+    return any(argument is caller for argument in arguments)
