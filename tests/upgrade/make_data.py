@@ -1,8 +1,8 @@
 """Writes the test data of a release, with the code of that release.
 
-    git worktree add ../release a40b4d6c
+    git worktree add ../release 8c5be8b2
     PYTHONPATH=$PWD/../release/src:$PWD/../release:tests \\
-        python -P -m upgrade.make_data tests/upgrade/data-0.3.tar.xz
+        python -P -m upgrade.make_data tests/upgrade/data-0.4.tar.xz
 
 With ``-P``, the examples are those of the release too. The present ones need the present package.
 
@@ -115,6 +115,10 @@ async def main(target: Path) -> None:
             from upgrade.make_storage import write_storage
 
             await asyncio.to_thread(write_storage, root / "storage")
+        if not quorumlog.__version__.startswith(("0.1.", "0.2.", "0.3.")):
+            from upgrade.make_kafka import write_kafka
+
+            await asyncio.to_thread(write_kafka, root / "kafka")
         archive(root, target)
 
 

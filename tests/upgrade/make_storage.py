@@ -102,7 +102,7 @@ def write_expired(client, kafka_address):
 
 
 def write_changelog(client):
-    """Compaction removes the last record, which is a tombstone. Later releases keep it."""
+    """The last record is a tombstone. Release 0.3 compacts it away, and later releases keep it."""
     config = {
         "cleanup": "compact",
         "min_compaction_lag_ms": 0,
@@ -118,7 +118,8 @@ def write_changelog(client):
         with client.consumer("changelog", start="earliest", follow=False) as consumer:
             return [record.offset for record in consumer]
 
-    wait_for("compaction", lambda: offsets() == [1], 90)
+    kept = [1] if quorumlog.__version__.startswith("0.3.") else [1, 3]
+    wait_for("compaction", lambda: offsets() == kept, 90)
 
 
 def write_orders(client):

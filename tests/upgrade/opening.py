@@ -3,7 +3,8 @@
 from contextlib import contextmanager
 
 import quorumlog
-from quorumlog import NodeConfig
+from examples.local_cluster import free_address
+from quorumlog import Client, NodeConfig
 from quorumlog.runtime.background_loop import BackgroundLoop
 
 
@@ -21,3 +22,12 @@ def running_node(directory, **settings):
         yield node.address
     finally:
         background.close(node.close())
+
+
+@contextmanager
+def client_of(directory, data):
+    """Yields a client, and the address for Kafka's clients."""
+    kafka_address = free_address()
+    settings = {"object_storage": str(data / "bucket"), "kafka": kafka_address}
+    with running_node(directory, **settings) as address, Client(address) as client:
+        yield client, kafka_address

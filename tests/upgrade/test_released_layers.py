@@ -20,7 +20,13 @@ from upgrade.opening import running_node, values
 from upgrade.release import extract_data
 
 
-@pytest.fixture(params=[pytest.param("0.2", marks=pytest.mark.slow), "0.3"])
+@pytest.fixture(
+    params=[
+        pytest.param("0.2", marks=pytest.mark.slow),
+        pytest.param("0.3", marks=pytest.mark.slow),
+        "0.4",
+    ]
+)
 def data(request, tmp_path):
     extract_data(request.param, tmp_path)
     return tmp_path / "layers"

@@ -1,35 +1,39 @@
 """This release opens the buckets, backups, workers and all else that release 0.3 has added.
 
-``make_storage.py`` has written them with the code of that release.
+``make_storage.py`` has written them with the code of that release, and of each later one.
 """
 
 import gzip
 import json
 import sqlite3
 import sys
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import kafka
 import pytest
 
 import quorumlog
-from examples.local_cluster import free_address
 from quorumlog import Client, UnsafeChange
 from quorumlog.cli.main import run
 from quorumlog.log.state_snapshot import read_snapshot
 from quorumlog.runtime.system import SystemDisk
 from upgrade.make_layers import TYPES
 from upgrade.make_storage import CLICKS, EVENT_TIME_MS, ORDERS, PAYMENTS, Account, running, send
-from upgrade.opening import running_node, values
+from upgrade.opening import client_of, values
 from upgrade.release import extract_data
 
 _PYTHON_OF_THE_ARCHIVE = "cpython-311"
 """Another version of Python drops the snapshots of aggregates, and folds the events."""
 
 
+@pytest.fixture(params=[pytest.param("0.3", marks=pytest.mark.slow), "0.4"])
+def release(request):
+    return request.param
+
+
 @pytest.fixture
-def data(tmp_path):
-    extract_data("0.3", tmp_path)
+def data(release, tmp_path):
+    extract_data(release, tmp_path)
     return tmp_path / "storage"
 
 
@@ -42,7 +46,7 @@ def query(path, statement):
         return database.execute(statement).fetchall()
 
 
-def test_the_archive_has_each_format_version_that_the_release_wrote(data):
+def test_the_archive_has_each_format_version_that_the_release_wrote(data, release):
     root, node = data.parent, data / "node"
     plain = [path for path in root.rglob("*.state") if not path.is_relative_to(data / "workers")]
     states = [bytes(read_snapshot(SystemDisk(), str(path)).state) for path in plain]
@@ -57,20 +61,13 @@ def test_the_archive_has_each_format_version_that_the_release_wrote(data):
     assert magics_of(data.glob("bucket/*/*/*/*-*")) == {b"QLO\x01"}
     assert magics_of(data.glob("bucket/*/*/*/catalog")) == {b"QLO\x01"}
     manifests = [gzip.decompress(path.read_bytes()) for path in data.glob("backups/backups/*")]
-    assert [json.loads(each)["format"] for each in manifests] == [1, 1]
+    assert [json.loads(each)["format"] for each in manifests] == (
+        [1, 1] if release == "0.3" else [2, 2]
+    )
     assert query(root / "layers/store.keys", "SELECT * FROM subject_keys_format")[0][0] == 2
     assert ("quorumlog_projection_locks",) in query(
         root / "layers/views.db", "SELECT name FROM sqlite_master"
     )
-
-
-@contextmanager
-def client_of(directory, data):
-    """Yields a client, and the address for Kafka's clients."""
-    kafka_address = free_address()
-    settings = {"object_storage": str(data / "bucket"), "kafka": kafka_address}
-    with running_node(directory, **settings) as address, Client(address) as client:
-        yield client, kafka_address
 
 
 @pytest.mark.long
@@ -82,24 +79,25 @@ def client_of(directory, data):
         pytest.param("restored", marks=pytest.mark.slow),
     ],
 )
-def test_a_node(data, directory, capsys):
+def test_a_node(data, release, directory, capsys):
     is_restored = directory == "restored"
-    if is_restored:
+    restore = ["cluster", "restore", str(data / "backups"), str(data / directory)]
+    if is_restored and release == "0.3":
         # These backups lack the records in the bucket, so the restore has to take them from there.
         assert run(["cluster", "backups", str(data / "backups"), "--verify"]) == 1
         listed = capsys.readouterr().out
         assert "clicks/0: lacks the offsets [0, " in listed
         assert not {"verified", "damaged"} & set(listed.split())
-        restore = ["cluster", "restore", str(data / "backups"), str(data / directory)]
         assert run(restore) == 1
+    if is_restored:
         assert run([*restore, "--object-storage", str(data / "bucket")]) == 0
     with client_of(data / directory, data) as (client, kafka_address):
-        assert client.cluster_status().feature_level == ("0.4" if is_restored else "0.3")
+        assert client.cluster_status().feature_level == ("0.4" if is_restored else release)
         check_metadata(client)
         check_uploaded(client)
         server = client.cluster_status().nodes[0].address
         assert run(["cluster", "check-objects", "--server", server]) == 0
-        check_removed_records(client)
+        check_removed_records(client, release)
         check_kafka_group(kafka_address)
         with client.event_store("accounts", types=TYPES) as store:
             check_account(store, data, "node")
@@ -128,10 +126,10 @@ def check_uploaded(client):
             assert [record.offset for record in consumer] == [first, first + 1]
 
 
-def check_removed_records(client):
+def check_removed_records(client, release):
     expired = client.offsets("expired")[0]
     assert (expired.start, expired.end) == (3, 3)
-    assert values(client, "changelog") == [b"2"]
+    assert values(client, "changelog") == ([b"2"] if release == "0.3" else [b"2", None])
     assert client.offsets("changelog")[0].end == 4
 
 
@@ -167,11 +165,11 @@ def test_the_contexts_of_the_command_line(data, monkeypatch, capsys):
 
 
 @pytest.mark.slow
-def test_a_shared_directory(data):
+def test_a_shared_directory(data, release):
     with quorumlog.connect(f"file:{data}/shared") as client:
         send(client, "orders", b"more")
         assert values(client, "orders") == [*ORDERS, b"more"]
-        assert client.cluster_status().feature_level == "0.3"
+        assert client.cluster_status().feature_level == release
 
 
 @pytest.mark.slow
