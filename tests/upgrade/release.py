@@ -12,10 +12,19 @@ import pytest
 RELEASE_0_1: Final = "c6cea4ed"
 RELEASE_0_2: Final = "7de5bd52"
 RELEASE_0_3: Final = "a40b4d6c"
-RELEASES: Final = {(0, 1): RELEASE_0_1, (0, 2): RELEASE_0_2, (0, 3): RELEASE_0_3}
+RELEASE_0_4: Final = "8c5be8b2"
+RELEASES: Final = {
+    (0, 1): RELEASE_0_1,
+    (0, 2): RELEASE_0_2,
+    (0, 3): RELEASE_0_3,
+    (0, 4): RELEASE_0_4,
+}
+
+DOWNGRADES: Final = [release for release in RELEASES if release >= (0, 2)]
+"""The releases to which a cluster can be downgraded."""
 
 REFUSALS: Final = {(0, 2): "format 2", (0, 3): "run release 0.4 or later"}
-"""The releases to which a cluster can go back, and what each says after the level was raised."""
+"""What each of them says after the level was raised, unless it knows the newest level."""
 
 _PARTS: Final = ("src", "api", "log", "replication", "discovery", "tests/sim")
 _ROOT: Final = Path(__file__).parents[2]

@@ -13,17 +13,24 @@ from random import Random
 import pytest
 
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata.levels import LEVEL_0_2, LEVEL_0_3, check_level, raise_command
+from quorumlog.broker.metadata.levels import (
+    LEVEL_0_2,
+    LEVEL_0_3,
+    LEVEL_0_4,
+    check_level,
+    raise_command,
+)
 from quorumlog.broker.metadata.state import MetadataState
 from upgrade import stored_formats
-from upgrade.release import RELEASE_0_2, RELEASE_0_3, RELEASES, source_of
+from upgrade.release import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASES, source_of
+
+IGNORED_BY_RELEASE_0_4: set[str] = set()
+"""Anything else that is new needs a feature level 0.5, which does not exist yet."""
 
 NEEDS_LEVEL_0_4 = {"command QLS 5", "catalog QLG 1", "codec PACKED", "codec KAFKA", "codec BOUNDED"}
 NEEDS_LEVEL_0_4 |= {"flag 2", "command QLE 1", "command QLS 6", "state QLN 5"}  # transactions
 NEEDS_LEVEL_0_4 |= {"key unused", "key moved-in", "key id", "key kafka/pending/"}  # groups
 NEEDS_LEVEL_0_4 |= {"key metadata-index", "key moved-out"}  # the shared table of groups
-
-IGNORED_BY_RELEASE_0_3: set[str] = set()
 
 NEEDS_LEVEL_0_3 = {"seal checkpoint", "command QLS 4", "state QLN 4", "field Record.event_time_ms"}
 
@@ -65,11 +72,12 @@ def names_of(commit):
 
 
 def test_everything_that_an_earlier_release_does_not_know_is_listed():
-    of_0_2, of_0_3 = names_of(RELEASE_0_2), names_of(RELEASE_0_3)
+    of_0_2, of_0_3, of_0_4 = map(names_of, (RELEASE_0_2, RELEASE_0_3, RELEASE_0_4))
     present = set(stored_formats.names())
-    assert of_0_2 <= of_0_3 <= present
+    assert of_0_2 <= of_0_3 <= of_0_4 <= present
     assert of_0_3 - of_0_2 == NEEDS_LEVEL_0_3 | IGNORED_BY_RELEASE_0_2
-    assert present - of_0_3 == NEEDS_LEVEL_0_4 | IGNORED_BY_RELEASE_0_3
+    assert of_0_4 - of_0_3 == NEEDS_LEVEL_0_4
+    assert present - of_0_4 == IGNORED_BY_RELEASE_0_4
 
 
 def random_command(rng, state):
@@ -87,7 +95,7 @@ def random_command(rng, state):
         "settled_index": state.applied_index,
     }
     commands = {
-        "register_node": {"node": {"id": nodes[0], "address": "h:1", "version": "0.3.0"}},
+        "register_node": {"node": {"id": nodes[0], "address": "h:1", "version": "0.4.0"}},
         "create_topic": topic,
         "alter_topic": topic,
         "delete_topic": {"name": name},
@@ -101,6 +109,8 @@ def random_command(rng, state):
     }
     if state.has_level(LEVEL_0_3):
         commands |= commands_of_level_0_3(rng, state, topic)
+    if state.has_level(LEVEL_0_4) and rng.random() < 0.5:
+        commands |= commands_of_level_0_4(rng, topic)
     kind = rng.choice(sorted(commands))
     return metadata_pb2.Command(**{kind: commands[kind]})
 
@@ -128,7 +138,21 @@ def commands_of_level_0_3(rng, state, topic):
     }
 
 
-@pytest.mark.parametrize("level", [LEVEL_0_2, LEVEL_0_3], ids=str)
+def commands_of_level_0_4(rng, topic):
+    assigned = [{"nodes": topic["candidates"][: topic["replicas"]]}] * topic["partitions"]
+    topic = topic | {
+        "config": topic["config"] | rng.choice([{}, {"compression": "lz4"}]),
+        "assignments": rng.choice([[], assigned]),
+        "uses_drained": rng.random() < 0.5,
+    }
+    return {
+        "create_topic": topic,
+        "alter_topic": topic | {"moves_nothing": rng.random() < 0.5},
+        "set_cluster": {"expire_groups_after_s": rng.choice([0, 86_400])},
+    }
+
+
+@pytest.mark.parametrize("level", [LEVEL_0_2, LEVEL_0_3, LEVEL_0_4], ids=str)
 def test_at_its_level_the_same_commands_give_an_earlier_release_the_same_metadata(level):
     rng, state, commands, found = Random(1), MetadataState(), [], []
     for index in range(1, 2000):

@@ -1,4 +1,4 @@
-"""Earlier releases refuse the files of a partition with Kafka's transactions, and change none."""
+"""Releases before 0.4 refuse the files of a partition with Kafka transactions, and change none."""
 
 import asyncio
 import os
@@ -11,7 +11,7 @@ import quorumlog
 from quorumlog.log.format.transaction_end import Outcome
 from support.partition_transactions import Writer
 from support.scrapes import node_in
-from upgrade.release import RELEASES, environment_of
+from upgrade.release import RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, environment_of
 
 pytestmark = pytest.mark.slow
 
@@ -56,7 +56,7 @@ def test_earlier_releases_show_no_record_and_damage_nothing(tmp_path):
     quorumlog.backup(replica, copy)
     [segment] = replica.glob("*.log")
     stored = segment.read_bytes()
-    for commit in RELEASES.values():
+    for commit in (RELEASE_0_1, RELEASE_0_2, RELEASE_0_3):
         done = subprocess.run(
             [sys.executable, "-c", READ, replica, copy],
             env=os.environ | environment_of(commit),

@@ -16,13 +16,24 @@ from quorumlog.protocol.releases import level_text
 from quorumlog.protocol.shared_directory import SETTINGS_NAME, is_served
 from support.command_line import succeed, succeed_json
 from support.waiting import wait_for
-from upgrade.release import REFUSALS, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASES, source_of
+from upgrade.release import (
+    DOWNGRADES,
+    REFUSALS,
+    RELEASE_0_1,
+    RELEASE_0_2,
+    RELEASE_0_3,
+    RELEASE_0_4,
+    RELEASES,
+    source_of,
+)
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(600)]
 
 PAGE = ROOT / "docs" / "operations" / "upgrade-older.md"
+MARK = quorumlog.__version__[2]
+"""What the programs below append when they run with this release."""
 
-with_earlier_releases = pytest.mark.parametrize("earlier", REFUSALS, ids=level_text)
+with_earlier_levels = pytest.mark.parametrize("earlier", REFUSALS, ids=level_text)
 
 
 @pytest.fixture
@@ -103,7 +114,7 @@ def forget_producer(node, round_number):
         client.delete_before("trimmed", 0, round_number + 1)
 
 
-@with_earlier_releases
+@with_earlier_levels
 def test_a_release_runs_on_a_directory_until_the_level_is_raised(new_node, tmp_path, earlier):
     node, commit = new_node("a"), RELEASES[earlier]
     for number, release in enumerate([commit, None, commit, None]):
@@ -152,6 +163,27 @@ def test_release_0_3_restores_a_cluster_backup_only_from_before_the_raise(new_no
     forget_producer(restored, 1)
 
 
+def test_release_0_4_runs_on_a_new_directory_and_restores_its_backups(new_node, tmp_path):
+    node, from_node, from_cluster = new_node("a"), new_node("b"), new_node("c")
+    restart(node)
+    use(node, 0)
+    forget_producer(node, 0)
+    quorumlog.back_up_node(node.data, tmp_path / "node")
+    succeed([node.listen], "cluster", "backup", str(tmp_path / "cluster"))
+    assert "raise-level" not in succeed([node.listen], "cluster", "status")
+    node.kill()
+    for restore in (
+        ("restore", tmp_path / "node", from_node.data),
+        ("cluster", "restore", tmp_path / "cluster", from_cluster.data),
+    ):
+        done = run_with(RELEASE_0_4, "-m", "quorumlog", *restore)
+        assert done.returncode == 0, done.stderr
+    for each in (node, from_node, from_cluster):
+        restart(each, RELEASE_0_4)
+        use(each, 1)
+        forget_producer(each, 1)
+
+
 IN_A_SHARED_DIRECTORY = """
 import sys, quorumlog
 
@@ -170,12 +202,19 @@ def test_release_0_3_uses_a_shared_directory_until_the_level_is_raised(tmp_path)
 
     (tmp_path / SETTINGS_NAME).write_text('initial_feature_level = "0.3"')
     printed = [use_with(release).stdout for release in (None, RELEASE_0_3)]
-    assert printed == ["4 0.3\n", "43 0.3\n"]
+    assert printed == [f"{MARK} 0.3\n", f"{MARK}3 0.3\n"]
     wait_for("the end of the last process", lambda: not is_served(str(tmp_path)), 60)
     with quorumlog.connect(f"file:{tmp_path}") as client:
         assert client.raise_feature_level() == "0.4"
     assert REFUSALS[0, 3] in use_with(RELEASE_0_3).stderr
-    assert use_with(None).stdout == "434 0.4\n"
+    assert use_with(None).stdout == f"{MARK}3{MARK} 0.4\n"
+
+
+def test_release_0_4_uses_a_new_shared_directory(tmp_path):
+    for release in (None, RELEASE_0_4, None):
+        printed = run_with(release, "-c", IN_A_SHARED_DIRECTORY, tmp_path).stdout
+        wait_for("the end of its process", lambda: not is_served(str(tmp_path)), 60)
+    assert printed == f"{MARK}4{MARK} 0.4\n"
 
 
 def test_release_0_1_refuses_a_directory_of_level_0_2(new_node):
@@ -188,7 +227,7 @@ def test_release_0_1_refuses_a_directory_of_level_0_2(new_node):
     assert_is_refused(node, RELEASE_0_1, "Is a directory")
 
 
-@with_earlier_releases
+@with_earlier_levels
 def test_a_node_that_has_gone_back_prevents_the_raise_and_cannot_join_later(new_node, earlier):
     commit = RELEASES[earlier]
     first = new_node("first", "--initial-feature-level", level_text(earlier))
@@ -281,7 +320,7 @@ print(bytes(asyncio.run(propose(f"{root}/replicated", address, mark))).decode())
 """
 
 
-@with_earlier_releases
+@pytest.mark.parametrize("earlier", DOWNGRADES, ids=level_text)
 def test_both_releases_use_directories_without_a_level_in_turn(tmp_path, earlier):
     address = free_address()
 
@@ -296,5 +335,5 @@ def test_both_releases_use_directories_without_a_level_in_turn(tmp_path, earlier
     shutil.rmtree(table)
     quorumlog.restore(tmp_path / "backup", table)
     _, minor = earlier
-    assert use_with(RELEASES[earlier]) == [f"4{minor}"] * 3
-    assert use_with(None) == [f"4{minor}4"] * 3
+    assert use_with(RELEASES[earlier]) == [f"{MARK}{minor}"] * 3
+    assert use_with(None) == [f"{MARK}{minor}{MARK}"] * 3

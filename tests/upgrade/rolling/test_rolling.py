@@ -16,7 +16,7 @@ from quorumlog import Client, Unavailable, __version__
 from quorumlog.protocol.releases import level_text
 from quorumlog.runtime.system import environment_without_settings
 from support.waiting import wait_for
-from upgrade.release import REFUSALS, RELEASES, environment_of
+from upgrade.release import DOWNGRADES, REFUSALS, RELEASES, environment_of
 from upgrade.rolling.history import Stored, prepare, violations
 
 _PATIENCE_S = 90.0
@@ -91,7 +91,7 @@ class Rollout:
         if kill:
             node.kill()
             return
-        if not self._runs(node, __version__):
+        if any(self._runs(node, version) for version in ("0.2.0", "0.3.0")):
             self._drain(node)
         assert node.terminate(_PATIENCE_S) == 0, node.last_output(20)
 
@@ -146,6 +146,9 @@ def roll(nodes, client, programs, earlier):
 
     node = nodes[0]
     rollout.stop(node)
+    if earlier not in REFUSALS:
+        rollout.start(node, earlier)
+        return
     before = files_in(node.data)
     node.start(environment_of(RELEASES[earlier]))
     assert node.wait(_PATIENCE_S) > 0
@@ -198,7 +201,7 @@ def history_of_upgrade(directory, earlier):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("earlier", REFUSALS, ids=level_text)
+@pytest.mark.parametrize("earlier", DOWNGRADES, ids=level_text)
 def test_nothing_is_lost_doubled_or_reordered(tmp_path, earlier):
     stored, programs = history_of_upgrade(tmp_path, earlier)
     assert programs["old"]["release"] == [[version_of(earlier)]]

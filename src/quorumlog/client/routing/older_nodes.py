@@ -57,9 +57,15 @@ _RELEASED_CALLS: Final = {
     ((0, 3), LOG_SERVICE): "AppendKeyedGroupStream AppendKeyedStream ConsumeSelected ReadKeyStream",
     ((0, 3), QUOTAS_SERVICE): "DeleteQuota ListClients ListQuotas NodeClients NodeUse SetQuota",
     ((0, 3), TABLES_SERVICE): "Seal",
+    ((0, 4), ADMIN_SERVICE): "CheckObjects",
+    ((0, 4), BACKUPS_SERVICE): "ListObjects ReadObject WriteObject",
+    ((0, 4), TABLES_SERVICE): (
+        "ConfirmTransaction CreateSharedGroup DeleteSharedGroup EndTransactions FindTransactions "
+        "ListSharedGroups MoveSharedGroup"
+    ),
 }
 """The calls that each release has added. All others are of ``_NEXT_RELEASE``."""
-_NEXT_RELEASE: Final = (0, 4)
+_NEXT_RELEASE: Final = (0, 5)
 
 CHECKED_SERVICES: Final = (ADMIN_SERVICE, PERMISSIONS_SERVICE)
 """Their calls are rare, so that a further round trip does no harm, and no node forwards them."""
