@@ -14,7 +14,7 @@ from quorumlog import JSON, Client, PermissionDenied, RecordData
 from quorumlog.log.state_snapshot import read_snapshot
 from quorumlog.outbox import Relay
 from quorumlog.projections import ProjectionRunner
-from quorumlog.runtime.system import SystemDisk
+from quorumlog.runtime.system import SystemClock, SystemDisk
 from upgrade.make_layers import OUTBOX, PAID, TYPES, Registered, Shipped, payments
 from upgrade.opening import running_node, values
 from upgrade.release import extract_data
@@ -30,6 +30,16 @@ from upgrade.release import extract_data
 def data(request, tmp_path):
     extract_data(request.param, tmp_path)
     return tmp_path / "layers"
+
+
+@pytest.fixture
+def day_after_writing(data, monkeypatch):
+    """Set the clock of the node, because the tokens in the archive expire after 90 days."""
+    states = [read_snapshot(SystemDisk(), str(path)) for path in data.rglob("*.state")]
+    written_ms = max(state.timestamp_ms for state in states)
+    now_ms = SystemClock().wall_ms
+    shift_ms = written_ms + 86_400_000 - now_ms()
+    monkeypatch.setattr(SystemClock, "wall_ms", lambda _: now_ms() + shift_ms)
 
 
 def check_events(store):
@@ -92,6 +102,7 @@ def test_embedded_data_is_imported(data):
 
 @pytest.mark.long
 @pytest.mark.parametrize("directory", ["node", "killed", "restored"])
+@pytest.mark.usefixtures("day_after_writing")
 def test_a_node(data, directory):
     if directory == "restored":
         quorumlog.restore_node([data / "node-backup"], data / directory)
