@@ -139,7 +139,7 @@ HANDLES: Final = {"Election", "Lock", "SyncGroup", "SyncProducer", "SyncQueue", 
 """Results that are created again in the child of a fork."""
 
 DIRECT: Final = {
-    "Client": ("append_keyed", "read_key"),
+    "Client": ("read_key",),
     "Table": ("get", "get_many", "list", "put", "delete"),
     "TopicLog": ("append_keyed", "read_key", "version_at", "newest"),
 }
@@ -157,7 +157,6 @@ LEFT_OUT: Final = {
 """Methods of the original that only code in the event loop uses."""
 
 DIFFERENT: Final = {
-    "Client.close",
     "Election.run",
     "SyncGroupConsumer.close",
     "SyncProducer.abort",

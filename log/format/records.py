@@ -115,14 +115,23 @@ def _time_field(time_ms: int) -> bytes:
 
 
 def _as_bytes(content: object) -> bytes:
-    """Convert a bytes-like object to bytes. Raises TypeError for all other types.
+    """Convert a bytes-like object to bytes. Raises InvalidArgument for all other types.
 
     Other objects with a buffer are refused, because their length may count items instead of bytes,
     as that of an ``array`` of numbers. Then the batch could not be decoded.
     """
     if isinstance(content, bytes | bytearray | memoryview):
         return bytes(content)
-    raise TypeError(f"not {type(content).__name__}")
+    raise InvalidArgument(
+        f"a value must be bytes or None, not {type(content).__name__}{_remedy(content)}"
+    )
+
+
+def _remedy(value: object) -> str:
+    """The end of the error for a value that is not bytes."""
+    if isinstance(value, str):
+        return ". Pass `value.encode()`, or use `codec=quorumlog.Codec(str.encode, bytes.decode)`"
+    return ". Encode it, or create the producer or log with `codec=quorumlog.JSON`"
 
 
 def record_data(record: RecordLike) -> RecordData:
@@ -139,6 +148,7 @@ def record_data(record: RecordLike) -> RecordData:
         )
     raise InvalidArgument(
         f"a record must be bytes, a tuple (key, value) or a RecordData, not {type(record).__name__}"
+        + _remedy(record)
     )
 
 
@@ -201,9 +211,7 @@ def encode_fields(
             size_bytes += MAX_TIME_BYTES
         encoded = b"".join(parts)
     except (TypeError, AttributeError, UnicodeEncodeError) as error:
-        raise InvalidArgument(
-            f"a value must be bytes or None, and headers must map str to bytes or str: {error}"
-        ) from error
+        raise InvalidArgument(f"headers must map str to bytes or str: {error}") from error
     if size_bytes > limit_bytes:
         raise RecordTooLarge(size_bytes, limit_bytes)
     return b"\x0a" + _varint(len(encoded)) + encoded

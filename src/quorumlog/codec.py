@@ -9,7 +9,8 @@ has no value.
 import json
 import re
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, is_dataclass, replace
+from datetime import date, time
 from typing import Any, Final, Generic
 
 from quorumlog.errors import InvalidArgument
@@ -105,6 +106,19 @@ def plain_number(value: object) -> Any:
     return number
 
 
+def _json_default(value: object) -> Any:
+    """As :func:`plain_number`, with the remedy for common types."""
+    try:
+        return plain_number(value)
+    except Misfit as error:
+        remedy = "convert it to a str, number, list or dict"
+        if isinstance(value, date | time):
+            remedy = "convert it with its `isoformat()`"
+        elif is_dataclass(value):
+            remedy = "convert it with `dataclasses.asdict`"
+        raise Misfit(f"{error}, which JSON does not have: {remedy}") from None
+
+
 def _to_json(value: object) -> bytes:
     try:
         data = _PLAIN.encode(value).encode()
@@ -113,6 +127,12 @@ def _to_json(value: object) -> bytes:
         data = _ESCAPED.encode(value).encode()
         # Two halves in a row would be read as one character.
         check_read_back(value, data, _from_json)
+    except ValueError as error:
+        if not str(error).startswith("Out of range float"):
+            raise
+        raise Misfit(
+            "it contains NaN or infinity, which JSON does not have: replace it with None"
+        ) from error
     if _find_converted_key(data):
         _check_keys(value)
     return data
@@ -136,7 +156,7 @@ def _check_keys(value: object) -> None:
 _OPTIONS: Final[dict[str, Any]] = {
     "allow_nan": False,
     "separators": (",", ":"),
-    "default": plain_number,
+    "default": _json_default,
 }
 _PLAIN: Final = json.JSONEncoder(ensure_ascii=False, **_OPTIONS)
 _ESCAPED: Final = json.JSONEncoder(**_OPTIONS)

@@ -20,6 +20,9 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
 MIN_TIME_MS: Final = (datetime.min.replace(tzinfo=UTC) - _EPOCH) // _MILLISECOND
 MAX_TIME_MS: Final = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // _MILLISECOND
+_FIRST_SECONDS: Final = 10**9
+_END_SECONDS: Final = 2**32
+"""As seconds, these are the years 2001 to 2106. As milliseconds, they are 38 days in 1970."""
 _ISO: Final = re.compile(
     r"\d{4}-?(?:\d\d-?\d\d|W\d\d(?:-?\d)?)"
     r"(?:[Tt _]\d\d(?::?\d\d(?::?\d\d(?:[.,]\d+)?)?)? ?(?:Z|[-+][\d:]+)?)?",
@@ -145,7 +148,22 @@ def event_time_in_ms(time: int | datetime, name: str = "timestamp") -> int:
         raise InvalidArgument(
             f"{name} must be within the years 1 to 9999, not {time} milliseconds since 1970"
         )
+    if time < _END_SECONDS:
+        warn_of_seconds(time, name)
     return time
+
+
+def warn_of_seconds(time: object, name: str = "timestamp") -> None:
+    """Warn if the program seems to have passed seconds since 1970 as its argument ``name``."""
+    number = builtin(time)
+    if type(number) is int and _FIRST_SECONDS <= number < _END_SECONDS:
+        from quorumlog.program_warnings import is_argument, warn_of_argument
+
+        if is_argument(name, number):
+            warn_of_argument(
+                f"`{name}` looks like seconds, but counts milliseconds, so this is a time in 1970: "
+                "pass a datetime, or int(seconds * 1000)"
+            )
 
 
 def datetime_of(time_ms: int) -> datetime:

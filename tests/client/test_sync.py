@@ -243,9 +243,10 @@ def test_close_can_be_repeated_and_ends_the_thread(cluster: HookedCluster) -> No
         client.list_topics()
 
 
-def test_an_exception_in_a_with_block_aborts_the_synchronous_producer(
-    client: Client, cluster: HookedCluster
+def test_an_exception_in_a_with_block_fails_what_cannot_be_delivered(
+    client: Client, cluster: HookedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("quorumlog.client.producing.producer.LAST_DELIVERY_S", 0.01)
     partition = cluster.add_topic("t")[0]
     cluster.elect(partition, None)
     pending = []
@@ -255,7 +256,7 @@ def test_an_exception_in_a_with_block_aborts_the_synchronous_producer(
             pending.append(producer.submit(b"v"))
             raise ZeroDivisionError
 
-    with pytest.raises(ZeroDivisionError):
+    with pytest.warns(RuntimeWarning, match="1 record"), pytest.raises(ZeroDivisionError):
         fail()
     # The outcome depends on the timing of the threads.
     with pytest.raises((Closed, OutcomeUnknown)):

@@ -92,7 +92,7 @@ def _lists_of_texts(name: str, value: object) -> Sequence[Sequence[str]]:
 def _records(name: str, value: object) -> object:
     if isinstance(value, str | bytes) or not hasattr(value, "__iter__"):
         raise checks.wrong_type(name, "a list of records", value)
-    return value
+    return checks.many_records(value)
 
 
 def _bytes(name: str, value: object) -> bytes:

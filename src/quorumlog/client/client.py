@@ -8,8 +8,8 @@ The calls for operators come from ``admin/``, and those for tables and locks fro
 
 import asyncio
 import random
+import sys
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
-from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from types import TracebackType
@@ -38,7 +38,7 @@ from quorumlog.client.routing.nodes import Nodes, server_address
 from quorumlog.client.transport import AddressedConnector, Connector
 from quorumlog.codec import Codec
 from quorumlog.coordination.coordinator import AsyncCoordinator
-from quorumlog.errors import ConfigError, InvalidArgument, QuorumlogError
+from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.log.format.compression import DEFAULT_LEVEL
 from quorumlog.ports import Clock
 from quorumlog.runtime import checks
@@ -163,35 +163,35 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         await self.close()
 
     async def close(self) -> None:
-        """Close all connections, and cancel what is in progress. Can be called again.
+        """Deliver the records of open producers, and close everything. Can be called again.
 
-        Close producers first: records that are not acknowledged fail here. Calls of other tasks
-        raise ``Closed``.
+        The records get 5 s, even if this call is interrupted once. A ``RuntimeWarning`` says how
+        many were not delivered. Other calls that are in progress raise ``Closed``.
         """
+        handled = sys.exception()  # now: a coroutine that a timeout has woken does not see it
+        try:
+            await self._close()
+        finally:
+            self._warn_of_losses(may_raise=handled is None and sys.exception() is None)
+
+    async def _close(self) -> None:
         self._release_connector()
         if self._nodes.affinity.is_unusable:
             # The connections belong to another process, or to a closed event loop.
             self._nodes.abandon()
             return
         self._nodes.affinity.check_loop(asyncio.get_running_loop())
-        producers = self._producers
-        unacknowledged = {producer: producer._unacknowledged_records() for producer in producers}
-        for producer in producers:
-            producer.abort()
-        for consumer in list(self._consumers):
-            await consumer.close()
-        await self._close_parts()
-        for producer, count in unacknowledged.items():
-            if count:
-                from quorumlog.client.producing.unacknowledged import warn_of
-
-                warn_of(producer.topic, count, "the client is closed")
+        try:
+            await self._close_producers()  # first, because members commit as they leave
+        finally:
+            for consumer in list(self._consumers):
+                await consumer.close()
+            await self._close_parts()
 
     async def _close_dropped(self) -> None:
         """Close a client that the program cannot use any more. Its records are still delivered."""
-        for producer in self._producers:
-            with suppress(QuorumlogError):  # futures and callbacks have got the errors
-                await producer.flush()
+        if self._producers:
+            await self._outputs.settled()
         await self.close()
 
     async def backup(self, path: PathArgument, *, keys: PathArgument | None = None) -> None:

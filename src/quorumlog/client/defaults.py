@@ -18,3 +18,7 @@ DEFAULT_REJOIN_S: Final = 60.0
 DEFAULT_TTL_S: Final = 10.0
 DEFAULT_REQUEST_TIMEOUT_S: Final = 30.0
 DEFAULT_CONNECT_TIMEOUT_S: Final = 5.0
+
+LAST_DELIVERY_S: Final = 5.0
+"""How long buffered records get after an exception, in the client's ``close``, and at the end of
+the program. That outlasts an election, and is half of what Docker grants after SIGTERM."""

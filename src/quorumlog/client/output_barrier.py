@@ -7,10 +7,14 @@ So a commit takes its offsets, awaits :meth:`OutputBarrier.settled`, and then ch
 
 import asyncio
 from collections import deque
+from contextlib import suppress
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
 
+from quorumlog.client.defaults import LAST_DELIVERY_S
 from quorumlog.errors import QuorumlogError
+from quorumlog.program_warnings import warn_of_loss
 
 if TYPE_CHECKING:
     from quorumlog.client.producing.producer import Producer
@@ -19,31 +23,46 @@ MAX_UNCOUNTED: Final = 10_000
 """With more failed futures than this, the oldest is counted without waiting for the program."""
 
 
-class OutputBarrier:
-    """The open producers of one client, and what they have lost. Use it in the event loop."""
+class Failure:
+    """A future that has failed, whose error the program may still take."""
 
-    def __init__(self) -> None:
-        self.producers: dict[Producer[Any], None] = {}
-        """Each stays here until its close has ended. Any thread may add one."""
-        self.watched: WeakSet[asyncio.Future[Any]] = WeakSet()
+    def __init__(
+        self,
+        future: "asyncio.Future[Any]",
+        record_count: int,
+        error: QuorumlogError,
+        is_shared: bool,
+    ) -> None:
+        """``is_shared``: the library reads the future too, for a thread or a span."""
+        self.future = future
+        self.record_count = record_count
+        self.error = error
+        self._is_shared = is_shared
+
+    @cached_property
+    def was_retrieved(self) -> bool:
+        """Whether the program had taken the error when this was first asked."""
+        if self.future.cancelled():
+            return False
+        # asyncio has no public way to ask this.
+        was_retrieved = not getattr(self.future, "_log_traceback", True)
+        self.future.exception()  # so that asyncio does not log it: the caller reports it
+        return was_retrieved and not self._is_shared
+
+
+class Losses:
+    """Counts the records that have failed without the program noticing."""
+
+    def __init__(self, watched: "WeakSet[asyncio.Future[Any]]") -> None:
+        self.watched = watched
         """The futures whose outcome the program has got, or waits for. Any thread may add one."""
-        self._uncounted: deque[tuple[asyncio.Future[Any], int, QuorumlogError]] = deque()
+        self._uncounted: deque[Failure] = deque()
         self._lost_count = 0
         self._last_error: QuorumlogError | None = None
 
-    async def settled(self) -> None:
-        """Send all accepted records now, and wait until each is acknowledged or has failed.
-
-        Later records do not prolong the wait. If nothing is pending, this does not suspend. It
-        raises no error of a record, and leaves them for ``flush``.
-        """
-        pending = [each for producer in list(self.producers) for each in producer._send_now()]
-        if pending:
-            await asyncio.wait(pending)  # which, if it is cancelled, leaves them to other callers
-
     @property
     def lost_count(self) -> int:
-        """The number of accepted records that have failed unnoticed. It never decreases.
+        """The number of accepted records that have failed unnoticed.
 
         The program has noticed an error that ``send`` or ``send_many`` raises, that its callback
         gets, or that it has taken from the future before this is read.
@@ -57,20 +76,66 @@ class OutputBarrier:
         self._count_down_to(0)
         return self._last_error
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether nothing is lost, or waits to be counted. Any thread may read this."""
+        return not (self._lost_count or self._uncounted)
+
     def note_lost(self, record_count: int, error: QuorumlogError) -> None:
         self._lost_count += record_count
         self._last_error = error
 
-    def note_failed(
-        self, future: "asyncio.Future[Any]", record_count: int, error: QuorumlogError
-    ) -> None:
-        """The records are lost, unless ``future`` is ``watched`` when they are counted."""
-        if future not in self.watched:
-            self._uncounted.append((future, record_count, error))
-            self._count_down_to(MAX_UNCOUNTED)
+    def note_failed(self, failure: Failure) -> None:
+        """The records are lost, unless the program has the error when they are counted."""
+        self._uncounted.append(failure)
+        self._count_down_to(MAX_UNCOUNTED)
+
+    def reset(self) -> None:
+        self._count_down_to(0)
+        self._lost_count, self._last_error = 0, None
 
     def _count_down_to(self, remaining: int) -> None:
         while len(self._uncounted) > remaining:
-            future, record_count, error = self._uncounted.popleft()
-            if future not in self.watched:
-                self.note_lost(record_count, error)
+            failure = self._uncounted.popleft()
+            if not failure.was_retrieved and failure.future not in self.watched:
+                self.note_lost(failure.record_count, failure.error)
+
+
+class OutputBarrier(Losses):
+    """The open producers of one client, and all that they have lost, which is never reset. Use it
+    in the event loop."""
+
+    def __init__(self) -> None:
+        super().__init__(WeakSet())
+        self.producers: dict[Producer[Any], None] = {}
+        """Each stays here until its close has ended. Any thread may add one."""
+        self.reports: deque[str] = deque()
+        """What closed producers have not delivered, until :meth:`warn_of_losses`."""
+        self._close_deadline_s: float | None = None
+
+    async def settled(self) -> None:
+        """Send all accepted records now, and wait until each is acknowledged or has failed.
+
+        Later records do not prolong the wait. If nothing is pending, this does not suspend. It
+        raises no error of a record, and leaves them for ``flush``.
+        """
+        pending = [each for producer in list(self.producers) for each in producer._send_now()]
+        if pending:
+            await asyncio.wait(pending)  # which, if it is cancelled, leaves them to other callers
+
+    async def deliver_last(self) -> None:
+        """Refuse further records, and wait for the accepted ones. All calls together take at most
+        ``LAST_DELIVERY_S``."""
+        if self._close_deadline_s is None:
+            self._close_deadline_s = asyncio.get_running_loop().time() + LAST_DELIVERY_S
+        for producer in list(self.producers):
+            producer._refuse()
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(self._close_deadline_s):
+                await self.settled()
+
+    def warn_of_losses(self, *, may_raise: bool) -> None:
+        """Call this in the thread of the program, so that the warnings point at its line."""
+        with suppress(IndexError):
+            while True:
+                warn_of_loss(self.reports.popleft(), may_raise=may_raise)

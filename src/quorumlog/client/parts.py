@@ -8,6 +8,7 @@ The chain of classes is ``AdminClient``, ``QuotaClient``, ``ClientParts``, ``Asy
 such as ``create_topic`` come from the first two.
 """
 
+import asyncio
 import random
 from collections.abc import Callable
 from functools import cached_property, partial
@@ -177,6 +178,24 @@ class ClientParts(KeepsFormerNames, QuotaClient):
             self.list_topics,
             {},
         )
+
+    async def _close_producers(self) -> None:
+        """Deliver their records within ``LAST_DELIVERY_S``, and note what remains."""
+        if not self._producers:
+            return
+        try:
+            await self._outputs.deliver_last()
+        except asyncio.CancelledError:
+            # Nothing could deliver them later, so only a second cancellation gives them up.
+            await self._outputs.deliver_last()
+            raise
+        finally:
+            for producer in self._producers:
+                producer._give_up("the client was closed")
+
+    def _warn_of_losses(self, *, may_raise: bool) -> None:
+        if "_outputs" in vars(self):
+            self._outputs.warn_of_losses(may_raise=may_raise)
 
     async def _close_parts(self) -> None:
         """Close the parts that were created. Reading a property would create it, so this asks

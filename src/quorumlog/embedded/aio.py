@@ -57,6 +57,7 @@ from quorumlog.log.key_index.conditions import checked_versions
 from quorumlog.log.opening.recovery import RecoveryReport
 from quorumlog.ports import Executor
 from quorumlog.runtime.affinity import Affinity
+from quorumlog.runtime.checks import many_records
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.system import PathArgument, ThreadExecutor, absolute_path
@@ -513,7 +514,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         self._wake_readers()
 
     def _encoded(self, records: Iterable[Any]) -> Iterable[RecordLike]:
-        return records if self._coder is None else self._coder.encode_all(records)
+        return many_records(records) if self._coder is None else self._coder.encode_all(records)
 
     def _decoded(self, records: AsyncIterator[Any]) -> AsyncIterator[Any]:
         return records if self._coder is None else self._coder.decode_async(records)

@@ -12,6 +12,7 @@ from typing import Any, Generic, Self, TypeVar, cast
 
 from quorumlog.codec import Codec, encoded, encoded_item
 from quorumlog.errors import ConfigError, InvalidArgument, UndecodableValue
+from quorumlog.runtime.checks import many_records
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Record, RecordLike, VersionedRecord
 
@@ -34,7 +35,7 @@ class Coder:
     def encode_all(self, records: Iterable[object]) -> Iterator[RecordLike]:
         if isinstance(records, str | bytes | dict) or not isinstance(records, Iterable):
             raise InvalidArgument(f"records must be a list, not {type(records).__name__}")
-        return (encoded_item(self._codec, record) for record in records)
+        return (encoded_item(self._codec, record) for record in many_records(records, self._codec))
 
     def decode(self, record: R) -> R:
         """A copy of ``record`` with the decoded value. A tombstone stays as it is. Raises

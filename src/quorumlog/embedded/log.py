@@ -46,6 +46,7 @@ from quorumlog.log.log import Log
 from quorumlog.log.opening.recovery import RecoveryReport
 from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.ports import Clock, Disk
+from quorumlog.runtime.checks import many_records
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.system import PathArgument
@@ -640,7 +641,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         return self._keyed
 
     def _encoded(self, records: Iterable[Any]) -> Iterable[RecordLike]:
-        return records if self._coder is None else self._coder.encode_all(records)
+        return many_records(records) if self._coder is None else self._coder.encode_all(records)
 
     def _decoded(self, records: Iterator[Any]) -> Iterator[Any]:
         return records if self._coder is None else self._coder.decode_all(records)

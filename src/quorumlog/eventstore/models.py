@@ -9,6 +9,7 @@ from uuid import UUID
 from quorumlog._dataclasses import dataclass
 from quorumlog.eventstore.event_ids import new_event_id
 from quorumlog.log.key_index.versions import RECORD_ID
+from quorumlog.scalars import warn_of_seconds
 from quorumlog.types import ABSENT, KeyState, VersionedRecord
 
 if TYPE_CHECKING:
@@ -63,6 +64,10 @@ class NewEvent:
     causation_id: str | None = None
     subject: str | None = None
     timestamp: datetime | int | None = field(default=None, kw_only=True)
+
+    def __post_init__(self) -> None:
+        if self.timestamp is not None:
+            warn_of_seconds(self.timestamp)
 
 
 class Event(Generic[D_co]):

@@ -65,7 +65,7 @@ class Session:
         return self.client.producer(name, delivery_timeout_s=CALL_TIMEOUT_S, topic_id=text_of(id))
 
     async def close(self) -> None:
-        # First, because the client would warn of their records. The callers have got errors.
+        # First, because the client would wait for their records. The callers have got errors.
         for producer in self.producers.items.values():
             producer.abort()
         await self.client.close()

@@ -8,11 +8,14 @@ the value to use, which is a plain Python value also for a number of numpy, or r
 
 import math
 import sys
+from collections.abc import Mapping
 from operator import index
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.scalars import real_number
+
+T = TypeVar("T")
 
 _MAX_NUMBER: Final = 2**63 - 1
 
@@ -86,6 +89,27 @@ def codec(name: str, value: Any) -> Any:
     if not (callable(getattr(value, "encode", None)) and callable(getattr(value, "decode", None))):
         raise wrong_type(name, "a Codec, for example quorumlog.JSON", value)
     return value
+
+
+def many_records(records: T, codec: object = None) -> T | list[Any]:
+    """Warn if ``records`` is one value, whose keys or letters would become the records. Then this
+    returns those as a list, so that there is no second warning."""
+    if type(records) is list or not isinstance(records, str | bytes | bytearray | Mapping):
+        return records
+    first = next(iter(records), None)
+    if first is None or (codec is None and isinstance(first, str | int)):
+        return records  # nothing is stored
+    from quorumlog.program_warnings import warn_of_argument
+
+    found = f"`records` is a single {type(records).__name__}"
+    if isinstance(records, Mapping):
+        warn_of_argument(
+            f"{found}, so only its keys are stored: pass [value] for one record, or "
+            "list(value.items()) for keys with values"
+        )
+    else:
+        warn_of_argument(f"{found}, so each character becomes a record: pass [value]")
+    return list(records)
 
 
 def wrong_type(name: str, wanted: str, value: object) -> InvalidArgument:

@@ -12,7 +12,13 @@ from contextlib import suppress
 from typing import Final
 
 _functions: Final[list[Callable[[], None]]] = []
+_preparations: Final[list[Callable[[], None]]] = []
 _has_come = False
+
+
+def before_program_end(function: Callable[[], None]) -> None:
+    """Call ``function`` after all functions of ``atexit``, while clients still work fully."""
+    _preparations.append(function)
 
 
 def at_program_end(function: Callable[[], None], *, is_last: bool = False) -> None:
@@ -40,10 +46,17 @@ class _Sentinel:
     def __del__(self) -> None:
         global _has_come
         if self._is_armed:
-            _has_come = True
-            for function in _functions:
-                with suppress(KeyboardInterrupt):
-                    function()
+            try:
+                _call_all(_preparations)
+            finally:
+                _has_come = True
+                _call_all(_functions)
+
+
+def _call_all(functions: list[Callable[[], None]]) -> None:
+    for function in functions:
+        with suppress(KeyboardInterrupt, SystemExit):  # from a signal handler
+            function()
 
 
 atexit.register(_Sentinel().arm)

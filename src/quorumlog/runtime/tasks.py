@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 from quorumlog.errors import QuorumlogError
 
 _CLEANUP_S: Final = 1.0
+_RECOVERY_DELAY_S: Final = 0.05
 
 Value = TypeVar("Value")
 
@@ -20,6 +21,7 @@ class Tasks:
         # A dict keeps their order: that in which close() cancels must not depend on hashes.
         self._tasks: dict[asyncio.Task[Any], bool] = {}
         """The running tasks, each with its ``is_cleanup``."""
+        self.was_closed = False
 
     def start(
         self, coroutine: Coroutine[Any, Any, Any], name: str, *, is_cleanup: bool = False
@@ -50,6 +52,7 @@ class Tasks:
 
     async def close(self) -> None:
         """Cancel the tasks that still run, and wait for them. Can be called again."""
+        self.was_closed = True
         current = asyncio.current_task()
         while tasks := [task for task in self._tasks if task is not current]:
             for task in tasks:
@@ -59,6 +62,22 @@ class Tasks:
             # not have run yet, and never would while this loop waits for them.
             for task in tasks:
                 self._tasks.pop(task, None)
+
+
+def after_cancellation(
+    task: "asyncio.Task[Any]", is_needed: Callable[[], bool], recover: Callable[[], None]
+) -> None:
+    """Call ``recover`` if ``task`` is cancelled while it ``is_needed``, as by a program that
+    cancels all tasks at its shutdown.
+
+    The call is delayed, so that a program which then closes its event loop finds no new tasks.
+    """
+
+    def on_done(_: object) -> None:
+        if task.cancelled() and is_needed():
+            task.get_loop().call_later(_RECOVERY_DELAY_S, recover)
+
+    task.add_done_callback(on_done)
 
 
 def shielded(work: Awaitable[Value]) -> "asyncio.Future[Value]":

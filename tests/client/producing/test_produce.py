@@ -220,8 +220,8 @@ def test_a_refused_record_raises_and_has_no_callback(cluster, client, earlier):
         ):
             with pytest.raises(kind):
                 producer.produce(value, outcomes.append, **arguments)
-        with pytest.raises(InvalidArgument, match="on_delivery must be a function, not NoneType"):
-            producer.produce(b"v", None)
+        with pytest.raises(InvalidArgument, match="on_delivery must be a function, not bytes"):
+            producer.produce(b"v", b"key")
     with pytest.raises(Closed):
         producer.produce(b"v", outcomes.append)
     with pytest.raises(UnknownTopic):

@@ -8,6 +8,7 @@ import pickle
 import pytest
 
 from quorumlog.broker.partition.producers import ProducerTable
+from quorumlog.client.defaults import LAST_DELIVERY_S
 from quorumlog.client.models import RecordMetadata
 from quorumlog.errors import (
     Closed,
@@ -522,7 +523,7 @@ async def test_close_flushes_can_be_repeated_and_refuses_later_records() -> None
 
 
 @simulated
-async def test_an_exception_in_the_with_block_aborts_the_producer() -> None:
+async def test_an_exception_in_the_with_block_fails_what_cannot_be_delivered() -> None:
     cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     cluster.elect(partition, None)
@@ -534,9 +535,9 @@ async def test_an_exception_in_the_with_block_aborts_the_producer() -> None:
             futures.append(await producer.submit(b"v"))
             raise ZeroDivisionError
 
-    with pytest.raises(ZeroDivisionError):
+    with pytest.warns(RuntimeWarning, match="1 record"), pytest.raises(ZeroDivisionError):
         await fail()
-    assert asyncio.get_running_loop().time() - start_s < 1
+    assert asyncio.get_running_loop().time() - start_s < LAST_DELIVERY_S + 1
     with pytest.raises(Closed):
         await futures[0]
 

@@ -1,4 +1,4 @@
-"""Warnings about submitted records without acknowledgement."""
+"""Buffered records at a close and at the end of the program: their delivery, or a warning."""
 
 import asyncio
 import gc
@@ -8,17 +8,21 @@ import warnings
 
 import pytest
 
-from quorumlog import Client, Closed
+import quorumlog
+from quorumlog import Client, Closed, TimedOut
+from quorumlog.client.defaults import LAST_DELIVERY_S
+from quorumlog.errors import InvalidBatch
 from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import run, simulated
 
 
 @simulated
-async def test_closing_a_client_with_submitted_records_warns() -> None:
+async def test_closing_a_client_with_undeliverable_records_warns() -> None:
     cluster = HookedCluster(nodes=1)
     cluster.add_topic("t")
     client = client_of(cluster)
     producer = client.producer("t")
+    cluster.elect(cluster.topics["t"][0], None)
     for _ in range(3):
         await producer.submit(b"x")
     with pytest.warns(RuntimeWarning, match="3 records for topic 't' may be lost"):
@@ -54,14 +58,16 @@ def test_there_is_no_warning_after_waiting_or_aborting(way: str) -> None:
         gc.collect()
 
 
-def test_the_synchronous_client_warns_as_well() -> None:
+def test_the_synchronous_client_warns_as_well(monkeypatch) -> None:
+    monkeypatch.setattr("quorumlog.client.output_barrier.LAST_DELIVERY_S", 0.01)
     cluster = HookedCluster(nodes=1)
     cluster.add_topic("t")
     client = Client(*cluster.addresses, connector=cluster)
     cluster.elect(cluster.topics["t"][0], None)
     client.producer("t").submit(b"x")
-    with pytest.warns(RuntimeWarning, match="1 record for topic 't'"):
+    with pytest.warns(RuntimeWarning, match="1 record for topic 't'") as caught:
         client.close()
+    assert [each.filename for each in caught] == [__file__]
 
 
 @pytest.mark.long
@@ -69,6 +75,8 @@ def test_a_warning_at_the_end_of_the_program_names_unacknowledged_records() -> N
     program = """
 from support.hooked_cluster import HookedCluster
 from quorumlog import Client
+import quorumlog.client.producing.producer
+quorumlog.client.producing.producer.LAST_DELIVERY_S = 0.01
 cluster = HookedCluster(nodes=1)
 cluster.add_topic("t")
 client = Client(*cluster.addresses, connector=cluster)
@@ -88,3 +96,92 @@ print("end")
     )
     assert done.stdout == "end\n"
     assert done.stderr.count("1 record for topic 't' may be lost") == 1
+
+
+UNCLOSED = """
+import multiprocessing, sys, quorumlog
+def work():
+    client = quorumlog.connect(sys.argv[1])
+    client.create_topic("t")
+    producer = client.producer("t")
+    for _ in range(3000):
+        producer.produce(b"x")
+    sys.exit(0)
+if sys.argv[2] == "main":
+    work()
+multiprocessing.get_context("fork").Process(target=work).start()
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("query", "where"), [("", "main"), ("?exclusive=1", "main"), ("", "child")]
+)
+def test_the_end_of_the_program_delivers_the_buffer(tmp_path, query, where):
+    address = f"file:{tmp_path}{query}"
+    command = [sys.executable, "-c", UNCLOSED, address, where]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
+    assert done.stderr == ""
+    with quorumlog.connect(address) as client:
+        assert client.offset("t", 0, "latest") == 3000
+
+
+@simulated
+async def test_an_exception_waits_briefly_and_outlives_a_warning_that_is_an_error(recwarn):
+    warnings.simplefilter("error")
+    cluster = HookedCluster(nodes=1)
+    (partition,) = cluster.add_topic("t")
+    cluster.elect(partition, None)
+    async with client_of(cluster) as client:
+        producer = client.producer("t")
+        await producer.produce(b"x")
+        with pytest.raises(KeyError):
+            async with asyncio.timeout(LAST_DELIVERY_S + 0.1), producer:
+                raise KeyError
+        assert client._outputs.lost_count == 1
+    (warning,) = recwarn
+    assert "1 record for topic 't' may be lost" in str(warning.message)
+
+
+@simulated
+async def test_a_failure_without_a_callback_is_raised_by_flush_or_named_at_the_close():
+    cluster = HookedCluster(nodes=1)
+    cluster.add_topic("t")
+    cluster.produce_script.extend([InvalidBatch("first"), InvalidBatch("second")])
+    client = client_of(cluster)
+    producer = client.producer("t")
+    await producer.produce(b"x")
+    with pytest.raises(InvalidBatch, match="first"):
+        await producer.flush()
+    await producer.produce(b"y")
+    with pytest.warns(RuntimeWarning, match="1 failed with InvalidBatch: second"):
+        await client.close()
+
+
+@simulated
+async def test_records_are_still_sent_after_the_timeout_of_a_flush():
+    cluster = HookedCluster()
+    (partition,) = cluster.add_topic("t")
+    cluster.elect(partition, None)
+    async with client_of(cluster) as client, client.producer("t") as producer:
+        await producer.flush(timeout_s=0)
+        await producer.produce(b"x")
+        with pytest.raises(TimedOut):
+            await producer.flush(timeout_s=1)
+        cluster.elect(partition, "node1:7400")
+    assert partition.values() == [b"x"]
+
+
+@pytest.mark.long
+def test_a_producer_that_is_dropped_with_its_event_loop_warns():
+    async def forget():
+        client = quorumlog.connect_async("memory:")
+        await client.create_topic("t")
+        await client.producer("t").produce(b"x")
+
+    def run_and_collect():
+        asyncio.run(forget())
+        gc.collect()
+
+    with pytest.warns(RuntimeWarning, match="1 record .* the event loop ended"):
+        run_and_collect()

@@ -5,7 +5,10 @@ thread, and waits for it. On a shared directory, the most frequent calls run in 
 instead (decision 0079).
 """
 
+import sys
+import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from types import TracebackType
@@ -28,6 +31,7 @@ from quorumlog.client.defaults import (
     DEFAULT_REQUEST_TIMEOUT_S,
     DEFAULT_RETRY_TIMEOUT_S,
     DEFAULT_TTL_S,
+    LAST_DELIVERY_S,
 )
 from quorumlog.client.metrics import ClientMetrics
 from quorumlog.client.models import (
@@ -43,9 +47,11 @@ from quorumlog.client.parts import part
 from quorumlog.client.transport import AddressedConnector, Connector
 from quorumlog.codec import Codec
 from quorumlog.coordination.blocking.coordinator import Coordinator
+from quorumlog.errors import Closed, WrongContext
 from quorumlog.log.format.compression import DEFAULT_LEVEL
 from quorumlog.runtime.affinity import at_fork, check_running
 from quorumlog.runtime.background_loop import BackgroundLoop
+from quorumlog.runtime.checks import many_records
 from quorumlog.runtime.system import PathArgument
 from quorumlog.types import (
     Appended,
@@ -147,13 +153,38 @@ class Client(Coordinator):
         self.close()
 
     def close(self) -> None:
-        """Close all connections and end the background thread, within seconds. Can be called again.
+        """Deliver the records of open producers, and close everything. Can be called again.
 
-        Close producers first: records that are not acknowledged fail here. Calls of other threads
-        raise ``Closed``.
+        The records get 5 s, even if this call is interrupted once. A ``RuntimeWarning`` says how
+        many were not delivered. Other calls that are in progress raise ``Closed``.
         """
-        self._client._release_connector()  # a client without a call has no event loop
-        self._background.close(self._client.close())
+        try:
+            self._close_producers()
+        except BaseException:
+            self._close_producers()  # nothing could deliver the records later
+            raise
+        finally:
+            self._client._release_connector()  # a client without a call has no event loop
+            self._background.close(self._client._close())
+            self._client._warn_of_losses(may_raise=sys.exception() is None)
+
+    def _close_producers(self) -> None:
+        """A step of its own, so that it leaves the members of groups their time to commit."""
+        if not [each for each in self._client._producers if each._is_unfinished]:
+            return
+        # Not a future, whose lock the exception of a signal handler can leave held.
+        running = threading.Lock()
+        running.acquire()
+
+        async def close() -> None:
+            try:
+                await self._client._close_producers()
+            finally:
+                running.release()
+
+        with suppress(Closed, WrongContext):
+            self._background.start(close())
+            running.acquire(timeout=2 * LAST_DELIVERY_S)  # a callback may block the event loop
 
     def event_store(
         self,
@@ -200,6 +231,87 @@ class Client(Coordinator):
 
         log = TopicLog(AsyncTopicLog(self._client, topic, fencing_token), self._background)
         return self._background.register(log, partial(self._topic_log, topic, fencing_token))
+
+    def append_at(
+        self,
+        topic: str,
+        partition: int,
+        offset: int,
+        records: Sequence[RecordLike],
+        *,
+        fencing_token: int | None = None,
+        topic_id: str | None = None,
+    ) -> RecordMetadata:
+        """Append ``records`` atomically, only if the partition ends at ``offset``.
+
+        The first record then gets ``offset``. So a decision that rests on all records before it is
+        still valid when it is appended.
+
+        Raises:
+            WrongExpectedOffset: the partition ends elsewhere; ``end`` says where.
+            StaleFencingToken, RecordTooLarge, InvalidArgument: nothing was appended.
+            TopicRecreated: ``offset`` belongs to a topic that was deleted and created again.
+            OutcomeUnknown: no answer within the time limit. The records may have been appended.
+        """
+        records = many_records(records)  # here, so that a warning has the line of the program
+        return self._background.run(
+            self._client.append_at(
+                topic, partition, offset, records, fencing_token=fencing_token, topic_id=topic_id
+            )
+        )
+
+    def append_keyed(
+        self,
+        topic: str,
+        records: Iterable[RecordLike],
+        *,
+        expected: Conditions | None = None,
+        expected_end: int | None = None,
+        partition: int | None = None,
+        fencing_token: int | None = None,
+        checkpoint: CheckpointMove | None = None,
+        topic_id: str | None = None,
+    ) -> Appended:
+        """Append ``records`` as one atomic batch if all conditions are met. Needs the topic setting
+        ``key_index``.
+
+        The records of each key get the versions 0, 1, 2 and so on. A record with a key may have an
+        id in its header ``quorumlog-id``. If the partition has the records with these ids already,
+        nothing is appended, and the result is that of the first call, whatever the conditions are.
+
+        If no record has a key and a response is lost, the records may be appended twice.
+
+        Args:
+            expected: for any keys, also of other records: the version of the newest record, or
+                ``quorumlog.ABSENT`` or ``quorumlog.PRESENT``.
+            expected_end: append only if the partition ends at this offset.
+            partition: None: the partition of the keys, which must be the same for all.
+            fencing_token: token of the lock under which this program writes.
+            checkpoint: a checkpoint of the partition that moves together with the records, for
+                example the position in the topic that they were made from.
+
+        Raises:
+            ConditionFailed: lists all conditions that are not met. Nothing was appended.
+            RecordIdReused: the partition has another record with the id of a new one.
+            WrongExpectedOffset, StaleFencingToken, RecordTooLarge, InvalidArgument: nothing was
+                appended.
+            TopicRecreated: the topic with ``topic_id`` was deleted, and another one has its name.
+            OutcomeUnknown: no answer within the time limit. The records may have been appended.
+                Repeat the call with the same record ids to find out.
+        """
+        records = many_records(records)  # here, so that a warning has the line of the program
+        return self._background.run_direct(
+            self._client.append_keyed(
+                topic,
+                records,
+                expected=expected,
+                expected_end=expected_end,
+                partition=partition,
+                fencing_token=fencing_token,
+                checkpoint=checkpoint,
+                topic_id=topic_id,
+            )
+        )
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
 
@@ -666,85 +778,6 @@ class Client(Coordinator):
             partitioner=partitioner,
         )
         return self._background.register(SyncProducer(made, self._background), again)
-
-    def append_at(
-        self,
-        topic: str,
-        partition: int,
-        offset: int,
-        records: Sequence[RecordLike],
-        *,
-        fencing_token: int | None = None,
-        topic_id: str | None = None,
-    ) -> RecordMetadata:
-        """Append ``records`` atomically, only if the partition ends at ``offset``.
-
-        The first record then gets ``offset``. So a decision that rests on all records before it is
-        still valid when it is appended.
-
-        Raises:
-            WrongExpectedOffset: the partition ends elsewhere; ``end`` says where.
-            StaleFencingToken, RecordTooLarge, InvalidArgument: nothing was appended.
-            TopicRecreated: ``offset`` belongs to a topic that was deleted and created again.
-            OutcomeUnknown: no answer within the time limit. The records may have been appended.
-        """
-        return self._background.run(
-            self._client.append_at(
-                topic, partition, offset, records, fencing_token=fencing_token, topic_id=topic_id
-            )
-        )
-
-    def append_keyed(
-        self,
-        topic: str,
-        records: Iterable[RecordLike],
-        *,
-        expected: Conditions | None = None,
-        expected_end: int | None = None,
-        partition: int | None = None,
-        fencing_token: int | None = None,
-        checkpoint: CheckpointMove | None = None,
-        topic_id: str | None = None,
-    ) -> Appended:
-        """Append ``records`` as one atomic batch if all conditions are met. Needs the topic setting
-        ``key_index``.
-
-        The records of each key get the versions 0, 1, 2 and so on. A record with a key may have an
-        id in its header ``quorumlog-id``. If the partition has the records with these ids already,
-        nothing is appended, and the result is that of the first call, whatever the conditions are.
-
-        If no record has a key and a response is lost, the records may be appended twice.
-
-        Args:
-            expected: for any keys, also of other records: the version of the newest record, or
-                ``quorumlog.ABSENT`` or ``quorumlog.PRESENT``.
-            expected_end: append only if the partition ends at this offset.
-            partition: None: the partition of the keys, which must be the same for all.
-            fencing_token: token of the lock under which this program writes.
-            checkpoint: a checkpoint of the partition that moves together with the records, for
-                example the position in the topic that they were made from.
-
-        Raises:
-            ConditionFailed: lists all conditions that are not met. Nothing was appended.
-            RecordIdReused: the partition has another record with the id of a new one.
-            WrongExpectedOffset, StaleFencingToken, RecordTooLarge, InvalidArgument: nothing was
-                appended.
-            TopicRecreated: the topic with ``topic_id`` was deleted, and another one has its name.
-            OutcomeUnknown: no answer within the time limit. The records may have been appended.
-                Repeat the call with the same record ids to find out.
-        """
-        return self._background.run_direct(
-            self._client.append_keyed(
-                topic,
-                records,
-                expected=expected,
-                expected_end=expected_end,
-                partition=partition,
-                fencing_token=fencing_token,
-                checkpoint=checkpoint,
-                topic_id=topic_id,
-            )
-        )
 
     def append_once(
         self, topic: str, records: Mapping[str, RecordLike], *, window_s: float

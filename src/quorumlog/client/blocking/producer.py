@@ -8,6 +8,7 @@ import asyncio
 import concurrent.futures
 import contextlib
 import itertools
+import threading
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from types import TracebackType
@@ -20,8 +21,10 @@ from quorumlog.client.output_barrier import OutputBarrier
 from quorumlog.client.producing.callbacks import OnDelivery
 from quorumlog.client.producing.encoding import ValueItem, iterate
 from quorumlog.client.producing.producer import SUBMIT_RECORDS, BulkSend, Producer
-from quorumlog.errors import Closed
+from quorumlog.errors import Closed, WrongContext
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
+from quorumlog.runtime.checks import many_records
+from quorumlog.scalars import warn_of_seconds
 from quorumlog.types import RecordLike, V
 
 T = TypeVar("T")
@@ -73,100 +76,10 @@ class SyncProducer(Handle, Generic[V]):
         if error is None:
             self.close()
         else:
-            self.abort()
-
-    def submit(
-        self,
-        value: V | None,
-        *,
-        key: bytes | str | None = None,
-        headers: Mapping[str, bytes | str] | None = None,
-        partition: int | None = None,
-        timestamp: datetime | int | None = None,
-    ) -> "concurrent.futures.Future[RecordMetadata]":
-        """Queue one record, waiting for space in the buffer. Returns a future with its
-        acknowledgement. For many records, :meth:`produce` and :meth:`send_many` are much faster."""
-
-        async def queue() -> "concurrent.futures.Future[RecordMetadata]":
-            submitting = self._producer.submit(
-                value, key=key, headers=headers, partition=partition, timestamp=timestamp
-            )
-            return _ThreadFuture(await submitting, self._outputs)
-
-        return self._background.run(queue())
-
-    def produce(
-        self,
-        value: V | None,
-        on_delivery: OnDelivery,
-        *,
-        key: bytes | str | None = None,
-        headers: Mapping[str, bytes | str] | None = None,
-        partition: int | None = None,
-        timestamp: datetime | int | None = None,
-    ) -> None:
-        """Queue one record, and call ``on_delivery`` once with its outcome: a ``RecordMetadata``,
-        or an error as :meth:`send` raises it. This is the fastest call for single records.
-
-        This waits for space in the buffer, and the first time for the topic's metadata.
-        ``on_delivery`` runs in the thread of the client, so it must not block or use the client.
-
-        The callbacks of a partition run in the order of its records, before :meth:`flush` returns.
-        An exception of a callback is logged. :meth:`flush` and :meth:`close` raise the first error
-        of a record, even if its callback has got it.
-
-        Raises:
-            RecordTooLarge, InvalidArgument, UnknownTopic, PartitionOutOfRange, Closed: nothing was
-                queued, and ``on_delivery`` is not called.
-        """
-        self._inbox.produce(value, on_delivery, key, headers, partition, timestamp)
-
-    def submit_many(
-        self, records: Sequence[RecordLike | ValueItem[V]], *, partition: int | None = None
-    ) -> list[SyncSubmittedRun]:
-        """Queue many records (values, ``(key, value)`` or ``RecordData``). Returns one future for
-        each chunk of them.
-
-        This waits for space in the buffer, but not for acknowledgements. If a record is invalid,
-        for example too large, none is queued. All of ``records`` is encoded at once, so pass at
-        most some MiB per call.
-        """
-
-        async def queue() -> list[SyncSubmittedRun]:
-            runs = await self._producer.submit_many(records, partition=partition)
-            return [
-                SyncSubmittedRun(run.positions, _ThreadFuture(run.acknowledged, self._outputs))
-                for run in runs
-            ]
-
-        return self._background.run(queue())
-
-    def send_many(
-        self, records: Iterable[RecordLike | ValueItem[V]], *, partition: int | None = None
-    ) -> SendSummary:
-        """Append many records and wait until all are committed. This is the fastest way.
-
-        ``records`` is read in the calling thread, as fast as its records can be sent. After an
-        error, no further records are read, and the error is raised when every record that was sent
-        is acknowledged or has failed.
-        """
-        bulk = BulkSend(self._producer, partition)
-        remaining = iterate(records)
-        while not bulk.failed and (some := list(itertools.islice(remaining, SUBMIT_RECORDS))):
-            self._background.run(bulk.add(some))
-        return self._background.run(bulk.finish())
-
-    def abort(self) -> None:
-        """Fail all unacknowledged records without waiting, and accept no further ones. Does nothing
-        if the client is closed."""
-
-        async def give_up() -> None:
-            self._producer.abort()
-
-        with contextlib.suppress(Closed):
-            self._background.run(give_up())
-
-    # tools/blocking.py writes the rest of this class: run `make pages`.
+            # A closed client has delivered the records, and after a fork they are the parent's.
+            with contextlib.suppress(Closed, WrongContext):
+                self._background.run(self._producer._close_after_error())
+                self._outputs.warn_of_losses(may_raise=False)
 
     def send(
         self,
@@ -187,48 +100,177 @@ class SyncProducer(Handle, Generic[V]):
             Unavailable: not delivered in time. The record is not in the log.
             OutcomeUnknown: not acknowledged in time. The record may be in the log.
         """
+        if timestamp is not None:
+            warn_of_seconds(timestamp)
         return self._background.run(
             self._producer.send(
                 value, key=key, headers=headers, partition=partition, timestamp=timestamp
             )
         )
 
-    def flush(self) -> None:
-        """Wait until every record that was sent is acknowledged or has failed.
+    def submit(
+        self,
+        value: V | None,
+        *,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
+        partition: int | None = None,
+        timestamp: datetime | int | None = None,
+    ) -> "concurrent.futures.Future[RecordMetadata]":
+        """Queue one record, waiting for space in the buffer. Returns a future with its
+        acknowledgement. For many records, :meth:`produce` and :meth:`send_many` are much faster."""
+        if timestamp is not None:
+            warn_of_seconds(timestamp)
+
+        async def queue() -> "concurrent.futures.Future[RecordMetadata]":
+            submitting = self._producer.submit(
+                value, key=key, headers=headers, partition=partition, timestamp=timestamp
+            )
+            return _ThreadFuture(await submitting, self._outputs)
+
+        return self._background.run(queue())
+
+    def produce(
+        self,
+        value: V | None,
+        on_delivery: OnDelivery | None = None,
+        *,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
+        partition: int | None = None,
+        timestamp: datetime | int | None = None,
+    ) -> None:
+        """Queue one record, and call ``on_delivery`` once with its outcome: a ``RecordMetadata``,
+        or an error as :meth:`send` raises it. This is the fastest call for single records.
+
+        This waits for space in the buffer, and the first time for the topic's metadata.
+        ``on_delivery`` runs in the thread of the client, so it must not block or use the client.
+
+        The callbacks of a partition run in the order of its records, before :meth:`flush` returns.
+        An exception of a callback is logged. :meth:`flush` and :meth:`close` raise the first error
+        of a record, with or without a callback.
 
         Raises:
+            RecordTooLarge, InvalidArgument, UnknownTopic, PartitionOutOfRange, Closed: nothing was
+                queued, and ``on_delivery`` is not called.
+        """
+        self._inbox.produce(value, on_delivery, key, headers, partition, timestamp)
+
+    def submit_many(
+        self, records: Sequence[RecordLike | ValueItem[V]], *, partition: int | None = None
+    ) -> list[SyncSubmittedRun]:
+        """Queue many records (values, ``(key, value)`` or ``RecordData``). Returns one future for
+        each chunk of them.
+
+        This waits for space in the buffer, but not for acknowledgements. If a record is invalid,
+        for example too large, none is queued. All of ``records`` is encoded at once, so pass at
+        most some MiB per call.
+        """
+        records = many_records(records, self._producer._options.codec)
+
+        async def queue() -> list[SyncSubmittedRun]:
+            runs = await self._producer.submit_many(records, partition=partition)
+            return [
+                SyncSubmittedRun(run.positions, _ThreadFuture(run.acknowledged, self._outputs))
+                for run in runs
+            ]
+
+        return self._background.run(queue())
+
+    def send_many(
+        self, records: Iterable[RecordLike | ValueItem[V]], *, partition: int | None = None
+    ) -> SendSummary:
+        """Append many records and wait until all are committed. This is the fastest way.
+
+        ``records`` is read in the calling thread, as fast as its records can be sent. After an
+        error, no further records are read, and the error is raised when every record that was sent
+        is acknowledged or has failed.
+        """
+        bulk = BulkSend(self._producer, partition)
+        remaining = iterate(many_records(records, self._producer._options.codec))
+        while not bulk.failed and (some := list(itertools.islice(remaining, SUBMIT_RECORDS))):
+            self._background.run(bulk.add(some))
+        return self._background.run(bulk.finish())
+
+    def abort(self) -> None:
+        """Fail all unacknowledged records without waiting, and accept no further ones. Does nothing
+        if the client is closed."""
+
+        async def give_up() -> None:
+            self._producer.abort()
+
+        with contextlib.suppress(Closed):
+            self._background.run(give_up())
+
+    # tools/blocking.py writes the rest of this class: run `make pages`.
+
+    def flush(self, *, timeout_s: float | None = None) -> None:
+        """Wait until the records of all earlier calls are acknowledged or have failed.
+
+        Raises:
+            TimedOut: ``timeout_s`` has passed. The records are still being sent.
             QuorumlogError: the first failure since the last flush that no ``send`` has raised.
         """
-        self._background.run(self._producer.flush())
+        self._background.run(self._producer.flush(timeout_s=timeout_s))
 
     def close(self) -> None:
         """Flush, and accept no further records. Takes at most the delivery timeout. Can be called
-        again.
+        again. If the call is interrupted, the records are still being sent.
         """
         self._background.run(self._producer.close())
 
 
 class _ThreadFuture(concurrent.futures.Future[T]):
-    """The outcome of ``source`` for threads. It tells the barrier if the program takes an error."""
+    """The outcome of ``source`` for threads. It tells the barrier if the program takes an error.
+
+    ``result`` and ``exception`` avoid the ``Condition`` of the base class. The exception of a
+    signal handler can leave that locked, which would stop the event loop for ever.
+    """
 
     def __init__(self, source: "asyncio.Future[T]", outputs: OutputBarrier) -> None:
         super().__init__()
         self._source = source
         self._watched = outputs.watched
+        self._sleepers: list[threading.Lock] = []
+        self._has_ended = self._was_cancelled = False
+        self.add_done_callback(_ThreadFuture._wake)  # type: ignore[arg-type]  # it gets `self`
         source.add_done_callback(self._copy)
 
     def result(self, timeout: float | None = None) -> T:
-        self.exception(timeout)
-        return super().result()
+        error = self.exception(timeout)
+        if error is not None:
+            raise error
+        return self._source.result()
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        # Before the wait, because a commit may count the failure before this thread wakes.
-        self._watched.add(self._source)
         try:
-            return super().exception(timeout)
+            # Before the wait, because a commit may count the failure before this thread wakes.
+            self._watched.add(self._source)
+            if not self._has_ended:
+                self._wait(timeout)
+            if self._was_cancelled:
+                raise concurrent.futures.CancelledError
         except BaseException:
             self._watched.discard(self._source)
             raise
+        return self._source.exception()
+
+    def _wait(self, timeout_s: float | None) -> None:
+        waiter = threading.Lock()
+        waiter.acquire()
+        self._sleepers.append(waiter)
+        if not self._has_ended:
+            waiter.acquire(timeout=-1 if timeout_s is None else max(timeout_s, 0))
+        self._sleepers.remove(waiter)
+        # `done()` is True a moment before `_wake` runs.
+        if not self._has_ended and not self._source.done():
+            raise TimeoutError
+
+    def _wake(self) -> None:
+        self._was_cancelled = self.cancelled()
+        self._has_ended = True
+        for waiter in self._sleepers.copy():
+            waiter.release()
 
     def _copy(self, source: "asyncio.Future[T]") -> None:
         if not self.set_running_or_notify_cancel():

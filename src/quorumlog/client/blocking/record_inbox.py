@@ -8,18 +8,17 @@ event loop takes all that have gathered in one *visit*.
 import asyncio
 from collections import deque
 from collections.abc import Mapping
-from contextlib import suppress
 from datetime import datetime
 from threading import get_ident
 from typing import Any, Final, Generic
 from weakref import proxy
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.client.producing.callbacks import OnDelivery, not_callable
+from quorumlog.client.producing.callbacks import OnDelivery, default_callback
 from quorumlog.client.producing.producer import Producer
 from quorumlog.codec import encoded
 from quorumlog.runtime.background_loop import BackgroundLoop
-from quorumlog.scalars import as_bytes
+from quorumlog.scalars import as_bytes, warn_of_seconds
 from quorumlog.types import V
 
 MAX_WAITING_BYTES: Final = 128 * 1024
@@ -66,7 +65,7 @@ class RecordInbox(Generic[V]):
     def produce(
         self,
         value: V | None,
-        on_delivery: OnDelivery,
+        on_delivery: OnDelivery | None,
         key: bytes | str | None,
         headers: Mapping[str, bytes | str] | None,
         partition: int | None,
@@ -76,11 +75,12 @@ class RecordInbox(Generic[V]):
         producer = self._producer
         loop = self._loop
         if loop is None or get_ident() == self._loop_thread:
+            warn_of_seconds(timestamp)
             producing = self._produce(value, on_delivery, key, headers, partition, timestamp)
             return self._background.run(producing)
         self._check_process()
         if not callable(on_delivery):
-            raise not_callable(on_delivery)
+            on_delivery = default_callback(on_delivery)
         codec = producer._options.codec
         content = value if codec is None else encoded(codec, value)
         if key is not None and type(key) is not bytes:
@@ -90,9 +90,14 @@ class RecordInbox(Generic[V]):
         if record is not None and waiting_bytes < MAX_WAITING_BYTES:
             entry = [record, key, partition, on_delivery]
             self._waiting_bytes += len(record)
-            self._records.append(entry)
-            if not self._visit.is_due:
+            try:
+                self._records.append(entry)
+                if not self._visit.is_due:
+                    self._schedule_visit(loop)
+            except BaseException:
+                # From a signal handler. Without a visit, later calls would overtake the record.
                 self._schedule_visit(loop)
+                raise
             if not producer._closed:
                 return None
             # The producer may have emptied the inbox for the last time before the record arrived.
@@ -100,6 +105,7 @@ class RecordInbox(Generic[V]):
                 entry.pop(_CALLBACK)
             except IndexError:
                 return None  # the event loop has taken the record
+        warn_of_seconds(timestamp)
         return self._background.run(
             producer._add_waiting(content, key, headers, partition, timestamp, on_delivery)
         )
@@ -118,13 +124,13 @@ class RecordInbox(Generic[V]):
             except IndexError:
                 continue  # its thread has taken it back
             record, key, partition = entry
-            producer._buffered_bytes += len(record)
+            producer._buffer.size_bytes += len(record)
             add(record, key, partition, on_delivery)
 
     async def _produce(
         self,
         value: V | None,
-        on_delivery: OnDelivery,
+        on_delivery: OnDelivery | None,
         key: bytes | str | None,
         headers: Mapping[str, bytes | str] | None,
         partition: int | None,
@@ -141,8 +147,11 @@ class RecordInbox(Generic[V]):
 
     def _schedule_visit(self, loop: asyncio.AbstractEventLoop) -> None:
         visit = _Visit(is_due=True)
-        with suppress(RuntimeError):  # the client is closed, and so is the producer
+        try:
             loop.call_soon_threadsafe(self._on_visit, visit)
+        except RuntimeError:
+            if not loop.is_closed():  # otherwise the producer is closed too
+                raise
         # Only now may other threads rely on it: their next calls must come after it in the loop.
         self._visit = visit
 

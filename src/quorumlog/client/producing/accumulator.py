@@ -211,18 +211,19 @@ class SealedBatch:
         positions = _positions(self.callbacks, topic, partition, base_offset, timestamp_ms)
         return zip(self.callbacks.values(), positions, strict=True)
 
-    def futures(self) -> "dict[asyncio.Future[Any], int]":
-        """Return all futures, each with the number of its records."""
-        futures: dict[asyncio.Future[Any], int] = dict.fromkeys(self.record_futures.values(), 1)
-        futures.update((future, count) for future, _, count in self.chunk_futures)
-        return futures
-
     def fail(self, error: QuorumlogError) -> Calls | None:
         """Fail all futures, and return the callbacks that are due."""
-        for future in self.futures():
+        for future in futures_of(self):
             if not future.done():
                 future.set_exception(error)
         return ((each, error) for each in self.callbacks.values()) if self.callbacks else None
+
+
+def futures_of(batch: OpenBatch | SealedBatch) -> "dict[asyncio.Future[Any], int]":
+    """Return all futures of a batch, each with the number of its records."""
+    futures: dict[asyncio.Future[Any], int] = dict.fromkeys(batch.record_futures.values(), 1)
+    futures.update((future, count) for future, _, count in batch.chunk_futures)
+    return futures
 
 
 class _Unfrozen:

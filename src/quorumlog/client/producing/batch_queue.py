@@ -42,9 +42,8 @@ class BatchQueue:
         return self.open is None and not self.waiting and not self.in_flight
 
     @property
-    def record_count(self) -> int:
-        batches = (*self.in_flight, *self.waiting, *((self.open,) if self.open else ()))
-        return sum(batch.record_count for batch in batches)
+    def batches(self) -> tuple[SealedBatch | OpenBatch, ...]:
+        return (*self.in_flight, *self.waiting, *((self.open,) if self.open else ()))
 
     @property
     def first(self) -> SealedBatch | OpenBatch | None:

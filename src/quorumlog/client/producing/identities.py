@@ -40,7 +40,7 @@ class Identities:
             and topic_id == self._topic_id
             and now_s < self._shared_until_s
         )
-        if self._newest is None or not is_usable:
+        if self._newest is None or self._newest.cancelled() or not is_usable:
             self._newest = self._tasks.start(self._try_to_allocate(), "producer-id")
             self._users = set()
             self._topic_id, self._shared_until_s = topic_id, now_s + SHARED_S

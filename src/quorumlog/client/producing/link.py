@@ -22,9 +22,9 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.client.producing.accumulator import SealedBatch
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.transport import LOG_SERVICE, Stream
-from quorumlog.errors import Closed, QuorumlogError, Unavailable
+from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime.tasks import Tasks, Wakeup
+from quorumlog.runtime.tasks import Tasks, Wakeup, after_cancellation
 from quorumlog.types import MAX_PACKED_BYTES, MAX_PACKED_REQUESTS
 
 MAX_ROUND_BATCHES: Final = 16
@@ -99,6 +99,8 @@ class ProduceLink:
         self._wakeup = Wakeup()
         self._reader = tasks.start(self._receive(), f"produce-receive-{address}")
         self._writer = tasks.start(self._send(), f"produce-send-{address}")
+        for task in (self._reader, self._writer):
+            after_cancellation(task, lambda: self.broken is None, self._on_cancelled)
 
     def offer(self, sender: Sender, is_full: bool) -> None:
         """Take a batch from ``sender`` in the next round. The link must not be broken.
@@ -132,6 +134,9 @@ class ProduceLink:
         offers, self._offers = self._offers, OrderedDict()
         for sender in offers:
             sender.not_taken(self, error)
+
+    def _on_cancelled(self) -> None:
+        self.break_off(OutcomeUnknown("the program has cancelled the tasks of the produce stream"))
 
     def _begin_hold(self, awaited_id: int) -> None:
         self._awaited_id, self._round_room = awaited_id, MAX_ROUND_BATCHES

@@ -42,7 +42,7 @@ from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.protocol.wire_errors import error_from
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.backoff import Backoff
-from quorumlog.runtime.tasks import Tasks
+from quorumlog.runtime.tasks import Tasks, after_cancellation
 
 _METHOD: Final = LOG_SERVICE + "ProduceStream"
 
@@ -163,11 +163,6 @@ class PartitionSender:
     def empty(self) -> bool:
         return self.queue.empty
 
-    @property
-    def record_count(self) -> int:
-        """The number of records that are not acknowledged."""
-        return self.queue.record_count
-
     def add_chunk(self, encoded: bytes, record_count: int) -> "asyncio.Future[RunMetadata]":
         future: asyncio.Future[RunMetadata] = self._loop.create_future()
         batch = self.queue.open
@@ -286,6 +281,7 @@ class PartitionSender:
             self._connecting = self._services.tasks.start(
                 self._find_link(delay_s, avoid, missing), f"send-{self._topic}-{self._partition}"
             )
+            after_cancellation(self._connecting, lambda: not self.empty, self._advance)
 
     async def _find_link(
         self, delay_s: float, avoid: str | None, missing: tuple[str, NotFound] | None

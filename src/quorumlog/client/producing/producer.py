@@ -8,20 +8,21 @@ A record takes this way::
 
 The *layout* is the id of the topic and its number of partitions. A single record has a fast path
 without any ``await`` (``_ready_record``, ``_add``). If the layout is unknown or stale, or the
-buffer is full, it takes ``_add_waiting``. Many records at once are encoded in *chunks*, which share
-one future.
+buffer is full, it takes ``_add_waiting``, and so do all records after it (``buffer.py``). Many
+records at once are encoded in *chunks*, which share one future.
 """
 
 import asyncio
 import itertools
+import sys
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from functools import partial
 from threading import get_ident
 from types import TracebackType
-from typing import Any, Final, Generic, Protocol
+from typing import Final, Generic, Protocol
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.client_state import checked_token
@@ -29,10 +30,18 @@ from quorumlog.client.defaults import (
     DEFAULT_BATCH_BYTES,
     DEFAULT_BUFFER_BYTES,
     DEFAULT_DELIVERY_TIMEOUT_S,
+    LAST_DELIVERY_S,
 )
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
-from quorumlog.client.producing.accumulator import Receiver, SealedBatch
-from quorumlog.client.producing.callbacks import DueCallbacks, OnDelivery, no_callback, not_callable
+from quorumlog.client.output_barrier import Failure, Losses
+from quorumlog.client.producing.accumulator import Receiver, SealedBatch, futures_of
+from quorumlog.client.producing.buffer import Buffer
+from quorumlog.client.producing.callbacks import (
+    DueCallbacks,
+    OnDelivery,
+    default_callback,
+    is_unwatched,
+)
 from quorumlog.client.producing.encoding import (
     Chunk,
     ValueItem,
@@ -46,7 +55,7 @@ from quorumlog.client.producing.encoding import (
 from quorumlog.client.producing.identities import Identities
 from quorumlog.client.producing.partition_sender import PartitionSender, SenderServices
 from quorumlog.client.producing.partitioner import PARTITIONERS, StickyPartitioner
-from quorumlog.client.producing.unacknowledged import watch
+from quorumlog.client.producing.unclosed import warn_of_dropped, watch
 from quorumlog.client.routing.routes import LAYOUT_AGE_S, TopicLayout
 from quorumlog.codec import Codec, encoded
 from quorumlog.errors import (
@@ -55,15 +64,15 @@ from quorumlog.errors import (
     PartitionOutOfRange,
     QuorumlogError,
     RecordTooLarge,
+    TimedOut,
 )
 from quorumlog.log.format.compression import CODECS, DEFAULT_LEVEL, check_level, require_codec
 from quorumlog.log.format.records import encode_fields
 from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id
 from quorumlog.runtime.affinity import forks
-from quorumlog.runtime.checks import whole_number
+from quorumlog.runtime.checks import many_records, time_limit, whole_number
 from quorumlog.runtime.former_names import KeepsFormerNames
-from quorumlog.runtime.tasks import shielded
-from quorumlog.scalars import argument
+from quorumlog.scalars import argument, as_bytes
 from quorumlog.types import MAX_BATCH_BYTES, MAX_RECORD_BYTES, RecordLike, V
 
 LAYOUT_WAIT_S: Final = 1.0
@@ -186,8 +195,9 @@ class Producer(KeepsFormerNames, Generic[V]):
     A record that is not acknowledged within ``delivery_timeout_s`` fails with ``Unavailable`` if it
     is certainly not in the log, and with ``OutcomeUnknown`` if it may be.
 
-    Close the producer, or await :meth:`flush`, before the program ends. Otherwise submitted records
-    may be lost, and a ``RuntimeWarning`` says how many.
+    If an exception leaves the producer's ``with`` block, or the client is closed first, the
+    buffered records get 5 s. A ``RuntimeWarning`` says how many were not delivered. With asyncio,
+    close the producer or its client before the event loop ends.
     """
 
     _former_names = (
@@ -224,14 +234,12 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._senders: dict[int, PartitionSender] = {}
         self._partition_of_key = PARTITIONERS[options.partitioner]
         self._sticky = StickyPartitioner(services.rng)
-        self._buffered_bytes = 0
-        self._space_waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
-        """The calls that wait for space in the buffer, each with the bytes that it needs."""
-        self._drained: asyncio.Future[None] | None = None
+        self._buffer = Buffer(options.buffer_bytes)
+        self._losses = Losses(services.outputs.watched)
+        """Since the last flush."""
         self._unreported: QuorumlogError | None = None
         """The first failure that no call has raised yet. ``flush`` raises it."""
         self._closed = False
-        self._waiting_calls = 0
         self._callbacks = DueCallbacks()
         self._identities = Identities(services.new_identity, services.tasks)
         self._loop: asyncio.AbstractEventLoop
@@ -242,7 +250,13 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._inbox: Inbox | None = None
         self._shares_futures = False
         """Whether the library reads the futures of records too, for a thread or a span."""
-        watch(self)
+
+    def __del__(self) -> None:
+        # A running event loop refers to a producer that has records, so this one's has ended.
+        if sys.is_finalizing() or not getattr(self, "_senders", None):
+            return
+        if self._buffer.size_bytes and not self._services.affinity.was_forked:
+            warn_of_dropped(self)
 
     async def __aenter__(self) -> "Producer[V]":
         return self
@@ -255,8 +269,12 @@ class Producer(KeepsFormerNames, Generic[V]):
     ) -> None:
         if error is None:
             await self.close()
-        else:
-            self.abort()
+        elif not self._services.affinity.is_unusable:
+            self._refuse()
+            # A coroutine that is being closed must not wait. The records are still sent.
+            if not isinstance(error, GeneratorExit):
+                await self._close_after_error()
+                self._services.outputs.warn_of_losses(may_raise=False)
 
     async def send(
         self,
@@ -309,14 +327,14 @@ class Producer(KeepsFormerNames, Generic[V]):
         if record is None:
             await self._add_waiting(content, key, headers, partition, timestamp, future)
         else:
-            self._buffered_bytes += len(record)
+            self._buffer.size_bytes += len(record)
             self._add(record, key, partition, future)
         return future
 
     async def produce(
         self,
         value: V | None,
-        on_delivery: OnDelivery,
+        on_delivery: OnDelivery | None = None,
         *,
         key: bytes | str | None = None,
         headers: Mapping[str, bytes | str] | None = None,
@@ -332,14 +350,14 @@ class Producer(KeepsFormerNames, Generic[V]):
 
         The callbacks of a partition run in the order of its records, before :meth:`flush` returns.
         An exception of a callback is logged. :meth:`flush` and :meth:`close` raise the first error
-        of a record, even if its callback has got it.
+        of a record, with or without a callback.
 
         Raises:
             RecordTooLarge, InvalidArgument, UnknownTopic, PartitionOutOfRange, Closed: nothing was
                 queued, and ``on_delivery`` is not called.
         """
         if not callable(on_delivery):
-            raise not_callable(on_delivery)
+            on_delivery = default_callback(on_delivery)
         codec = self._options.codec
         content = value if codec is None else encoded(codec, value)
         record = self._ready_record(content, key, headers, partition, timestamp, 0)
@@ -348,9 +366,9 @@ class Producer(KeepsFormerNames, Generic[V]):
             return
         if self._turn_thread != get_ident() or self._turn_forks != forks():
             self._begin_turn()
-        self._buffered_bytes += len(record)
+        self._buffer.size_bytes += len(record)
         self._add(record, key, partition, on_delivery)
-        if self._buffered_bytes >= self._turn_end_bytes:
+        if self._buffer.size_bytes >= self._turn_end_bytes:
             await asyncio.sleep(0)
 
     async def submit_many(
@@ -363,6 +381,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         for example too large, none is queued. All of ``records`` is encoded at once, so pass at
         most some MiB per call.
         """
+        records = many_records(records, self._options.codec)
         return [run async for run in self._submit_runs(records, partition=partition)]
 
     async def _submit_runs(
@@ -377,6 +396,35 @@ class Producer(KeepsFormerNames, Generic[V]):
     async def _submit_encoded(
         self, items: Sequence[RecordLike], partition: int | None
     ) -> AsyncIterator[SubmittedRun]:
+        self._services.affinity.check_loop(asyncio.get_running_loop())
+        queued: list[SubmittedRun] = []
+
+        def add(chosen: int | None, chunk: Chunk) -> None:
+            # The partition for records without a key moves on as batches fill up.
+            target = self._sticky.current(self._partitions()) if chosen is None else chosen
+            future = self._sender(target).add_chunk(chunk.body, len(chunk.positions))
+            queued.append(SubmittedRun(chunk.positions, future))
+
+        with self._buffer.place() as place:
+            chunks = await self._chunks(items, partition)
+            for number, (chosen, chunk) in enumerate(chunks, 1):
+                try:
+                    await self._buffer.admit(
+                        place,
+                        len(chunk.body),
+                        partial(add, chosen, chunk),
+                        is_last=number == len(chunks),
+                    )
+                except asyncio.CancelledError:
+                    if queued:
+                        yield queued.pop()
+                    raise
+                yield queued.pop()
+
+    async def _chunks(
+        self, items: Sequence[RecordLike], partition: int | None
+    ) -> list[tuple[int | None, Chunk]]:
+        """Encode ``items``. Returns each chunk with its partition; None means any."""
         await self._prepare(partition)
         if not self._services.routes.keeps_event_times and has_event_times(items):
             self._services.routes.warn_of_event_times(self.topic)
@@ -389,12 +437,7 @@ class Producer(KeepsFormerNames, Generic[V]):
                 for chunk in split_chunks(some, positions, self._batch_bytes, max_record_bytes)
             ]
 
-        for chosen, chunk in await encode_within_limit(self._services.routes, self.topic, encode):
-            await self._reserve(len(chunk.body))
-            # The partition for records without a key moves on as batches fill up.
-            target = self._sticky.current(self._partitions()) if chosen is None else chosen
-            future = self._sender(target).add_chunk(chunk.body, len(chunk.positions))
-            yield SubmittedRun(chunk.positions, future)
+        return await encode_within_limit(self._services.routes, self.topic, encode)
 
     async def send_many(
         self, records: Iterable[RecordLike | ValueItem[V]], *, partition: int | None = None
@@ -403,39 +446,33 @@ class Producer(KeepsFormerNames, Generic[V]):
 
         ``records`` is read in steps of 10,000, as fast as they can be sent. After an error, no
         further records are read, and the error is raised when every record that was sent is
-        acknowledged or has failed.
+        acknowledged or has failed. Records of concurrent calls can come between two steps.
         """
         bulk = BulkSend(self, partition)
-        remaining = iterate(records)
+        remaining = iterate(many_records(records, self._options.codec))
         while not bulk.failed and (some := list(itertools.islice(remaining, SUBMIT_RECORDS))):
             await bulk.add(some)
         return await bulk.finish()
 
-    async def flush(self) -> None:
-        """Wait until every record that was sent is acknowledged or has failed.
+    async def flush(self, *, timeout_s: float | None = None) -> None:
+        """Wait until the records of all earlier calls are acknowledged or have failed.
 
         Raises:
+            TimedOut: ``timeout_s`` has passed. The records are still being sent.
             QuorumlogError: the first failure since the last flush that no ``send`` has raised.
         """
-        self._services.affinity.check_loop(asyncio.get_running_loop())
-        if self._inbox is not None and not self._closed:
-            self._inbox.empty()
-        while self._buffered_bytes > 0:
-            if self._drained is None:
-                self._drained = asyncio.get_running_loop().create_future()
-            await shielded(self._drained)
-        self._callbacks.run()
-        error, self._unreported = self._unreported, None
-        if error is not None:
-            raise error
+        timeout_s = time_limit(timeout_s)
+        await self._settle(timeout_s)
+        self._raise_unreported()
 
     async def close(self) -> None:
         """Flush, and accept no further records. Takes at most the delivery timeout. Can be called
-        again."""
+        again. If the call is interrupted, the records are still being sent."""
         self._services.affinity.check_loop(asyncio.get_running_loop())
         self._refuse()
+        await self._settle(None)
         try:
-            await self.flush()
+            self._raise_unreported()
         finally:
             self.abort()
 
@@ -450,6 +487,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         for sender in self._senders.values():
             sender.abort()
         self._senders.clear()
+        self._losses.reset()
         self._on_closed(self)
 
     # -------------------------------------------------------------- for other parts of the client
@@ -458,34 +496,91 @@ class Producer(KeepsFormerNames, Generic[V]):
     def _waiting(self) -> Iterator[None]:
         # Surrounds a call of the program that waits for acknowledgements. If the call raises an
         # error, `flush` does not raise it again.
-        self._waiting_calls += 1
         try:
             yield
         except QuorumlogError as error:
             if error is self._unreported:
                 self._unreported = None
             raise
-        finally:
-            self._waiting_calls -= 1
 
     @property
     def buffered_bytes(self) -> int:
         """The size of the records that are not acknowledged yet."""
-        return self._buffered_bytes
+        return self._buffer.size_bytes
 
     def _send_now(self) -> "list[asyncio.Future[None]]":
         """Send the accepted records. Returns futures that end when all of them have an outcome."""
         if self._inbox is not None and not self._closed:
             self._inbox.empty()
-        if not self._buffered_bytes:
+        if not self._buffer.size_bytes:
             return []
         return [sender.send_now() for sender in self._senders.values() if not sender.empty]
 
+    async def _settle(self, timeout_s: float | None) -> None:
+        """Wait for the outcomes of the records of all earlier calls. Raises TimedOut."""
+        self._services.affinity.check_loop(asyncio.get_running_loop())
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._buffer.wait_for_line()
+                if pending := self._send_now():
+                    await asyncio.wait(pending)
+        except TimeoutError:
+            raise TimedOut(
+                f"records for topic {self.topic!r} are not acknowledged after {timeout_s:g} s; "
+                "they are still being sent"
+            ) from None
+        self._callbacks.run()
+
+    async def _deliver(self) -> None:
+        """Give the records their last chance."""
+        with suppress(TimedOut):
+            await self._settle(LAST_DELIVERY_S)
+
+    async def _close_after_error(self) -> None:
+        """Close without raising the error of a record, which would hide that of the program."""
+        self._refuse()
+        await self._deliver()
+        self._give_up("the producer was closed")
+
+    def _give_up(self, moment: str) -> None:
+        """Abort, and leave a report of the losses for the thread of the program."""
+        if report := self._take_loss_report(moment):
+            self._services.outputs.reports.append(report)
+        self.abort()
+
+    @property
+    def _is_unfinished(self) -> bool:
+        """Whether there may be records to deliver or to report. Any thread may read this."""
+        in_inbox = self._inbox is not None and self._inbox.record_count > 0
+        return in_inbox or self._buffer.size_bytes > 0 or not self._losses.is_empty
+
+    def _take_loss_report(self, moment: str) -> str | None:
+        """Describe the records that are not delivered, unless the program knows of them."""
+        unacknowledged, failed = self._unacknowledged_records(), self._losses.lost_count
+        causes = []
+        if unacknowledged:
+            causes.append(f"{unacknowledged} had no acknowledgement when {moment}")
+        if failed:
+            error = self._losses.last_error
+            causes.append(f"{failed} failed with {type(error).__name__}: {error}")
+        self._losses.reset()
+        if not causes:
+            return None
+        count = unacknowledged + failed
+        records = "1 record" if count == 1 else f"{count} records"
+        return f"{records} for topic {self.topic!r} may be lost: {', and '.join(causes)}"
+
     def _unacknowledged_records(self) -> int:
-        if self._closed or self._waiting_calls or self._services.affinity.was_forked:
-            return 0
-        in_inbox = 0 if self._inbox is None else self._inbox.record_count
-        return in_inbox + sum(sender.record_count for sender in self._senders.values())
+        """Return their number, without those for which a call of the program waits."""
+        count = 0 if self._inbox is None or self._closed else self._inbox.record_count
+        watched = self._services.outputs.watched
+        for sender in list(self._senders.values()):
+            for batch in sender.queue.batches:
+                count += batch.record_count
+                for future, record_count in futures_of(batch).items():
+                    if future in watched and not future.cancelled():
+                        count -= record_count
+        return count
 
     # ------------------------------------------------------------------------------ SenderOwner
 
@@ -513,15 +608,9 @@ class Producer(KeepsFormerNames, Generic[V]):
             self._bound_to = topic_id
 
     def _released(self, size_bytes: int) -> None:
-        self._buffered_bytes -= size_bytes
-        while self._space_waiters and self._fits(self._space_waiters[0][0]):
-            reserved_bytes, future = self._space_waiters.popleft()
-            if not future.done():
-                self._buffered_bytes += reserved_bytes
-                future.set_result(None)
-        if self._buffered_bytes == 0 and self._drained is not None:
-            self._drained.set_result(None)
-            self._drained = None
+        self._buffer.release(size_bytes)
+        if self._closed and not self._buffer.size_bytes:
+            self._loop.call_soon(self._end_if_finished)
 
     def _sealed(self, partition: int) -> None:
         self._sticky.batch_complete(partition, self._partitions())
@@ -533,20 +622,16 @@ class Producer(KeepsFormerNames, Generic[V]):
     def _batch_failed(self, batch: SealedBatch, error: QuorumlogError) -> None:
         self._failed(error)
         outputs = self._services.outputs
-        if unwatched := sum(each is no_callback for each in batch.callbacks.values()):
-            outputs.note_lost(unwatched, error)
-        for future, record_count in batch.futures().items():
-            outputs.note_failed(future, record_count, error)
-            future.add_done_callback(self._after_failure)
-
-    def _after_failure(self, future: "asyncio.Future[Any]") -> None:
-        """Runs after the tasks and callbacks that have waited for ``future``."""
-        if future.cancelled():
-            return
-        # asyncio has no public way to ask whether an exception was retrieved.
-        if not self._shares_futures and not getattr(future, "_log_traceback", True):
-            self._services.outputs.watched.add(future)
-        future.exception()  # so that asyncio does not log it: `flush` and `close` raise it
+        if without_callback := sum(map(is_unwatched, batch.callbacks.values())):
+            self._losses.note_lost(without_callback, error)
+            outputs.note_lost(without_callback, error)
+        for future, record_count in futures_of(batch).items():
+            if future not in outputs.watched:
+                failure = Failure(future, record_count, error, self._shares_futures)
+                self._losses.note_failed(failure)
+                outputs.note_failed(failure)
+            elif not future.cancelled():
+                future.exception()  # asyncio would log it after an interrupted `send_many`
 
     # ------------------------------------------------------------------------------ inside
 
@@ -555,10 +640,20 @@ class Producer(KeepsFormerNames, Generic[V]):
         was_closed, self._closed = self._closed, True
         if self._inbox is not None and not was_closed:
             self._inbox.empty()
-        for _, future in self._space_waiters:
-            if not future.done():
-                future.set_exception(Closed("this producer is closed"))
-        self._space_waiters.clear()
+        self._buffer.close()
+
+    def _end_if_finished(self) -> None:
+        """Complete a close that was interrupted. With losses, that is left to the client."""
+        if not self._is_unfinished:
+            self.abort()
+
+    def _raise_unreported(self) -> None:
+        error, self._unreported = self._unreported, None
+        # A `send` may have taken the first error, while other records have failed unnoticed.
+        error = error or self._losses.last_error
+        self._losses.reset()
+        if error is not None:
+            raise error
 
     def _partitions(self) -> int:
         return self._layout.partitions if self._layout is not None else 1
@@ -572,7 +667,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._loop = loop
         self._turn_thread = get_ident()
         self._turn_forks = forks()
-        self._turn_end_bytes = self._buffered_bytes + TURN_BYTES
+        self._turn_end_bytes = self._buffer.size_bytes + TURN_BYTES
         loop.call_soon(self._end_turn)
 
     def _end_turn(self) -> None:
@@ -591,7 +686,8 @@ class Producer(KeepsFormerNames, Generic[V]):
         the buffer does not count yet. Otherwise use :meth:`_add_waiting`. Any thread may call this.
         """
         layout = self._layout
-        if layout is None or self._closed or self._space_waiters:
+        buffer = self._buffer
+        if layout is None or self._closed or buffer.line:
             return None
         if partition is None:
             if self._is_stale:
@@ -602,7 +698,7 @@ class Producer(KeepsFormerNames, Generic[V]):
             record = encode_fields(content, key, headers, MAX_RECORD_BYTES, timestamp)
         except RecordTooLarge:
             return None
-        if self._buffered_bytes + other_bytes + len(record) > self._options.buffer_bytes:
+        if buffer.size_bytes + other_bytes + len(record) > buffer.limit_bytes:
             return None
         if timestamp is not None:
             self._services.routes.warn_of_event_times(self.topic)
@@ -619,19 +715,22 @@ class Producer(KeepsFormerNames, Generic[V]):
     ) -> None:
         """Add a record after waiting for the limit of its size, the layout and the buffer."""
         routes = self._services.routes
-        encode = partial(encode_fields, content, key, headers, timestamp=timestamp)
-        record = await encode_within_limit(routes, self.topic, encode)
+        self._services.affinity.check_loop(asyncio.get_running_loop())
+        key = None if key is None else as_bytes("a key", key)
         partition = argument(partition)
-        await self._prepare(partition, has_key=key is not None)
-        if timestamp is not None:
-            routes.warn_of_event_times(self.topic)
-        await self._reserve(len(record))
-        self._add(record, key, partition, receiver)
+        encode = partial(encode_fields, content, key, headers, timestamp=timestamp)
+        with self._buffer.place() as place:
+            record = await encode_within_limit(routes, self.topic, encode)
+            await self._prepare(partition, has_key=key is not None)
+            if timestamp is not None:
+                routes.warn_of_event_times(self.topic)
+            add = partial(self._add, record, key, partition, receiver)
+            await self._buffer.admit(place, len(record), add)
 
     def _add(
         self, record: bytes, key: bytes | str | None, partition: int | None, receiver: Receiver
     ) -> None:
-        """Add a record that ``_buffered_bytes`` counts already."""
+        """Add a record that the buffer counts already."""
         if partition is None:
             count = self._layout.partitions if self._layout is not None else 1
             if key is None:
@@ -648,7 +747,6 @@ class Producer(KeepsFormerNames, Generic[V]):
 
     async def _prepare(self, partition: int | None, has_key: bool = True) -> None:
         """Check that the producer is open and that ``partition`` exists; get the topic's layout."""
-        self._services.affinity.check_loop(asyncio.get_running_loop())
         if partition is not None:
             partition = whole_number("partition", partition)
         if self._closed:
@@ -709,34 +807,11 @@ class Producer(KeepsFormerNames, Generic[V]):
         else:
             self._is_stale = True
 
-    def _fits(self, size_bytes: int) -> bool:
-        """Whether the buffer has room. An empty one takes anything, or a large chunk would wait for
-        ever.
-        """
-        return (
-            self._buffered_bytes == 0
-            or self._buffered_bytes + size_bytes <= self._options.buffer_bytes
-        )
-
-    async def _reserve(self, size_bytes: int) -> None:
-        """Wait for ``size_bytes`` in the buffer and reserve them. Earlier callers come first."""
-        if self._closed:
-            raise Closed("this producer is closed")
-        if not self._space_waiters and self._fits(size_bytes):
-            self._buffered_bytes += size_bytes
-            return
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._space_waiters.append((size_bytes, future))
-        try:
-            await future
-        except asyncio.CancelledError:
-            if future.done() and not future.cancelled() and future.exception() is None:
-                self._released(size_bytes)
-            raise
-
     def _sender(self, partition: int) -> PartitionSender:
         sender = self._senders.get(partition)
         if sender is None:
+            self._loop = asyncio.get_running_loop()
+            watch(self)
             if self._services.metrics is not None:
                 self._services.metrics.producer_began(self, self.topic)
             sender = self._senders[partition] = PartitionSender(

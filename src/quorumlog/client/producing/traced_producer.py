@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorumlog.client.models import RecordMetadata
-from quorumlog.client.producing.callbacks import OnDelivery, not_callable
+from quorumlog.client.producing.callbacks import OnDelivery, default_callback
 from quorumlog.client.producing.encoding import ValueItem, encoded_items
 from quorumlog.client.producing.partition_sender import SenderServices
 from quorumlog.client.producing.producer import Producer, ProducerOptions, SubmittedRun
@@ -67,7 +67,7 @@ class TracedProducer(Producer[V]):
     async def produce(
         self,
         value: V | None,
-        on_delivery: OnDelivery,
+        on_delivery: OnDelivery | None = None,
         *,
         key: bytes | str | None = None,
         headers: Mapping[str, bytes | str] | None = None,
@@ -75,22 +75,17 @@ class TracedProducer(Producer[V]):
         timestamp: datetime | int | None = None,
     ) -> None:
         if not callable(on_delivery):
-            raise not_callable(on_delivery)
+            on_delivery = default_callback(on_delivery)
         span = self._tracer.send(self.topic)
-
-        def deliver(outcome: RecordMetadata | QuorumlogError) -> None:
-            _end_with(span, outcome)
-            on_delivery(outcome)
-
+        deliver = _Delivery(span, on_delivery)
         try:
             codec = self._options.codec
             content = value if codec is None else encoded(codec, value)
-            # It raises only before the record is queued, so the span ends exactly once.
             await self._add_waiting(
                 content, key, span.stamp(headers), partition, timestamp, deliver
             )
         except BaseException as error:
-            span.end(error)
+            deliver.end_span(error)
             raise
         self._traced_records += 1
         if self._traced_records % _TURN_RECORDS == 0:
@@ -112,6 +107,24 @@ class TracedProducer(Producer[V]):
             raise
         finally:
             parts.end_one(failure)
+
+
+class _Delivery:
+    """A callback that first ends the span of its record."""
+
+    def __init__(self, span: hooks.Span, on_delivery: OnDelivery) -> None:
+        self._span: hooks.Span | None = span
+        self.__wrapped__ = on_delivery
+
+    def __call__(self, outcome: RecordMetadata | QuorumlogError) -> None:
+        self.end_span(outcome)
+        self.__wrapped__(outcome)
+
+    def end_span(self, outcome: RecordMetadata | BaseException) -> None:
+        """Only once: the record of a cancelled call may be queued."""
+        span, self._span = self._span, None
+        if span is not None:
+            _end_with(span, outcome)
 
 
 class _Parts:

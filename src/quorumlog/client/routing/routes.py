@@ -41,7 +41,7 @@ from quorumlog.protocol.topic_id import (
 )
 from quorumlog.runtime.calling_thread import enter_loop, loop_time_s
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import Tasks, shielded
+from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import MAX_RECORD_BYTES
 
 LAYOUT_AGE_S: Final = 5.0
@@ -347,16 +347,17 @@ class Routes:
         return outcome
 
     async def _shared_refresh(self, topic: str, avoid: str | None) -> _Topic | QuorumlogError:
-        task = self._refreshing.get(topic)
-        if task is None or task.done():
-            task = self._tasks.start(self._refresh(topic, avoid), f"refresh-{topic}")
-            self._refreshing[topic] = task
-        try:
-            return await shielded(task)
-        except asyncio.CancelledError:
-            if task.cancelled():
-                raise Closed("this client is closed") from None
-            raise
+        while True:
+            task = self._refreshing.get(topic)
+            if task is None or task.done():
+                task = self._tasks.start(self._refresh(topic, avoid), f"refresh-{topic}")
+                self._refreshing[topic] = task
+            await asyncio.wait([task])
+            if not task.cancelled():
+                return task.result()
+            # Unless the client has cancelled it, the program has, together with all other tasks.
+            if self._tasks.was_closed:
+                raise Closed("this client is closed")
 
     async def _refresh(self, topic: str, avoid: str | None) -> _Topic | QuorumlogError:
         """An error is returned, not raised, because several callers wait for this task."""

@@ -1,0 +1,52 @@
+"""Warnings that point at the line of the program, however deep in the library they arise."""
+
+import inspect
+import sys
+import threading
+import warnings
+from types import FrameType
+
+
+def warn_of_loss(message: str, *, may_raise: bool) -> None:
+    """Warn each time, not once for a line. Without ``may_raise``, the warning is only shown even if
+    warnings are errors, so that it does not replace an exception of the program."""
+    entry, _ = _entry()
+    frame = entry.f_back or entry
+    file, line = frame.f_code.co_filename, frame.f_lineno
+    try:
+        warnings.warn_explicit(message, RuntimeWarning, file, line, _module_of(frame))
+    except RuntimeWarning as warning:
+        if may_raise:
+            raise
+        warnings.showwarning(warning, RuntimeWarning, file, line)
+
+
+def warn_of_argument(message: str) -> None:
+    _, level = _entry()
+    warnings.warn(message, RuntimeWarning, stacklevel=level + 1)
+
+
+def is_argument(name: str, value: int) -> bool:
+    """Whether the program has passed ``value`` as ``name`` in its present call. Otherwise the
+    library has computed it, has read it, or has checked it before."""
+    entry, _ = _entry()
+    is_own_thread = threading.current_thread().name.startswith("quorumlog")
+    if is_own_thread and _module_of(entry.f_back or entry).startswith("asyncio."):
+        return False  # the synchronous call has checked it
+    arguments = inspect.getargvalues(entry)
+    if name in arguments.args:
+        return bool(arguments.locals[name] == value)
+    return bool(arguments.keywords and arguments.locals[arguments.keywords].get(name) == value)
+
+
+def _entry() -> tuple[FrameType, int]:
+    """Return the frame of the library that the program has called, and its ``stacklevel`` for the
+    caller of this function."""
+    frame, level = sys._getframe(1), 1
+    while frame.f_back is not None and _module_of(frame.f_back).partition(".")[0] == "quorumlog":
+        frame, level = frame.f_back, level + 1
+    return frame, level
+
+
+def _module_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))
