@@ -9,6 +9,7 @@ from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.discovery.wire.serf_messages import KeyAnswer
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.threads import to_thread
 
 _log = get_logger(__name__)
 
@@ -25,7 +26,7 @@ async def watch_key_file(keys: GossipKeys, interval_s: float) -> None:
     while True:
         await asyncio.sleep(interval_s)
         try:
-            if await asyncio.to_thread(keys.refresh):
+            if await to_thread(keys.refresh):
                 _log.info("gossip_keys_changed", keys=len(keys.keys))
         except ConfigError as error:
             _log.warning("gossip_keys_unusable", error=str(error))
@@ -42,11 +43,11 @@ async def change_keys(keys: GossipKeys, change: KeyChange, key: bytes) -> KeyAns
                 listed = tuple(base64.b64encode(each).decode() for each in keys.keys)
                 return KeyAnswer(True, keys=listed, primary=listed[0])
             case KeyChange.INSTALL:
-                await asyncio.to_thread(keys.install, key)
+                await to_thread(keys.install, key)
             case KeyChange.USE:
-                await asyncio.to_thread(keys.use, key)
+                await to_thread(keys.use, key)
             case KeyChange.REMOVE:
-                await asyncio.to_thread(keys.remove, key)
+                await to_thread(keys.remove, key)
     except (ConfigError, InvalidArgument) as error:
         _log.warning("gossip_key_change_refused", change=change.value, error=str(error))
         return KeyAnswer(False, str(error))

@@ -1,12 +1,12 @@
 """Resolves the names of seeds, again at each attempt, because the addresses can change."""
 
-import asyncio
 import socket
 from dataclasses import dataclass
 from typing import Final, Protocol
 
 from quorumlog.discovery.wire.messages import Address
 from quorumlog.errors import ConfigError
+from quorumlog.runtime.threads import to_thread
 
 _LOOKUP_TIMEOUT_S: Final = 5.0
 
@@ -50,9 +50,8 @@ class SystemResolver:
         self._name_server = name_server
 
     async def addresses(self, host: str, port: int) -> list[Address]:
-        loop = asyncio.get_running_loop()
         try:
-            found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+            found = await to_thread(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
         except UnicodeError as error:
             # Python raises this for a label that is empty or longer than 63 bytes.
             raise OSError(f"{host!r} is not a valid DNS name: {error}") from error

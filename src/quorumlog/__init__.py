@@ -216,6 +216,8 @@ if TYPE_CHECKING:
 __version__ = "0.5.0"
 
 sys.meta_path.insert(0, MovedModules())
+# Now, because the first `connect` may be in a function of `atexit`, which cannot register another.
+import_module("quorumlog.runtime.program_end")
 
 
 def __getattr__(name: str) -> Any:

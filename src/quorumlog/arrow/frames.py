@@ -13,11 +13,10 @@ the first ``SAMPLE_BYTES`` of the read, from which the names and types of the fi
 A later value that does not fit them raises ``UndecodableValue``.
 """
 
-import asyncio
 from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from dataclasses import replace
 from itertools import chain
 from types import SimpleNamespace
@@ -36,6 +35,7 @@ from quorumlog.log.format.batch import Batch
 from quorumlog.log.format.records import plain_body
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.json_fields import column_names
+from quorumlog.runtime.threads import ThreadPool, to_thread
 from quorumlog.types import Buffer
 
 CHUNK_BYTES: Final = 4 * 1024 * 1024
@@ -208,7 +208,7 @@ class _JsonStage:
         other fields of the sample become columns too. Without it, there is no sample."""
         self._columns = JsonColumns(schema, infers=infers)
         self._thread_count = min(pa.cpu_count(), _MAX_THREADS)
-        self._threads = ThreadPoolExecutor(self._thread_count, "quorumlog-json")
+        self._threads = ThreadPool(self._thread_count, "quorumlog-json")
         self._queue: deque[_Piece] = deque()
         self._is_sampling = infers
         self._sample_bytes = 0
@@ -360,10 +360,10 @@ class Frames:
         """The whole read, for asyncio. Other threads do the work."""
         async for parts in lists:
             batches = self.add(parts)
-            while (batch := await asyncio.to_thread(next, batches, None)) is not None:
+            while (batch := await to_thread(next, batches, None)) is not None:
                 yield batch
         batches = self.finish()
-        while (batch := await asyncio.to_thread(next, batches, None)) is not None:
+        while (batch := await to_thread(next, batches, None)) is not None:
             yield batch
 
     @complete_read

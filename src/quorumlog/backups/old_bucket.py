@@ -12,7 +12,6 @@ the result of the restore lacks, with the reason for the user. ``name`` is that 
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -28,6 +27,7 @@ from quorumlog.log.format.batch import Batch
 from quorumlog.net.buckets.locations import open_bucket, resolved_location
 from quorumlog.runtime.system import SystemDisk, ThreadExecutor
 from quorumlog.runtime.tasks import for_each
+from quorumlog.runtime.threads import ThreadPool
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -130,7 +130,7 @@ class OldBucket:
         if not _has_running_loop():
             return asyncio.run(with_reader())
         # A program may call the blocking restore from a coroutine, where `asyncio.run` refuses.
-        with ThreadPoolExecutor(1) as thread:
+        with ThreadPool(1) as thread:
             return thread.submit(asyncio.run, with_reader()).result()
 
 

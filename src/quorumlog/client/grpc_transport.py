@@ -43,6 +43,7 @@ from quorumlog.net.tls.diagnosis import Diagnosis
 from quorumlog.net.tls.settings import Tls
 from quorumlog.protocol._pb import permissions_pb2
 from quorumlog.runtime.logger import error_text, get_logger
+from quorumlog.runtime.threads import to_thread
 
 _log = get_logger(__name__)
 
@@ -169,7 +170,7 @@ class GrpcConnection:
         """A connection keeps its certificate, so a new one should not begin with the old files."""
         self._current()  # without a connection, this reads the files
         if certificates.is_reloading:
-            await asyncio.to_thread(certificates.current, RELOAD_WAIT_S)
+            await to_thread(certificates.current, RELOAD_WAIT_S)
 
     def stream(
         self, method: str, response_type: type[MessageT], request: Message | None = None

@@ -28,6 +28,7 @@ from quorumlog.errors import DirectoryChanged, UnusableDirectory
 from quorumlog.protocol.directory_address import DirectoryAddress, Mode
 from quorumlog.protocol.runs import Run, includes, read_runs
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.runtime import unpatched
 
 _LOGS_NAME: Final = "groups"
 """A folder that each store has, and that no node replaces."""
@@ -145,7 +146,7 @@ class KnownStore:
             descriptor = os.open(folder, _ONLY_HOLD)
         except (FileNotFoundError, NotADirectoryError) as error:
             raise what_happened(self.address.path, None) from error
-        self._release = release = weakref.finalize(self, os.close, descriptor)
+        self._release = release = weakref.finalize(self, unpatched.close, descriptor)
         release.atexit = False  # other functions of atexit may still use the client
         return inode_of(os.fstat(descriptor))
 

@@ -33,6 +33,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.routing.nodes import Nodes
+from quorumlog.runtime import unpatched
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.interpreter import module_command, module_environment
 from quorumlog.runtime.logger import get_logger
@@ -217,11 +218,10 @@ class _Process:
             os.ftruncate(memory, MEMORY_BYTES)
             self.memory = memoryview(mmap.mmap(memory, MEMORY_BYTES)).cast("q")
             reader, self._input = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-            descriptors.callback(os.close, reader)
+            descriptors.callback(unpatched.close, reader)
             try:
                 # Not `subprocess`, which waits for the GIL many times.
-                self.pid = os.posix_spawn(
-                    command[0],
+                self.pid = unpatched.spawn(
                     command,
                     module_environment(),
                     file_actions=[
@@ -234,7 +234,7 @@ class _Process:
                     setsigmask=[signal.SIGINT, signal.SIGTERM, signal.SIGHUP],
                 )
             except OSError:
-                os.close(self._input)
+                unpatched.close(self._input)
                 raise
         self._has_ended = False
         self._free = list(range(SLOTS))
@@ -274,7 +274,7 @@ class _Process:
 
     def _is_running(self) -> bool:
         try:
-            self._has_ended = self._has_ended or os.waitpid(self.pid, os.WNOHANG)[0] != 0
+            self._has_ended = self._has_ended or unpatched.waitpid(self.pid, os.WNOHANG)[0] != 0
         except ChildProcessError:  # the program has waited for it
             self._has_ended = True
         return not self._has_ended
@@ -287,9 +287,9 @@ class _Process:
             if self._is_running():
                 with suppress(ProcessLookupError, ChildProcessError):
                     os.kill(self.pid, signal.SIGKILL)
-                    os.waitpid(self.pid, 0)
+                    unpatched.waitpid(self.pid, 0)
             self._has_ended = True
-            os.close(self._input)
+            unpatched.close(self._input)
 
 
 at_fork(after_in_child=_Process.forget)

@@ -62,6 +62,7 @@ from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.system import PathArgument, ThreadExecutor, absolute_path
 from quorumlog.runtime.tasks import shielded
+from quorumlog.runtime.threads import to_thread
 from quorumlog.scalars import argument, time_in_ms
 from quorumlog.types import (
     MAX_RECORD_BYTES,
@@ -393,7 +394,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         self._check_open()
         # Resolved now, because the working directory may change before the thread runs.
         path = absolute_path("target", target)
-        return await asyncio.to_thread(self._log.backup, path)
+        return await to_thread(self._log.backup, path)
 
     async def close(self) -> None:
         """Make everything durable and close the log. Reads that follow it end.
@@ -408,7 +409,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         closing = self._closing
         if closing is not None and closing.cancelled():
             # The event loop ended during the first call of close.
-            await asyncio.to_thread(self._log.close)
+            await to_thread(self._log.close)
             return
         if closing is None:
             if self._loop.is_closed():
@@ -639,7 +640,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
             await self._executors.flush.run(self._log.close)
         finally:
             for thread in self._threads:
-                await asyncio.to_thread(thread.close)
+                await to_thread(thread.close)
 
     def _check_loop(self) -> None:
         self._affinity.check_loop(asyncio.get_running_loop())

@@ -1,7 +1,6 @@
 """The background threads of an embedded log: interval syncs, maintenance and scrubbing."""
 
 from collections.abc import Callable
-from queue import Empty, SimpleQueue
 from threading import Lock, Thread
 from typing import TYPE_CHECKING, Final
 
@@ -11,6 +10,7 @@ from quorumlog.errors import Closed, DiskFull, InvariantViolation, LogFenced, Qu
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
 from quorumlog.ports import Clock, Disk
+from quorumlog.runtime.unpatched import Empty, SimpleQueue
 
 if TYPE_CHECKING:
     from quorumlog.log.cleaning.compaction_pass import OnRemoved

@@ -12,11 +12,11 @@ when they open a log.
 import inspect
 import sys
 from collections.abc import Callable
-from queue import SimpleQueue
 from threading import Lock, Thread
 
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.unpatched import SimpleQueue
 
 _log = get_logger(__name__)
 

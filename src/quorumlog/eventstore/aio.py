@@ -52,6 +52,7 @@ from quorumlog.eventstore.translation import (
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.runtime.complete_reads import complete_read
+from quorumlog.runtime.threads import to_thread
 from quorumlog.scalars import argument
 from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, VersionedRecord
 
@@ -143,7 +144,7 @@ class AsyncEventStore:
         self._cache.expect_change(records)
         if subjects_of(records):
             await self._check_keys()
-            records = await asyncio.to_thread(self._subjects.encrypted, records)
+            records = await to_thread(self._subjects.encrypted, records)
         try:
             return await self._log._append_events(records, expected)
         except ConditionFailed as error:
@@ -320,7 +321,7 @@ class AsyncEventStore:
         """
         await self._check_keys()
         self._cache.forget(subject)
-        return await asyncio.to_thread(self._subjects.forget, subject)
+        return await to_thread(self._subjects.forget, subject)
 
     async def forget_lost_keys(self) -> int:
         """Let all events whose keys the key file does not know count as erased.
@@ -332,7 +333,7 @@ class AsyncEventStore:
         whole = await self._log._open_reader("earliest")
         for start, end in ranges_from_end(whole.offset, whole.end_offset):
             used = set(await self._used_keys(start, end))
-            count += await asyncio.to_thread(self._subjects.forget_lost, used)
+            count += await to_thread(self._subjects.forget_lost, used)
         return count
 
     async def close(self) -> None:
@@ -341,7 +342,7 @@ class AsyncEventStore:
             await self._log.close()
         finally:
             if self._has_subject_keys:
-                await asyncio.to_thread(self._subjects.close)
+                await to_thread(self._subjects.close)
 
     async def _drop_snapshots(self, stream: str) -> None:
         """Delete the stored snapshots of ``stream``, because they contain data of deleted events.
@@ -399,7 +400,7 @@ class AsyncEventStore:
     async def _events_of(self, records: Sequence[VersionedRecord]) -> Sequence[Event]:
         """Return the events of ``records``, decrypted if they have a subject."""
         if subjects_of(records):
-            records, needs_check = await asyncio.to_thread(self._subjects.decrypted, records)
+            records, needs_check = await to_thread(self._subjects.decrypted, records)
             if needs_check:
                 await self._check_keys()
         return events_of(self._types, records)
@@ -416,7 +417,7 @@ class AsyncEventStore:
         with subjects.checking():
             whole = await self._log._open_reader("earliest")
             for start, end in ranges_from_end(whole.offset, whole.end_offset):
-                await asyncio.to_thread(subjects.check, await self._used_keys(start, end))
+                await to_thread(subjects.check, await self._used_keys(start, end))
                 if subjects.is_checked:
                     break
 

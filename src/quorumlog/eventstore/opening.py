@@ -4,7 +4,6 @@ They put an embedded event store together: a log with a key index, the keys of s
 files for the snapshots of aggregates. A store in a topic comes from ``client.event_store``.
 """
 
-import asyncio
 from collections.abc import Callable, Generator
 from dataclasses import replace
 from functools import partial
@@ -24,6 +23,7 @@ from quorumlog.eventstore.subject_keys import SubjectKeys, key_file_path
 from quorumlog.eventstore.subjects import opened_keys
 from quorumlog.log.segments.paths import AGGREGATES_NAME
 from quorumlog.runtime.system import PathArgument, real_path, refuse_address
+from quorumlog.runtime.threads import to_thread
 
 
 def open_event_store(
@@ -107,8 +107,8 @@ class OpeningStore:
     async def _open(self) -> AsyncEventStore:
         log = await self._log
         try:
-            files = await asyncio.to_thread(self._open_snapshots)
-            store = AsyncEventStore(log, self._types, await asyncio.to_thread(self._open_keys))
+            files = await to_thread(self._open_snapshots)
+            store = AsyncEventStore(log, self._types, await to_thread(self._open_keys))
             store._snapshots = None if files is None else AsyncSnapshotFiles(files)
             return store
         except BaseException:

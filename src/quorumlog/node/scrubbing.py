@@ -22,6 +22,7 @@ from quorumlog.ports import Clock, Disk
 from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import ThreadExecutor
+from quorumlog.runtime.threads import to_thread
 from quorumlog.types import RaftGroupId
 
 _CHECK_INTERVAL_S: Final = 1.0
@@ -86,7 +87,7 @@ class Scrubbing:
             self._task.cancel()
             await asyncio.wait([self._task])
         try:
-            await asyncio.to_thread(self._executor.close)
+            await to_thread(self._executor.close)
         except RuntimeError:  # the program is ending, and starts no threads
             self._executor.close()
 

@@ -18,7 +18,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
-from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import sqlalchemy as sql
@@ -29,6 +28,7 @@ from sqlalchemy.util import greenlet_spawn
 from quorumlog.errors import ConfigError
 from quorumlog.runtime.logger import error_text, text_of
 from quorumlog.runtime.sql_drivers import DriverSocket
+from quorumlog.runtime.unpatched import SimpleQueue
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine

@@ -16,7 +16,6 @@ events before the failed one are then applied again, and the failed one is tried
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
-from queue import Empty, SimpleQueue
 from typing import Final
 
 from quorumlog._dataclasses import dataclass
@@ -37,6 +36,7 @@ from quorumlog.projections.session import PositionMoved, Session
 from quorumlog.projections.watchdog import MAX_TIMEOUT_S, Watchdog
 from quorumlog.runtime.backoff import delay_after
 from quorumlog.runtime.logger import error_text, get_logger, text_of
+from quorumlog.runtime.unpatched import Empty, SimpleQueue
 from quorumlog.scalars import convert_fields
 
 _log = get_logger(__name__)

@@ -29,6 +29,7 @@ from quorumlog.runtime.affinity import (
 )
 from quorumlog.runtime.calling_thread import Interruption, is_in_loop
 from quorumlog.runtime.complete_reads import complete_read
+from quorumlog.runtime.log_relay import guard_handlers
 from quorumlog.runtime.loop_thread import BorrowedThread, LoopThread
 
 T = TypeVar("T")
@@ -224,6 +225,7 @@ class BackgroundLoop:
     def _running_thread(self) -> LoopThread:
         if self._closed:
             raise Closed("this client is closed")
+        guard_handlers()
         running = self._running or self._start_thread()
         if threading.current_thread() is running.thread:
             raise WrongContext(

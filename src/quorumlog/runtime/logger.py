@@ -16,6 +16,7 @@ from types import FrameType
 from typing import Any, Final
 
 from quorumlog.errors import QuorumlogError
+from quorumlog.runtime.log_relay import guard_handlers, is_relaying
 
 ROOT: Final = "quorumlog"
 """The parent of the loggers of all modules."""
@@ -34,8 +35,9 @@ logging.getLogger(ROOT).addHandler(logging.NullHandler())
 class Logger:
     """Logs events with values, as ``structlog`` loggers do.
 
-    If a handler of the program blocks, so does the caller. Beside ``exc_info``, the value
-    ``describe`` names a function that replaces :func:`error_text`.
+    If a handler of the program blocks, so does the caller, except in the threads of clients
+    (``log_relay.py``). Beside ``exc_info``, the value ``describe`` names a function that replaces
+    :func:`error_text`.
     """
 
     __slots__ = ("_target",)
@@ -135,6 +137,8 @@ def _write_record(logger: logging.Logger, method: str, values: MutableMapping[st
             # As text, because formatters may print exc_info with local variables, which can contain
             # records.
             record.exc_text = traceback_text(error, describe)
+        if is_relaying():
+            guard_handlers()
         logger.handle(record)
 
 

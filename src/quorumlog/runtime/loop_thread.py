@@ -16,6 +16,7 @@ import asyncio
 import concurrent.futures
 import contextlib
 import os
+import selectors
 import threading
 import time
 from collections.abc import Coroutine
@@ -23,7 +24,9 @@ from typing import Any, Final
 from weakref import WeakSet
 
 from quorumlog.runtime.affinity import is_subinterpreter
+from quorumlog.runtime.log_relay import guard_handlers, relaying
 from quorumlog.runtime.program_end import at_program_end
+from quorumlog.runtime.unpatched import original
 
 CLOSE_TIMEOUT_S: Final = 5.0
 """Time limit for the last coroutine of :meth:`LoopThread.end`."""
@@ -42,15 +45,23 @@ entries, but not the threads."""
 def new_event_loop() -> asyncio.AbstractEventLoop:
     """Return a new event loop, of uvloop if it is installed: streams are a third faster with it."""
     if is_subinterpreter():
-        return asyncio.new_event_loop()  # uvloop would call back into the main interpreter
-    with contextlib.suppress(ImportError, OSError):
+        return _standard_loop()  # uvloop would call back into the main interpreter
+    # RuntimeError: uvloop cannot be imported once the main thread has ended.
+    with contextlib.suppress(ImportError, OSError, RuntimeError):
         for standard in range(3):
             os.fstat(standard)  # libuv aborts the process if it gets one of these descriptors
         import uvloop
 
         loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()
         return loop
-    return asyncio.new_event_loop()
+    return _standard_loop()
+
+
+def _standard_loop() -> asyncio.AbstractEventLoop:
+    selector = original(selectors, "DefaultSelector")
+    if selector is selectors.DefaultSelector:
+        return asyncio.new_event_loop()
+    return asyncio.SelectorEventLoop(selector())
 
 
 class LoopThread:
@@ -60,7 +71,9 @@ class LoopThread:
     def __init__(self, *, shares_clock: bool, name: str = "quorumlog-client") -> None:
         """With ``shares_clock``, the time of the loop is ``time.monotonic``, which other threads
         can read. That of uvloop stands still between its turns, and may have another origin."""
-        self.loop = new_event_loop()
+        guard_handlers()
+        with relaying():  # asyncio logs here, and a handler would start the client again
+            self.loop = new_event_loop()
         if shares_clock:
             self.loop.time = time.monotonic  # type: ignore[method-assign]
         self.thread = threading.Thread(target=self._run, name=name, daemon=True)
@@ -102,6 +115,7 @@ class LoopThread:
     def _join(self) -> None:
         self.thread.join(CLOSE_TIMEOUT_S)
 
+    @relaying()
     def _run(self) -> None:
         _running_loops[self.loop] = os.getpid()
         while not self._run_until_stopped():

@@ -17,6 +17,7 @@ from typing import IO, TYPE_CHECKING, Any, TypeVar
 
 from quorumlog.errors import ConfigError
 from quorumlog.ports import Space
+from quorumlog.runtime import unpatched
 from quorumlog.types import Buffer
 
 if TYPE_CHECKING:
@@ -143,7 +144,7 @@ class SystemFile:
         """Close the descriptor. Can be called again."""
         if self._descriptor >= 0:
             descriptor, self._descriptor = self._descriptor, -1
-            os.close(descriptor)
+            unpatched.close(descriptor)
 
 
 class SystemLock:
@@ -163,7 +164,7 @@ class SystemLock:
     def release(self) -> None:
         if self._descriptor >= 0:
             descriptor, self._descriptor = self._descriptor, -1
-            os.close(descriptor)
+            unpatched.close(descriptor)
 
 
 class SystemDisk:
@@ -240,7 +241,7 @@ class SystemDisk:
         try:
             sync_descriptor(descriptor)
         finally:
-            os.close(descriptor)
+            unpatched.close(descriptor)
 
     def lock(self, path: str) -> SystemLock:
         return lock_file(path)
@@ -255,7 +256,7 @@ class SystemDisk:
         except BlockingIOError:
             return True
         finally:
-            os.close(descriptor)
+            unpatched.close(descriptor)
         return False
 
 
@@ -268,7 +269,7 @@ def lock_file(path: str) -> SystemLock:
     try:
         _lock_exclusively(descriptor)
     except BaseException:
-        os.close(descriptor)
+        unpatched.close(descriptor)
         raise
     return SystemLock(descriptor)
 
@@ -427,7 +428,7 @@ def _count_descriptors() -> int:
         lowest_free = os.open(os.devnull, os.O_RDONLY)
     except OSError as error:
         return sys.maxsize if error.errno in (errno.EMFILE, errno.ENFILE) else 0
-    os.close(lowest_free)
+    unpatched.close(lowest_free)
     return lowest_free
 
 
@@ -476,15 +477,14 @@ class ThreadExecutor:
     """
 
     def __init__(self, threads: int, *, closes_at_exit: bool = True) -> None:
-        # Imported here, because an embedded log for threads does not need them.
+        # Imported here, because an embedded log for threads does not need it.
         from asyncio import get_running_loop
-        from queue import SimpleQueue
 
         self._running_loop = get_running_loop
         self._max_threads = threads
         self._closes_at_exit = closes_at_exit
         self._threads: list[threading.Thread] = []
-        self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
+        self._jobs: unpatched.SimpleQueue[_Job | None] = unpatched.SimpleQueue()
         """None tells the threads to end."""
         self._lock = threading.Lock()
         self._unfinished = 0
@@ -528,8 +528,12 @@ class ThreadExecutor:
             self.close()
 
     def _start_thread(self) -> None:
+        from quorumlog.runtime.log_relay import is_relaying, relaying
+
         name = f"quorumlog-disk_{len(self._threads)}"
-        thread = threading.Thread(target=self._work, name=name, daemon=True)
+        # Whoever waits for the thread of this event loop also waits for the new one.
+        work = relaying(is_relaying())(self._work)
+        thread = threading.Thread(target=work, name=name, daemon=True)
         try:
             thread.start()
         except RuntimeError:  # at a limit of threads, or within `atexit` of Python 3.12

@@ -26,6 +26,7 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.directory_address import DirectoryAddress
 from quorumlog.protocol.surroundings import Surroundings
+from quorumlog.runtime import unpatched
 
 _POLL_S: Final = 0.002
 _DETACH_S: Final = 1.0
@@ -101,7 +102,7 @@ def _take_turn(path: str, turn: ExitStack) -> None:
     Of programs that start together, only one needs an early process.
     """
     descriptor = os.open(f"{path}/{shared.IDENTITY_NAME}", os.O_RDONLY)
-    turn.callback(os.close, descriptor)
+    turn.callback(unpatched.close, descriptor)
     fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 

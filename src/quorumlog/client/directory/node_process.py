@@ -31,6 +31,7 @@ from weakref import WeakKeyDictionary
 from quorumlog.errors import Unavailable, UnusableDirectory
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.surroundings import Surroundings, has_own_files
+from quorumlog.runtime import unpatched
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.interpreter import module_command, module_environment
 from quorumlog.runtime.program_end import at_program_end
@@ -122,7 +123,7 @@ class NewProcess:
         """Return whether the process has ended, without waiting. Resume it if it is suspended."""
         if self._exit_code is None:
             try:
-                ended, status = os.waitpid(self._pid, os.WNOHANG)
+                ended, status = unpatched.waitpid(self._pid, os.WNOHANG)
                 if not ended:
                     os.kill(self._pid, signal.SIGCONT)
                     return False
@@ -178,7 +179,7 @@ class NewProcess:
         if not self.has_ended():
             with suppress(ChildProcessError, ProcessLookupError):
                 os.kill(self._pid, signal.SIGKILL)
-                os.waitpid(self._pid, 0)
+                unpatched.waitpid(self._pid, 0)
             reap(self._pid)
 
 
@@ -193,7 +194,7 @@ def _spawn(command: list[str], passed: dict[int, int]) -> int:
         for number, descriptor in passed.items():
             # Without standard streams, a descriptor may have a number that an earlier one replaces.
             copy = fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, max(passed) + 1)
-            copies.callback(os.close, copy)
+            copies.callback(unpatched.close, copy)
             actions.append((os.POSIX_SPAWN_DUP2, copy, number))
         actions.append((os.POSIX_SPAWN_OPEN, _STDOUT, os.devnull, os.O_RDWR, 0))
         # The node tells its clients the release, limits and priority of this program. A client
@@ -201,7 +202,7 @@ def _spawn(command: list[str], passed: dict[int, int]) -> int:
         surroundings = {shared.SURROUNDINGS_VARIABLE: Surroundings.here().encode()}
         environment = module_environment() | surroundings
         # Not `subprocess`, which waits for a pipe that the fork of another thread may inherit.
-        return os.posix_spawn(command[0], command, environment, file_actions=actions, setsigmask=())
+        return unpatched.spawn(command, environment, file_actions=actions, setsigmask=())
 
 
 def reap(group: int) -> None:
@@ -213,7 +214,7 @@ def reap(group: int) -> None:
     if group in _reaped_groups:
         return
     try:
-        while os.waitpid(-group, os.WNOHANG)[0]:
+        while unpatched.waitpid(-group, os.WNOHANG)[0]:
             pass
     except ChildProcessError:
         return
@@ -221,7 +222,7 @@ def reap(group: int) -> None:
     def wait_for_all() -> None:
         with suppress(ChildProcessError):
             while True:
-                os.waitpid(-group, 0)
+                unpatched.waitpid(-group, 0)
         _reaped_groups.discard(group)
 
     _reaped_groups.add(group)
@@ -260,7 +261,7 @@ def _short_path(directory: str, name: str) -> Iterator[str]:
             short = directory
         elif os.path.isdir("/proc/self/fd"):
             descriptor = os.open(directory, os.O_RDONLY)
-            stack.callback(os.close, descriptor)
+            stack.callback(unpatched.close, descriptor)
             short = f"/proc/self/fd/{descriptor}"
         else:
             from tempfile import TemporaryDirectory

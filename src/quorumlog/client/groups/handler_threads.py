@@ -10,11 +10,11 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextvars import Context
-from queue import SimpleQueue
 from typing import Any
 
 from quorumlog.runtime import affinity
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.unpatched import SimpleQueue
 
 _log = get_logger(__name__)
 

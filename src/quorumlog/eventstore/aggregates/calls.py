@@ -25,6 +25,7 @@ from weakref import WeakValueDictionary
 
 from quorumlog.errors import InvariantViolation
 from quorumlog.runtime.affinity import forks
+from quorumlog.runtime.threads import to_thread
 from quorumlog.types import VersionedRecord
 
 T = TypeVar("T")
@@ -99,7 +100,7 @@ class TaskCalls:
         return page
 
     async def blocking(self, function: Callable[..., T], *arguments: object) -> T:
-        return await asyncio.to_thread(function, *arguments)
+        return await to_thread(function, *arguments)
 
     async def sleep(self, delay_s: float) -> None:
         await asyncio.sleep(delay_s)

@@ -8,7 +8,6 @@ names the folder, because the name of a stream can be too long for a file, or ha
 store calls ``drop`` when it removes events of a stream, which deletes all snapshots of that stream.
 """
 
-import asyncio
 import os
 import shutil
 from contextlib import suppress
@@ -16,6 +15,7 @@ from hashlib import sha256
 from pathlib import Path
 
 from quorumlog.eventstore import encryption
+from quorumlog.runtime.threads import to_thread
 
 
 class SnapshotFiles:
@@ -57,10 +57,10 @@ class AsyncSnapshotFiles:
         self._files = files
 
     async def get(self, stream: bytes, name: str) -> bytes | None:
-        return await asyncio.to_thread(self._files.get, stream, name)
+        return await to_thread(self._files.get, stream, name)
 
     async def put(self, stream: bytes, name: str, data: bytes) -> None:
-        await asyncio.to_thread(self._files.put, stream, name, data)
+        await to_thread(self._files.put, stream, name, data)
 
     async def drop(self, stream: bytes) -> None:
-        await asyncio.to_thread(self._files.drop, stream)
+        await to_thread(self._files.drop, stream)

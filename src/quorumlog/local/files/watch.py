@@ -17,6 +17,7 @@ from quorumlog.errors import DirectoryChanged
 from quorumlog.node.storage import LOCK_NAME
 from quorumlog.ports import Disk
 from quorumlog.protocol.runs import RUNS_NAME, SLOT_BYTES, Run, next_run, read_runs
+from quorumlog.runtime import unpatched
 
 
 class DirectoryWatch:
@@ -62,7 +63,7 @@ class DirectoryWatch:
             if os.pwrite(descriptor, run.encode(), run.byte_position) == SLOT_BYTES:
                 self.run = run
         finally:
-            os.close(descriptor)
+            unpatched.close(descriptor)
 
     def _has_its_lock(self) -> bool:
         try:
@@ -96,7 +97,7 @@ class DirectoryWatch:
         except OSError:
             pass  # a disk error says nothing about whose data this is
         finally:
-            os.close(descriptor)
+            unpatched.close(descriptor)
         return is_own
 
     def _open_runs(self) -> int:

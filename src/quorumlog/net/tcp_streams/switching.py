@@ -167,7 +167,8 @@ class SwitchingStream:
             try:
                 host, port = parse_address("the stream port", address)
                 connection = await connect(host, port, offer, certificates)
-            except (OSError, ProtocolError) as error:
+            # RuntimeError: asyncio resolves no names once the main thread has ended.
+            except (OSError, ProtocolError, RuntimeError) as error:
                 if pause_s == _FIRST_PAUSE_S:
                     on_failure(address, error)
             else:

@@ -14,6 +14,7 @@ from typing import Final
 from quorumlog.errors import Unavailable
 from quorumlog.net.addresses import is_ip_address, parse_address
 from quorumlog.net.tls.certificates import Certificates, problem_of
+from quorumlog.runtime.threads import to_thread
 
 _TIMEOUT_S: Final = 1.0
 _TRIAL_S: Final = 3.0
@@ -102,7 +103,7 @@ class Diagnosis:
             return f"{address} does not use TLS: give that node a certificate, or connect without"
         # In TLS 1.3, the server verifies the client after the client has finished its handshake.
         limit.reschedule(asyncio.get_running_loop().time() + _TRIAL_S)
-        problem = await asyncio.to_thread(certificates.own_problem)
+        problem = await to_thread(certificates.own_problem)
         return f"{address} has refused the certificate: " + (
             problem or f"check that tls_ca of that node has the authority of {files.cert}"
         )

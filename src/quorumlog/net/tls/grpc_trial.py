@@ -13,13 +13,13 @@ import socket
 import ssl
 import sys
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any, Final
 
 import grpc
 
 from quorumlog.net.tls.pem import Pem
+from quorumlog.runtime.threads import ThreadPool
 
 _TIMEOUT_S: Final = 30.0
 _GRACE_S: Final = 1.0
@@ -72,7 +72,7 @@ def try_as_client(pem: Pem, context: ssl.SSLContext) -> str:
 
 def _try(pem: Pem, connect: Callable[[str], str]) -> str:
     """Start a server with ``pem``, and return the failure that ``connect`` has at its address."""
-    server = grpc.server(ThreadPoolExecutor(1), options=(("grpc.so_reuseport", 0),))
+    server = grpc.server(ThreadPool(1), options=(("grpc.so_reuseport", 0),))
     credentials = grpc.ssl_server_credentials([(pem.key, pem.cert)], pem.ca, True)
     clear = _bind(server.add_insecure_port)
     secure = _bind(lambda address: server.add_secure_port(address, credentials))

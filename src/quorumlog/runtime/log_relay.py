@@ -1,0 +1,145 @@
+"""Keeps the program's logging handlers out of the threads that serve its clients.
+
+A handler that writes to a topic holds its lock while it waits for the client's thread. If that
+thread logs too, it waits for the lock, and neither continues. The record can be of any logger: of
+quorumlog, asyncio or gRPC, or of a callback of the program. So the handlers get a filter, which
+passes the records of these threads to a *relay* thread. That one calls the handler, in order.
+
+Handlers of the standard library that write to a file or the terminal get no filter. They cannot use
+a client, and their lines must not be late when the program crashes.
+"""
+
+import atexit
+import io
+import logging
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import copy_context
+from copy import copy
+from functools import partial
+from typing import Final
+from weakref import ref
+
+from quorumlog.runtime.affinity import at_fork
+
+MAX_RECORDS: Final = 10_000
+"""While this number of records wait for their handlers, further ones are dropped and counted."""
+_EXIT_S: Final = 5.0
+"""How long the end of the program waits for them."""
+_PLAIN_MODULES: Final = ("logging", "_pytest.logging")
+"""The second has ``caplog``, which a test reads at once."""
+
+_this_thread: Final = threading.local()
+_newest_handler: list[ref[logging.Handler]] = []
+
+
+@contextmanager
+def relaying(is_on: bool = True) -> Iterator[None]:
+    """Pass the records that this thread logs within the block to the relay thread."""
+    before = is_relaying()
+    try:
+        _this_thread.is_relaying = is_on
+        yield
+    finally:
+        _this_thread.is_relaying = before
+
+
+def is_relaying() -> bool:
+    return getattr(_this_thread, "is_relaying", False)
+
+
+def guard_handlers() -> None:
+    """Add the filter to new handlers. Call this before waiting for a thread that relays, and before
+    logging in one. Without a new handler, it costs one comparison."""
+    global _newest_handler
+    # `logging` has no public list of handlers, and a walk over all loggers is too slow.
+    handlers: list[ref[logging.Handler]] = getattr(logging, "_handlerList", [])
+    newest = handlers[-1:]
+    if newest == _newest_handler:
+        return
+    for reference in list(handlers):
+        handler = reference()
+        if handler is not None and _needs_filter(handler):
+            # First, so that the other filters run once. A new list, as threads may be in the old.
+            handler.filters = [_Filter(reference), *handler.filters]
+    _newest_handler = newest
+
+
+def _needs_filter(handler: logging.Handler) -> bool:
+    stream = getattr(handler, "stream", None)
+    is_plain_stream = isinstance(stream, io.TextIOWrapper | io.StringIO | None)
+    methods = handler.emit, handler.handle
+    if is_plain_stream and all(getattr(m, "__module__", "") in _PLAIN_MODULES for m in methods):
+        return False
+    return not any(isinstance(each, _Filter) for each in handler.filters)
+
+
+class _Filter:
+    def __init__(self, handler: ref[logging.Handler]) -> None:
+        self._handler = handler
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        handler = self._handler()
+        if handler is None or not is_relaying():
+            return True
+        # A copy, because the formatters of other handlers change the record meanwhile.
+        _relay.put(partial(copy_context().run, handler.handle, copy(record)))
+        return False
+
+
+class _Relay:
+    """The waiting calls of handlers. Its thread runs only while there are some."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        # Reentrant, because a finalizer may log in the thread that holds it.
+        self._lock = threading.RLock()
+        self._calls: deque[Callable[[], object]] = deque()
+        self._dropped = 0
+        self._thread: threading.Thread | None = None
+
+    def put(self, call: Callable[[], object]) -> None:
+        with self._lock:
+            if len(self._calls) < MAX_RECORDS:
+                self._calls.append(call)
+            else:
+                self._dropped += 1
+            if self._thread is None:
+                thread = threading.Thread(target=self._run, name="quorumlog-logging", daemon=True)
+                with suppress(RuntimeError):  # at a limit of threads, the next record tries again
+                    thread.start()
+                    self._thread = thread
+
+    def wait(self) -> None:
+        thread = self._thread
+        if thread is not None:
+            thread.join(_EXIT_S)
+
+    def _run(self) -> None:
+        while (call := self._next_call()) is not None:
+            with suppress(BaseException):  # a handler that fails loses only its record
+                call()
+
+    def _next_call(self) -> Callable[[], object] | None:
+        with self._lock:
+            if self._calls:
+                return self._calls.popleft()
+            if self._dropped:
+                count, self._dropped = self._dropped, 0
+                return partial(_report_dropped, count)
+            self._thread = None
+            return None
+
+
+def _report_dropped(count: int) -> None:
+    fields = {"event": "log_lines_dropped", "values": {"lines": count}}
+    logging.getLogger(__name__).warning("log_lines_dropped lines=%d", count, extra=fields)
+
+
+_relay: Final = _Relay()
+at_fork(after_in_child=_relay.reset)
+atexit.register(_relay.wait)  # runs before `logging` closes the handlers

@@ -1,0 +1,69 @@
+"""Logging handlers neither block nor fail the threads of clients."""
+
+import logging
+import threading
+from contextvars import ContextVar
+from queue import SimpleQueue
+
+import pytest
+
+from quorumlog.runtime import log_relay
+from quorumlog.runtime.logger import get_logger
+
+_log = get_logger("quorumlog.test")
+_request = ContextVar("request", default="")
+
+
+class Gated(logging.Handler):
+    def __init__(self):
+        super().__init__()
+        self.entered, self.gate = threading.Event(), threading.Event()
+        self._lines = SimpleQueue()
+
+    def emit(self, record):
+        self.entered.set()
+        self.gate.wait(30)
+        if record.msg == "fatal":
+            raise SystemExit
+        self._lines.put(record.getMessage() + _request.get())
+
+    def take(self, count):
+        self.gate.set()
+        return [self._lines.get(timeout=30) for _ in range(count)]
+
+
+@pytest.fixture
+def handler():
+    handler = Gated()
+    loggers = [logging.getLogger(name) for name in ("quorumlog.test", log_relay.__name__)]
+    for logger in loggers:
+        logger.addHandler(handler)
+    yield handler
+    for logger in loggers:
+        logger.removeHandler(handler)
+
+
+def test_a_blocked_handler_gets_the_records_in_order_and_the_number_of_dropped_ones(
+    handler, monkeypatch
+):
+    monkeypatch.setattr(log_relay, "MAX_RECORDS", 2)
+    with log_relay.relaying():
+        for event in "abcde":
+            _log.error(event)
+            assert handler.entered.wait(30)
+    assert handler.take(4) == ["a", "b", "c", "log_lines_dropped lines=2"]
+
+
+def test_a_handler_that_fails_gets_the_next_record_with_its_context(handler):
+    with log_relay.relaying():
+        _log.error("fatal")
+        token = _request.set(" of request 7")
+        _log.error("next")
+        _request.reset(token)
+    assert handler.take(1) == ["next of request 7"]
+
+
+def test_handlers_for_files_stay_as_they_are(tmp_path, caplog):
+    handlers = logging.StreamHandler(), logging.FileHandler(tmp_path / "log", delay=True)
+    log_relay.guard_handlers()
+    assert [each.filters for each in (*handlers, caplog.handler)] == [[], [], []]
