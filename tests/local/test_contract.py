@@ -56,6 +56,29 @@ def values_of(client, topic, **options):
         return [record.value for record in consumer]
 
 
+def test_the_remedies_of_errors_are_python_that_works(client, name):
+    def remedy_of(call):
+        with pytest.raises(quorumlog.QuorumlogError) as raised:
+            call()
+        return str(raised.value).split("`")[1]
+
+    calls = (
+        lambda: client.describe_topic(name),
+        lambda: client.producer(name).send(b"1"),
+        lambda: values_of(client, name),
+        lambda: next(iter(client.consumer(name, group=name))),
+        lambda: next(iter(client.queue(name, name))),
+        lambda: client.alter_topic(name, partitions=2),
+    )
+    [remedy] = set(map(remedy_of, calls))
+    eval(remedy)
+    with pytest.raises(quorumlog.TopicExists, match="exist_ok=True"):
+        client.create_topic(name)
+    eval(remedy_of(lambda: list(client.read_key(name, b"key"))))
+    assert client.describe_topic(name).config.key_index
+    assert name not in eval(remedy_of(lambda: client.group(name).describe()))
+
+
 def test_topics(client, name):
     client.create_topic(name, partitions=2)
     with pytest.raises(quorumlog.TopicExists):

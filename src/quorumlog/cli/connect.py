@@ -203,7 +203,9 @@ def new_client(context: CliContext) -> "AsyncClient":
     # Only now, because the node of a directory starts during these imports.
     from quorumlog.client.client import AsyncClient
 
-    return AsyncClient(*servers, **settings)
+    client = AsyncClient(*servers, **settings)
+    client._nodes.advises_in_python = False
+    return client
 
 
 def new_sync_client(context: CliContext) -> "Client":
@@ -211,7 +213,9 @@ def new_sync_client(context: CliContext) -> "Client":
     servers, settings = _client_arguments(context)
     from quorumlog.client.blocking.client import Client
 
-    return Client(*servers, **settings)
+    client = Client(*servers, **settings)
+    client._client._nodes.advises_in_python = False
+    return client
 
 
 def _client_arguments(context: CliContext) -> tuple[list[str], dict[str, Any]]:

@@ -9,7 +9,7 @@ The calls for operators come from ``admin/``, and those for tables and locks fro
 import asyncio
 import random
 import sys
-from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Generator, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from types import TracebackType
@@ -150,6 +150,10 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         super().__init__(nodes, rng, clock or SystemClock(), recorder, renewer, request_timeout_s)
         self._connector = connector
         self._consumers: dict[Consumer[Any] | MultiTopicConsumer[Any], None] = {}
+
+    def __await__(self) -> Generator[Any, None, "AsyncClient"]:
+        """Return this client, so that ``await connect_async(...)`` works as ``open_async`` does."""
+        return self.__aenter__().__await__()
 
     async def __aenter__(self) -> "AsyncClient":
         return self

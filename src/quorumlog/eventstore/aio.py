@@ -111,6 +111,7 @@ class AsyncEventStore:
                 one, 4 MiB for all.
             DiskFull, LogFenced, Closed: see :meth:`quorumlog.EmbeddedLog.append`.
         """
+        stream_key(stream)  # checked first, because an event in its place may not be hashable
         return await self.append_batch(
             [(stream, event) for event in events],
             expected={stream: expected},

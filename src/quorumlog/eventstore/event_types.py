@@ -27,7 +27,7 @@ from quorumlog.runtime import callables
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.scalars import builtin
 from quorumlog.signal_handlers import reraise_interruption
-from quorumlog.types import VersionedRecord
+from quorumlog.types import KeyState, VersionedRecord
 
 T = TypeVar("T")
 Upgrade = Callable[[Any], Any]
@@ -305,8 +305,7 @@ class EventTypes(KeepsFormerNames):
         known = self._by_class.get(cls)
         if known is None:
             raise UnknownEventType(
-                f"{cls.__name__} is not the class of an event type: register it with "
-                "EventTypes.event, or pass NewEvent(data, type)"
+                f"{cls.__name__} is not the class of an event type: {_remedy_for(cls)}"
             )
         return known
 
@@ -326,6 +325,17 @@ class EventTypes(KeepsFormerNames):
             )
             raise CodecUnavailable(f"the codec {name!r} of an event is unknown: {hint}")
         return codec
+
+
+def _remedy_for(cls: type) -> str:
+    """Return the advice for a program that has passed an instance of ``cls`` as an event."""
+    if cls in (list, tuple) or issubclass(cls, Iterator):
+        return "pass each event by itself, as in append(stream, *events)"
+    if cls in (int, KeyState):
+        return "pass a version as expected=version, and data as NewEvent(data, type)"
+    if issubclass(cls, type):
+        return "pass an instance of the event's class"
+    return "register it with EventTypes.event, or pass NewEvent(data, type)"
 
 
 def _encoded(name: str, codec: ClassCodec, data: Any) -> bytes:

@@ -251,6 +251,7 @@ class EventStore:
                 one, 4 MiB for all.
             DiskFull, LogFenced, Closed: see :meth:`quorumlog.EmbeddedLog.append`.
         """
+        stream_key(stream)  # checked first, because an event in its place may not be hashable
         return self.append_batch(
             [(stream, event) for event in events],
             expected={stream: expected},

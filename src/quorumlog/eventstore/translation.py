@@ -18,6 +18,7 @@ header meta-NAME        one for each entry of the metadata
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from types import MappingProxyType
 from typing import Any, Final
@@ -98,7 +99,8 @@ def new_records(
     if metadata:
         shared.update(_metadata_headers(metadata))
     records: list[RecordData] = []
-    for stream, event in events:
+    for pair in events:
+        stream, event = pair if type(pair) is tuple and len(pair) == 2 else _checked_pair(pair)
         headers = {RECORD_ID: b"", TYPE: b"", CODEC: b"", **shared}
         timestamp = None
         if isinstance(event, NewEvent):
@@ -119,6 +121,16 @@ def new_records(
             headers[SUBJECT] = _subject_name(data.subject)
         records.append(RecordData(data.value, stream_key(stream), headers, timestamp=timestamp))
     return records
+
+
+def _checked_pair(pair: Any) -> tuple[str, object]:
+    if not isinstance(pair, str):  # the key of a dict
+        with suppress(TypeError, ValueError):
+            stream, event = pair
+            return stream, event
+    raise InvalidArgument(
+        f"events must be pairs, as in [(stream, event), ...], but one is a {type(pair).__name__}"
+    )
 
 
 def _add_options(headers: dict[str, bytes], event: NewEvent) -> None:

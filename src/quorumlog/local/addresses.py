@@ -71,7 +71,10 @@ def parse_address(
         refuse_address("a Path", address)
         return _directory(address, arguments)
     if not isinstance(address, str):
-        raise InvalidArgument(f"an address must be a str or a Path, not {type(address).__name__}")
+        advice = ": join several servers with commas" if isinstance(address, list | tuple) else ""
+        raise InvalidArgument(
+            f"an address must be a str or a Path, not {type(address).__name__}{advice}"
+        )
     text = address.strip()
     if text == _SQLITE_MEMORY:
         return _memory("", arguments)
@@ -131,6 +134,11 @@ def _servers(listed: str, address: str) -> list[str]:
         )
     if not servers or "/" in listed or listed.strip(": ").lower() == "memory":
         raise InvalidArgument(f"a server must be {_FORMS}, not {address!r}")
+    if listed == address and len(servers) == 1 and ":" not in listed:
+        raise InvalidArgument(
+            f"a server must be HOST:PORT, for example 127.0.0.1:7400, not {address!r}: for a "
+            f"directory, write file:{address}, and for a node, write {address}:7400"
+        )
     return [server_address(server) for server in servers]
 
 

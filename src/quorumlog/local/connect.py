@@ -78,7 +78,7 @@ def connect_async(
     connect_timeout_s: float = DEFAULT_CONNECT_TIMEOUT_S,
     metrics: "ClientMetrics | None" = None,
 ) -> "AsyncClient":
-    """Like :func:`connect`, for asyncio. Use the client in an ``async with`` statement."""
+    """Like :func:`connect`, for asyncio. Use the client in ``async with``, or await it."""
     place = place_at(parse_address(address, mode=mode, exclusive=exclusive))
     from quorumlog.client.client import AsyncClient
 

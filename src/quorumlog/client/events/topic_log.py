@@ -226,10 +226,11 @@ class AsyncTopicLog:
                 "or scavenge"
             )
         if not topic.config.key_index or not await self._uses_one_partition(topic):
-            raise InvalidArgument(
+            refusal = InvalidArgument(
                 f"topic {self._topic} cannot hold an event store: it must have one partition and "
                 f"a key index (`quorumlog topic alter {self._topic} --key-index on`)"
             )
+            raise self._client._nodes.advised(refusal)
         return topic.id
 
     async def _uses_one_partition(self, topic: TopicInfo) -> bool:

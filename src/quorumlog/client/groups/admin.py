@@ -138,7 +138,7 @@ class Group:
                     return kind, AsyncTable(self._services.port(prefix + self.name), None)
         shared = await find_shared(self._services, self.name)
         if shared is None:
-            raise UnknownGroup(self.name)
+            raise self._services.tables.nodes.advised(UnknownGroup(self.name))
         return "consumer", shared
 
     async def describe(self) -> GroupInfo:

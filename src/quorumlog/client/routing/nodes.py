@@ -45,6 +45,12 @@ def server_address(server: str) -> str:
     if not isinstance(server, str):
         raise InvalidArgument(f"a server must be a str, HOST:PORT, not {type(server).__name__}")
     address = server.strip()
+    scheme, colon, rest = address.partition(":")
+    if colon and scheme in ("file", "memory", "quorumlog") and not rest.isdigit():
+        raise InvalidArgument(
+            f"a server must be HOST:PORT: pass an address with {scheme}: to quorumlog.connect or "
+            "quorumlog.connect_async, as the only one"
+        )
     host, port = parse_address("a server", address, InvalidArgument)
     if ":" in host and not address.startswith("["):
         raise InvalidArgument(
@@ -84,6 +90,8 @@ class Nodes:
         self.affinity = Affinity("this client")
         """That of the client, and of its producers and consumers."""
         self.clock = LoopClock()
+        self.advises_in_python = True
+        """False if the errors go to a user of the command line or of another protocol."""
         self._servers = tuple(servers)
         self._connector = connector
         self._rng = rng
@@ -154,6 +162,7 @@ class Nodes:
             call = self._streams[address].call if method in self._kept_methods else connection.unary
             response = await call(method, request, response_type, timeout_s)
         except QuorumlogError as error:
+            self.advised(error)
             if isinstance(error, Unavailable) and error.is_tls_failure:
                 self._tls_cause = str(error)
             if self.metrics is not None:
@@ -244,9 +253,18 @@ class Nodes:
         ever responded."""
         return timeout_s if self._answered else min(timeout_s, self._connect_timeout_s)
 
+    def advised(self, error: Error) -> Error:
+        """Return ``error`` with a remedy that fits the user of this client."""
+        if self.advises_in_python:
+            from quorumlog.client.routing.advice import advise_in_python
+
+            advise_in_python(error)
+        return error
+
     def worded(self, error: Error) -> Error:
         """Return ``error`` in words that fit the address of this client. Its transport does that
         for the errors of calls, but not for those within responses."""
+        self.advised(error)
         return reword(error) if isinstance(self._connector, AddressedConnector) else error
 
     def exhausted(self, last_error: QuorumlogError, timeout_s: float = 0.0) -> QuorumlogError:

@@ -297,7 +297,8 @@ class Routes:
     def _unknown(self, topic: str) -> UnknownTopic:
         known = self._newest.get(topic)
         is_foreign = known is not None and not is_of_cluster(known, self._cluster_id)
-        return UnknownTopic(topic, is_restored=is_foreign and self._backup_ms is not None)
+        is_restored = is_foreign and self._backup_ms is not None
+        return self._nodes.advised(UnknownTopic(topic, is_restored=is_restored))
 
     def _learn(self, cluster_id: str, message: pb.Topic) -> bool:
         """Cache what a node reports of one topic. Returns False if it reports an older topic.

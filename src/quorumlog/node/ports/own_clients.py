@@ -47,7 +47,9 @@ class OwnClients:
             self._address,
             lambda: OwnConnection(self._methods, _OnBehalf(credentials)),
         )
-        return AsyncClient(self._address, connector=connector, request_timeout_s=timeout_s)
+        client = AsyncClient(self._address, connector=connector, request_timeout_s=timeout_s)
+        client._nodes.advises_in_python = False
+        return client
 
 
 class _OnBehalf(Caller):
