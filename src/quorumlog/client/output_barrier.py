@@ -9,18 +9,28 @@ import asyncio
 from collections import deque
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 from weakref import WeakSet
 
 from quorumlog.client.defaults import LAST_DELIVERY_S
 from quorumlog.errors import QuorumlogError
 from quorumlog.program_warnings import warn_of_loss
 
-if TYPE_CHECKING:
-    from quorumlog.client.producing.producer import Producer
-
 MAX_UNCOUNTED: Final = 10_000
 """With more failed futures than this, the oldest is counted without waiting for the program."""
+
+
+class OpenProducer(Protocol):
+    """The part of a producer that its client needs."""
+
+    @property
+    def _is_unfinished(self) -> bool: ...
+
+    def _send_now(self) -> "list[asyncio.Future[None]]": ...
+
+    def _refuse(self) -> None: ...
+
+    def _give_up(self, moment: str) -> None: ...
 
 
 class Failure:
@@ -107,7 +117,7 @@ class OutputBarrier(Losses):
 
     def __init__(self) -> None:
         super().__init__(WeakSet())
-        self.producers: dict[Producer[Any], None] = {}
+        self.producers: dict[OpenProducer, None] = {}
         """Each stays here until its close has ended. Any thread may add one."""
         self.reports: deque[str] = deque()
         """What closed producers have not delivered, until :meth:`warn_of_losses`."""

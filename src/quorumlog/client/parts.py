@@ -34,11 +34,10 @@ if TYPE_CHECKING:
     from quorumlog.client.consuming.reader import ReaderServices
     from quorumlog.client.consuming.selection_feed import Feeds
     from quorumlog.client.groups.joining import GroupServices
-    from quorumlog.client.output_barrier import OutputBarrier
+    from quorumlog.client.output_barrier import OpenProducer, OutputBarrier
     from quorumlog.client.producing.accumulator import ProducerIdentity
     from quorumlog.client.producing.conditional import ConditionalAppends
     from quorumlog.client.producing.partition_sender import SenderServices
-    from quorumlog.client.producing.producer import Producer
     from quorumlog.client.tables import TableCalls
 
 
@@ -125,7 +124,7 @@ class ClientParts(KeepsFormerNames, QuotaClient):
         return OutputBarrier()
 
     @property
-    def _producers(self) -> "list[Producer[Any]]":
+    def _producers(self) -> "list[OpenProducer]":
         """The open producers."""
         return list(self._outputs.producers) if "_outputs" in vars(self) else []
 
