@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from quorumlog.errors import QuorumlogError
 from quorumlog.runtime.log_relay import guard_handlers, is_relaying
+from quorumlog.signal_handlers import reraise_interruption
 
 ROOT: Final = "quorumlog"
 """The parent of the loggers of all modules."""
@@ -65,6 +66,7 @@ class Logger:
         try:
             self._process(method, {**values, "event": event})
         except Exception as error:
+            reraise_interruption(error)
             # A handler or filter of the program failed, perhaps because of one of the values. If
             # the output does not work at all, this fails as well.
             with suppress(Exception):

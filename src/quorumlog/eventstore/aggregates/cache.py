@@ -24,6 +24,7 @@ from quorumlog.eventstore.aggregates.snapshots import Snapshot
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.rate_limit import RateLimit
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import KeySpan, RecordData
 
 _log = get_logger(__name__)
@@ -95,7 +96,9 @@ class SnapshotCache:
 
     def _remove(self, key: CacheKey) -> None:
         stream, _ = key
-        removed = self._snapshots.pop(key)
+        # No call before the size is updated, because a signal handler could raise in it.
+        removed = self._snapshots[key]
+        del self._snapshots[key]
         self._size_bytes -= removed.state.size_bytes
         if self._spans.get(stream) is removed.span:
             self._spans.pop(stream, None)
@@ -133,6 +136,7 @@ class SnapshotCache:
 
     def tolerate(self, event: str, error: Exception) -> None:
         """Log an error that must not fail a command."""
+        reraise_interruption(error)
         if isinstance(error, Closed):
             return
         if isinstance(error, TimeoutError):

@@ -26,6 +26,7 @@ from weakref import WeakValueDictionary
 from quorumlog.errors import InvariantViolation
 from quorumlog.runtime.affinity import forks
 from quorumlog.runtime.threads import to_thread
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import VersionedRecord
 
 T = TypeVar("T")
@@ -74,12 +75,15 @@ class ThreadCalls:
         """
         # The thread that holds a lock does not exist after a fork.
         lock = self._turns.setdefault((stream, forks()), threading.RLock())
-        is_held = lock.acquire(timeout=_TURN_S)
         try:
+            lock.acquire(timeout=_TURN_S)
             return finish(run())
         finally:
-            if is_held:
+            # A signal handler can raise just after `acquire`, so only the lock knows if it is held.
+            try:
                 lock.release()
+            except RuntimeError as error:
+                reraise_interruption(error)
 
 
 class TaskCalls:

@@ -59,6 +59,7 @@ from quorumlog.eventstore.translation import (
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.runtime import callables, checks
 from quorumlog.runtime.backoff import delay_after
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import ABSENT, MAX_VERSION, Expectation, KeySpan, KeyState, Receipt, RecordData
 
 _FIRST_DELAY_S: Final = 0.002
@@ -308,6 +309,7 @@ class Engine(Generic[S]):
             trials = stored_records(records, NO_POSITION, version, now_ms)
             state = states.folded(states.copy_of(base), events_of(types, trials))
         except Exception as error:
+            reraise_interruption(error)
             return _Decision(base, [], error=error)
         decision = _Decision(base, records, state)
         for trial in trials:

@@ -37,7 +37,8 @@ class SnapshotFiles:
 
     def put(self, stream: bytes, name: str, data: bytes) -> None:
         for directory in (self._directory, self._folder_of(stream)):
-            directory.mkdir(exist_ok=True)
+            with suppress(FileExistsError):  # `exist_ok` would hide the OSError of a signal handler
+                directory.mkdir()
         path = self._folder_of(stream) / name
         with open(path, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
             file.write(encryption.sealed(self._secret, data))

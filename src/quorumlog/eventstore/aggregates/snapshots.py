@@ -31,6 +31,7 @@ from quorumlog.errors import ConfigError
 from quorumlog.eventstore import encryption
 from quorumlog.eventstore.subjects import Subjects, UsedKey
 from quorumlog.log.key_index.versions import RECORD_ID
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import KeySpan, VersionedRecord
 
 _FORMAT: Final = 1
@@ -163,6 +164,7 @@ class SnapshotCodec:
                 return None
             state = self._states.from_plain(msgpack.unpackb(encryption.unsealed(secrets, sealed)))
             return Snapshot(FrozenState(state), first, anchor, keys)
-        except Exception:
+        except Exception as error:
+            reraise_interruption(error)
             # The caller reads the events instead, and that reports a failure of the key file.
             return None
