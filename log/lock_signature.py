@@ -6,10 +6,9 @@ list of segments (:mod:`quorumlog.log.opening.segment_list`). So a list that is 
 is ignored.
 """
 
-from contextlib import suppress
-
 from quorumlog.log.segments.paths import LOCK_NAME
 from quorumlog.ports import Disk
+from quorumlog.signal_handlers import IgnoredOSErrors
 
 _MAX_BYTES = 20
 
@@ -39,7 +38,7 @@ def sign(disk: Disk, directory: str, process_id: int) -> None:
 
 
 def _read(disk: Disk, directory: str) -> bytes:
-    with suppress(OSError):
+    with IgnoredOSErrors():
         file = disk.open_readonly(f"{directory}/{LOCK_NAME}")
         try:
             return file.read_at(0, _MAX_BYTES)

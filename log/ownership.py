@@ -21,6 +21,7 @@ from quorumlog.log.log import Log
 from quorumlog.log.segments.paths import LOCK_NAME, first_indexes_of, parent_of
 from quorumlog.log.state_snapshot import snapshot_index_of
 from quorumlog.ports import Disk, Lock
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import NodeId, RaftGroupId
 
 _REPLICA_FILES: Final = ("hard-state", "recovering")
@@ -90,7 +91,8 @@ def was_embedded(disk: Disk, directory: str) -> bool:
 def _names_in(disk: Disk, directory: str) -> list[str]:
     try:
         return disk.list_directory(directory)
-    except OSError:
+    except OSError as error:
+        reraise_interruption(error)
         return []
 
 
@@ -206,6 +208,7 @@ class ReplicaOwner:
         try:
             self._disk.make_directory(f"{self._path}/{self._name}")
         except OSError as error:
+            reraise_interruption(error)
             # Not at the top of the file, because embedded logs import this module too, and start
             # faster without `logging`.
             from quorumlog.runtime.logger import get_logger

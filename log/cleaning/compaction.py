@@ -26,6 +26,7 @@ from quorumlog.log.segments.disk_errors import is_full, shortage_of
 from quorumlog.log.writing.compacted_file import remove_attempts
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.retention import Retention
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Offset
 
 if TYPE_CHECKING:
@@ -132,6 +133,7 @@ class Compactor:
                 return self._purge(order, retention or Retention())
             return self._run(before_segment, order, retention or Retention())
         except OSError as error:
+            reraise_interruption(error)
             message = f"the compaction of {self._directory} failed"
             if is_full(error):
                 raise DiskFull(

@@ -1,7 +1,6 @@
 """The active segment of another process, up to the mark that tells how far it is durable."""
 
 from collections.abc import Sequence
-from contextlib import suppress
 
 from quorumlog.log.format.batch import BatchHeader
 from quorumlog.log.segments.mark import Mark, MarkPages
@@ -10,6 +9,7 @@ from quorumlog.log.segments.segment import Segment, first_mark, header_at_mark, 
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
 from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.ports import Disk, File
+from quorumlog.signal_handlers import IgnoredOSErrors
 from quorumlog.types import Index, Offset
 
 
@@ -47,7 +47,7 @@ class ActiveSegment:
             mark = mark_behind(mark, header, byte_position + header.size_bytes, is_closed=False)
         if mark != self.mark:
             # A writer that was killed may not have synced them. A read-only medium may refuse.
-            with suppress(OSError):
+            with IgnoredOSErrors():
                 self.file.sync()
             self._outdated_mark = self.mark
             self.extend(mark, self.headers_until(mark))

@@ -18,7 +18,6 @@ The last batches of a node's replica may be only in the journal of the node. A f
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from threading import Lock
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
@@ -58,6 +57,7 @@ from quorumlog.log.segments.segment_files import (
 )
 from quorumlog.log.segments.segment_header import HEADER_BYTES, decode_segment_header
 from quorumlog.ports import Clock, Disk
+from quorumlog.signal_handlers import IgnoredOSErrors
 from quorumlog.types import Index, Offset
 
 if TYPE_CHECKING:
@@ -372,7 +372,7 @@ class FollowedLog:
 
     def _check_not_emptied(self, listed: Listed) -> None:
         """Raise IncompleteLog if there are no segments, but there were some."""
-        with suppress(OSError):
+        with IgnoredOSErrors():
             names = self._disk.list_directory(self._directory)
             if not first_indexes_of(names):
                 check_no_lone_index(self._disk, self._directory, names, 0)

@@ -45,6 +45,7 @@ from quorumlog.log.key_index.store import (
     Entry,
     Removals,
 )
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Index, Offset
 
 FORMAT: Final = 1
@@ -198,6 +199,7 @@ class SqliteKeyStore:
         try:
             yield
         except (sqlite3.Error, OSError) as error:
+            reraise_interruption(error)
             raise self._translated(error) from error
 
     def _translated(self, error: sqlite3.Error | OSError) -> DamagedIndex | StorageError:

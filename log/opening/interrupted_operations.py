@@ -41,6 +41,7 @@ from quorumlog.log.segments.segment import (
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
 from quorumlog.log.segments.sparse_index import decode_seal, read_index
 from quorumlog.ports import Disk, File
+from quorumlog.signal_handlers import IgnoredOSErrors
 from quorumlog.types import Index
 
 
@@ -166,7 +167,7 @@ def indexed_end(disk: Disk, segment_path: str, first_index: int) -> int | None:
     The index of the last segment is written when the log is closed, and an index is removed before
     its segment. So if there is an index, the segment existed and had batches.
     """
-    with suppress(OSError):
+    with IgnoredOSErrors():
         stored = disk.open_readonly(index_path_of(segment_path))
         try:
             seal = decode_seal(read_index(stored))

@@ -32,6 +32,7 @@ from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.lock_signature import was_open_in_release_0_1
 from quorumlog.log.segments.paths import LIST_NAME
 from quorumlog.ports import Disk
+from quorumlog.signal_handlers import IgnoredOSErrors, reraise_interruption
 
 __all__ = ["LIST_NAME", "MIN_LISTED", "Listed", "entries_of", "load_list", "save_list"]
 
@@ -109,7 +110,8 @@ def load_list(disk: Disk, directory: str) -> Listed:
             raw = file.read_at(0, min(file.size_bytes(), _MAX_BYTES))
         finally:
             file.close()
-    except OSError:
+    except OSError as error:
+        reraise_interruption(error)
         return Listed()
     durable_index = _checked(raw[: _HEAD.size], _HEAD.size)
     body = raw[_HEAD.size :]
@@ -135,7 +137,7 @@ def save_list(
     files."""
     body = _NUMBER.pack(end_offset) + entries
     raw = _encode(_NUMBER.pack(durable_index)) + _encode(body)
-    with suppress(OSError):
+    with IgnoredOSErrors():
         file = disk.open(f"{directory}/{LIST_NAME}", create=True)
         try:
             file.write_at(0, [raw])
@@ -147,7 +149,7 @@ def save_list(
 
 def save_durable_index(disk: Disk, directory: str, durable_index: int) -> None:
     """Write only the first field of the list. Errors as :func:`save_list`."""
-    with suppress(OSError):
+    with IgnoredOSErrors():
         file = disk.open(f"{directory}/{LIST_NAME}", create=True)
         try:
             file.write_at(0, [_encode(_NUMBER.pack(durable_index))])

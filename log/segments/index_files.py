@@ -9,6 +9,7 @@ from quorumlog.log.segments.segment import DATA_START
 from quorumlog.log.segments.segment_header import SegmentHeader
 from quorumlog.log.segments.sparse_index import Seal, SparseIndex, decode_index, read_index
 from quorumlog.ports import Disk, File
+from quorumlog.signal_handlers import IgnoredOSErrors
 
 _REBUILD_CHUNK_BYTES: Final = 64 * 1024
 
@@ -21,7 +22,7 @@ def load_index(
     disk: Disk, segment_path: str, seal: Seal, interval_bytes: int
 ) -> SparseIndex | None:
     """The index in the file next to a segment, or None if it cannot be used."""
-    with suppress(OSError):
+    with IgnoredOSErrors():
         stored = disk.open_readonly(index_path_of(segment_path))
         try:
             return decode_index(read_index(stored), seal, interval_bytes)

@@ -5,7 +5,6 @@ large, and only the files that were read last keep their index and the byte posi
 ended.
 """
 
-from contextlib import suppress
 from itertools import islice
 from threading import RLock
 from types import TracebackType
@@ -22,6 +21,7 @@ from quorumlog.log.segments.segment import DATA_START, Segment
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
 from quorumlog.log.segments.sparse_index import Entry, Seal, SparseIndex
 from quorumlog.ports import Disk, File
+from quorumlog.signal_handlers import IgnoredOSErrors, reraise_interruption
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -346,7 +346,7 @@ class SegmentFiles:
         index = load_index(self.disk, opened.path, seal, self._interval_bytes)
         if index is None:
             index = self._rebuild(opened, seal)
-            with suppress(OSError):
+            with IgnoredOSErrors():
                 write_index(self.disk, opened.path, index, seal)
             self.indexes_rebuilt += 1
         return index
@@ -361,6 +361,7 @@ class SegmentFiles:
 
 
 def unreadable(path: str, error: OSError) -> StorageError:
+    reraise_interruption(error)
     if lacks_descriptor(error):
         return DiskFull(f"{path} cannot be read: {shortage_of(error)}")
     return StorageError(f"{path} cannot be read ({error.strerror or error}): check the disk")

@@ -3,7 +3,6 @@ start."""
 
 import sys
 from collections.abc import Callable
-from contextlib import suppress
 from threading import Lock
 
 from quorumlog.errors import DiskFull, QuorumlogError
@@ -15,6 +14,7 @@ from quorumlog.log.memory.state import LogState
 from quorumlog.log.segments.disk_errors import SyncFailed, is_full, is_interruption, shortage_of
 from quorumlog.log.segments.segment_files import SegmentFiles
 from quorumlog.log.writing.writer import SegmentWriter
+from quorumlog.signal_handlers import IgnoredOSErrors
 from quorumlog.types import Index, Offset, Term
 
 
@@ -143,7 +143,7 @@ class Flusher:
             end = state.layout.segments[-1].end
             if is_usable and self._writer.has_little_space(end):
                 # The flush that needs the space tries again, and reports the error.
-                with suppress(OSError):
+                with IgnoredOSErrors():
                     self._writer.extend(end)
 
     @property

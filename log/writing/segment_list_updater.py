@@ -14,6 +14,7 @@ from quorumlog.log.segments.segment import Segment
 from quorumlog.log.writing.segment_maintenance import SegmentMaintenance
 from quorumlog.log.writing.writer import SegmentWriter
 from quorumlog.ports import Disk
+from quorumlog.signal_handlers import reraise_interruption
 
 SEGMENTS_BETWEEN: Final = 64
 """The list is written again after this many new segments. After a crash, an open has to read the
@@ -91,7 +92,8 @@ class SegmentListUpdater:
             paths, firsts = [each.path for each in new], [each.first_index for each in new]
             try:
                 added = split(entries_of(self._disk, paths, firsts))
-            except OSError:
+            except OSError as error:
+                reraise_interruption(error)
                 # A segment is not written yet, or the disk has an error.
                 return False
             known = {**self._entries, **dict(zip(new, added, strict=True))}

@@ -21,6 +21,7 @@ from quorumlog.log.segments.segment import DATA_START, Segment
 from quorumlog.log.segments.segment_files import OpenSegment, SegmentChanged, SegmentFiles
 from quorumlog.log.segments.segment_header import HEADER_BYTES, decode_segment_header
 from quorumlog.ports import Disk, File
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Index, Offset
 
 _FEW_SEGMENTS: Final = 32
@@ -236,6 +237,7 @@ class SegmentMaintenance:
                     self._remove(self._to_remove[0].path)
                     del self._to_remove[0]
             except OSError as error:
+                reraise_interruption(error)
                 raise StorageError(
                     f"{self._to_remove[0].path} cannot be removed ({error.strerror or error}): "
                     "check the disk"
@@ -301,6 +303,7 @@ class SegmentMaintenance:
                     horizon_ms=horizon_ms,
                 )
             except OSError as error:
+                reraise_interruption(error)
                 raise StorageError(
                     f"{info.path} cannot be written ({error.strerror or error}): check the disk"
                 ) from error
@@ -349,6 +352,7 @@ class SegmentMaintenance:
                 self._files.forget(new.path)
                 self._discard(path)
         except OSError as error:
+            reraise_interruption(error)
             raise StorageError(
                 f"{path} cannot replace the segments that it was made from "
                 f"({error.strerror or error}): check the disk"

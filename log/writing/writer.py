@@ -11,7 +11,6 @@ without a call. The interpreter runs signal handlers only at calls, loops and re
 """
 
 from collections.abc import Iterable
-from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -49,6 +48,7 @@ from quorumlog.log.segments.segment import (
 from quorumlog.log.segments.segment_header import SegmentHeader
 from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.ports import Disk, File
+from quorumlog.signal_handlers import IgnoredOSErrors
 from quorumlog.types import Buffer, Index, Offset, Term
 
 _MAX_STEP_BYTES: Final = 16 * 1024 * 1024
@@ -285,7 +285,7 @@ class SegmentWriter:
     def _write_index(self, segment: Segment, index: SparseIndex, end: int) -> None:
         """Write the index file of a segment that ends at ``end``. If this fails, the file is
         rebuilt later."""
-        with suppress(OSError):
+        with IgnoredOSErrors():
             seal = seal_of(segment.header, self.next_index - 1, end)
             write_index(self._disk, segment.path, index, seal)
 

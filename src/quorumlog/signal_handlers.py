@@ -24,6 +24,19 @@ def reraise_interruption(error: BaseException) -> None:
         trace = trace.tb_next
 
 
+class IgnoredOSErrors:
+    """As ``suppress(OSError)``, but it passes on the ``TimeoutError`` of a signal handler."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        if not isinstance(error, OSError):
+            return False
+        reraise_interruption(error)
+        return True
+
+
 def has_interrupted(module_prefix: str) -> bool:
     """Whether the caller runs in a signal handler that has interrupted a call of such a module.
     That call cannot release its locks before the handler returns."""

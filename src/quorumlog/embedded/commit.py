@@ -11,17 +11,19 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from threading import Condition, Lock
+from threading import Lock, get_ident, main_thread
+from time import monotonic
 from typing import TYPE_CHECKING, Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.embedded.watches import Watches
-from quorumlog.errors import DiskFull, WrongExpectedOffset
+from quorumlog.errors import DiskFull, WrongContext, WrongExpectedOffset
 from quorumlog.log.format.batch import BatchHeader, Draft
 from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.log import Log
 from quorumlog.ports import Clock
 from quorumlog.scalars import argument
+from quorumlog.signal_handlers import has_interrupted, reraise_interruption
 from quorumlog.types import Appended, ExpectedVersions, Offset
 
 if TYPE_CHECKING:
@@ -71,9 +73,7 @@ class GroupCommit:
         durable_index: the index of the last such batch. It moves together with ``durable_end``,
             and after the commit floor of the log.
         keyed: adds the versions of keys to the records. None: the log has no key index.
-        followers: number of threads that wait for more records.
         watches: of the readers that wait for certain records. Only with a key index.
-        grown: the condition that is notified when ``durable_end`` moves. Its lock is ``mutex``.
         flush_mutex: held by the thread that flushes. Lock order: a gate, then this, then ``mutex``.
     """
 
@@ -96,14 +96,15 @@ class GroupCommit:
         self.mutex = Lock()
         """Guards the order of appends, the tickets and ``durable_end``. Never held during the
         fdatasync of a flush."""
-        self.grown = Condition(self.mutex)
         self.flush_mutex = Lock()
         self.durable_end = log.end_offset
         self.durable_index: int = log.last_index
         self._waiting: deque[Ticket] = deque()
         self._gate = Lock()
         """The gate of the appends that arrive now. The flush that covers them replaces it."""
-        self.followers = 0
+        self._followers: dict[LockType, None] = {}
+        """Each thread that waits for more records waits for its own lock. A ``Condition`` can leave
+        its mutex in the wrong state when a signal handler raises."""
         self.watches = Watches(log)
         self.keyed: KeyedAppends | None = None
         self._full: DiskFull | None = None
@@ -115,24 +116,38 @@ class GroupCommit:
         """Number of appends that wait for a flush."""
         return len(self._waiting)
 
+    @property
+    def followers(self) -> int:
+        """Number of threads that wait for more records."""
+        return len(self._followers)
+
     def wait_beyond(
         self, offset: int, is_closed: Callable[[], bool], timeout_s: float | None = None
     ) -> bool:
         """Wait until the record at ``offset`` is durable, or until ``is_closed`` is true after a
         notification. False: neither was the case within ``timeout_s``."""
-        with self.mutex:
-            self.followers += 1
-            try:
-                return self.grown.wait_for(
-                    lambda: self.durable_end > offset or is_closed(), timeout_s
-                )
-            finally:
-                self.followers -= 1
+        deadline_s = monotonic() + (timeout_s or 0.0)
+        woken = Lock()
+        woken.acquire()
+        self._followers[woken] = None
+        try:
+            while self.durable_end <= offset and not is_closed():
+                left_s = -1 if timeout_s is None else max(deadline_s - monotonic(), 0.0)
+                if not woken.acquire(timeout=left_s):
+                    return False
+            return True
+        finally:
+            del self._followers[woken]
 
     def wake_followers(self) -> None:
-        """Let the threads that wait for more records check whether they have to end."""
-        with self.mutex:
-            self.grown.notify_all()
+        """Let the threads that wait for more records check whether they can continue. This waits
+        for no lock, so a signal handler can call it."""
+        for woken in self._followers.copy():
+            if woken.locked():
+                try:
+                    woken.release()
+                except RuntimeError as error:  # another thread has just done that
+                    reraise_interruption(error)
 
     def append(self, draft: Draft, expected_end: int | None) -> Offset:
         """As ``submit`` and ``commit``, for a log without a key index.
@@ -140,7 +155,7 @@ class GroupCommit:
         Without an fdatasync there is little to share. So a thread that is alone writes its batch at
         once, without a ticket.
         """
-        if self._writes_through and not self.flush_mutex.locked():
+        if self._writes_through and not (self.flush_mutex.locked() or self.mutex.locked()):
             with self.flush_mutex:
                 try:
                     with self.mutex:
@@ -167,8 +182,8 @@ class GroupCommit:
         header = self._log.write_through(draft)
         if header is not None:
             self.durable_end, self.durable_index = header.next_offset, header.index
-            if self.followers:
-                self.grown.notify_all()
+            if self._followers:
+                self.wake_followers()
         return header
 
     def submit(
@@ -188,6 +203,7 @@ class GroupCommit:
             KnownRecordId, ConditionFailed, IndexBehind, DamagedIndex: only with a key index, see
                 :meth:`KeyedAppends.prepare`.
         """
+        self._check_not_reentered()
         log = self._log
         versions: tuple[int, ...] = ()
         with self.mutex:
@@ -271,9 +287,19 @@ class GroupCommit:
             DiskFull: there is no space for the mark.
             LogFenced, Closed
         """
+        self._check_not_reentered()
         with self.flush_mutex:
             self._flush()
             self._log.sync()
+
+    def _check_not_reentered(self) -> None:
+        """Refuse the write of a signal handler that would wait for the call it has interrupted."""
+        is_busy = self.flush_mutex.locked() or self.mutex.locked() or self._gate.locked()
+        if is_busy and get_ident() == main_thread().ident and has_interrupted(__name__):
+            raise WrongContext(
+                "a signal handler cannot write to a log while it interrupts another write: set a "
+                "flag in the handler, and write after it has returned"
+            )
 
     def _flush(self) -> None:
         """Flush. The caller holds ``flush_mutex``."""
@@ -312,8 +338,8 @@ class GroupCommit:
             if self.durable_index < last_index == self._log.last_index:
                 # An append without a ticket was interrupted.
                 self.durable_end, self.durable_index = self._log.end_offset, last_index
-            if self.followers:
-                self.grown.notify_all()
+            if self._followers:
+                self.wake_followers()
 
     def _roll_back(self, error: DiskFull) -> None:
         """Roll back the appends that wait, because the disk is full. Then a caller that retries

@@ -2,7 +2,7 @@
 
 import errno
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Final
 
 from quorumlog.errors import DiskFull, LogLocked, QuorumlogError, StorageError, UnusableDirectory
@@ -12,6 +12,7 @@ from quorumlog.log.ownership import check_not_owned
 from quorumlog.log.segments.disk_errors import is_full, shortage_of
 from quorumlog.log.segments.paths import LOCK_NAME
 from quorumlog.ports import Disk, Lock
+from quorumlog.signal_handlers import IgnoredOSErrors, reraise_interruption
 
 IN_MEMORY: Final = "(in memory)"
 """The directory of a log in memory, for messages."""
@@ -48,8 +49,9 @@ def lock_directory(disk: Disk, directory: str, process_id: int) -> Lock:
             '`quorumlog.connect("file:NEW")`. `quorumlog import` copies this directory to NEW'
         ) from error
     except OSError as error:
+        reraise_interruption(error)
         raise unusable(directory, error) from error
-    with suppress(OSError):
+    with IgnoredOSErrors():
         _sign(disk, directory, process_id)
     return lock
 
@@ -60,6 +62,7 @@ def typed_errors(directory: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:
+        reraise_interruption(error)
         raise unusable(directory, error) from error
 
 

@@ -12,6 +12,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic
 
 from quorumlog.embedded.background import Stop
+from quorumlog.embedded.closing import close_safely
 from quorumlog.embedded.log_read import LogRead, log_read, parts
 from quorumlog.embedded.options import coder_of, key_ring
 from quorumlog.embedded.reading import Cursor, backward, checked_range, resolved
@@ -152,7 +153,7 @@ class LogFollower(Generic[V]):
     def close(self) -> None:
         """Close the follower. Reads that follow the log end. A second call does nothing."""
         self._stop.set()
-        self._files.close()
+        close_safely(self._files.close)
 
     def __enter__(self) -> "LogFollower[V]":
         if self._stop.is_set():

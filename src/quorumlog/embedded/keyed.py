@@ -31,6 +31,7 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.embedded.background import Syncer
 from quorumlog.embedded.commit import GroupCommit, Ticket
 from quorumlog.errors import (
+    Closed,
     ConditionFailed,
     OffsetOutOfRange,
     QuorumlogError,
@@ -125,6 +126,7 @@ class KeyedLog:
     ) -> None:
         self._log = log
         self._commits = commits
+        self._is_closed = False
         self._store = BufferedKeyStore(store)
         self._index = KeyIndex(log, self._store)
         self._index.open()
@@ -152,6 +154,7 @@ class KeyedLog:
         self._thread.stop()
 
     def close(self) -> None:
+        self._is_closed = True
         self._index.close()
 
     def submit(
@@ -168,6 +171,9 @@ class KeyedLog:
                 self._advance()
             except DamagedIndex as error:
                 self._index.discard(error)
+            except StorageError:
+                self._check_not_closed()
+                raise
         raise StorageError("the key index cannot be read")
 
     def append(
@@ -383,10 +389,22 @@ class KeyedLog:
                 return query()
             except DamagedIndex as error:
                 self._index.discard(error)
+            except StorageError:
+                self._check_not_closed()
+                raise
         raise StorageError("the key index cannot be read")
 
     def _advance(self) -> None:
-        self._index.advance(self._commits.durable_index, self._appends.versions_of)
+        try:
+            self._index.advance(self._commits.durable_index, self._appends.versions_of)
+        except StorageError:
+            self._check_not_closed()
+            raise
+
+    def _check_not_closed(self) -> None:
+        """A signal handler or another thread may close the log during a call."""
+        if self._is_closed:
+            raise Closed("the log is closed")
 
     def _advance_quietly(self) -> None:
         """The work of the thread: add the new batches to the index, and write it to its store."""

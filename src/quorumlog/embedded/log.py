@@ -22,6 +22,7 @@ from quorumlog.embedded.background import (
     Syncer,
     create_maintenance,
 )
+from quorumlog.embedded.closing import close_safely
 from quorumlog.embedded.commit import ONLY_INCARNATION, GroupCommit
 from quorumlog.embedded.committed import CommittedLog
 from quorumlog.embedded.directory import IN_MEMORY, lock_directory, unusable
@@ -32,8 +33,10 @@ from quorumlog.embedded.values import Drafter
 from quorumlog.errors import (
     Closed,
     ConfigError,
+    Conflict,
     InvalidArgument,
     OffsetOutOfRange,
+    QuorumlogError,
     TimedOut,
     WrongContext,
 )
@@ -139,6 +142,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         self._drafter = Drafter(options.compression, options.compression_level)
         self._directory_lock = lock_directory(disk, directory, self._opened_by)
         self._is_closed = False
+        self._was_interrupted = False
         self._closing = Lock()
         """Held during ``close``. When it is free again, so is the directory."""
         self._stop = Stop()
@@ -347,8 +351,8 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         conditions = checked_versions(expected)
         try:
             return keyed.append(draft, expected_end, conditions).appended
-        except BaseException:
-            self._wake_if_fenced()
+        except BaseException as error:
+            self._after_failure(error)
             raise
 
     def _append_events(
@@ -357,8 +361,8 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         """Append the records of an event store. Its log has no codec, so they are not encoded."""
         try:
             done = self._require_keyed().append(self._drafter.of_values(records), None, conditions)
-        except BaseException:
-            self._wake_if_fenced()
+        except BaseException as error:
+            self._after_failure(error)
             raise
         return Receipt(done.appended, records, done.timestamp_ms, ONLY_INCARNATION)
 
@@ -591,14 +595,16 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         Raises:
             DiskFull, LogFenced: as ``flush``; the log is closed nevertheless.
         """
-        commits = self._commits
         # A forked process must not write to the files, which its parent is still using.
         if self._process_id() != self._opened_by:
             self._directory_lock.release()
             return
-        with commits.mutex:
-            self._is_closed = True
-            commits.grown.notify_all()
+        self._is_closed = True
+        close_safely(self._close)
+
+    def _close(self) -> None:
+        commits = self._commits
+        commits.wake_followers()
         commits.watches.end()
         with self._closing:
             self._end_threads()
@@ -659,17 +665,29 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
             if self._keyed is not None:
                 return commits.commit(self._keyed.submit(draft, expected_end, None))
             return commits.append(draft, expected_end)
-        except BaseException:
-            self._wake_if_fenced()
+        except BaseException as error:
+            self._after_failure(error)
             raise
 
     def _waking(self, call: Callable[[], T]) -> T:
         """Return ``call()``. If it fences the log, notify the threads that wait for records."""
         try:
             return call()
-        except BaseException:
-            self._wake_if_fenced()
+        except BaseException as error:
+            self._after_failure(error)
             raise
+
+    def _after_failure(self, error: BaseException) -> None:
+        try:
+            if not isinstance(error, QuorumlogError):
+                self._was_interrupted = True
+            elif self._was_interrupted and isinstance(error, Conflict):
+                # The conflict may be with an interrupted append, which no thread is flushing. The
+                # program must be able to read it, or all its retries would fail too.
+                self._commits.flush()
+                self._was_interrupted = False
+        finally:
+            self._wake_if_fenced()
 
     def _wake_if_fenced(self) -> None:
         if self._log.is_fenced:

@@ -348,9 +348,11 @@ class EventStore:
         try:
             self._log.append_keyed([record], expected=deletion_condition(stream, expected))
         except ConditionFailed as error:
-            if expected is None:
-                return False  # the only condition was that the stream exists
-            raise conflict_of(error) from None
+            if expected is not None:
+                raise conflict_of(error) from None
+            # The stream does not exist. An interrupted deletion may have left its snapshots.
+            self._drop_snapshots(stream)
+            return False
         self._drop_snapshots(stream)
         return True
 

@@ -16,6 +16,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from threading import Lock
 from typing import Final, NamedTuple, Protocol
 
+from quorumlog.embedded.closing import close_safely
 from quorumlog.errors import StorageError
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.system import PathArgument, real_path, refuse_connection_string
@@ -220,6 +221,9 @@ class SqliteSubjectKeys:
             return {each for each in ids if self._connection.execute(query, (each,)).fetchall()}
 
     def close(self) -> None:
+        close_safely(self._close)
+
+    def _close(self) -> None:
         with self._lock:
             self._connection.close()
 
