@@ -73,6 +73,7 @@ class AsyncLease(KeepsFormerNames):
         """When the last confirmed renewal of this object was sent."""
         self._external = port.renew_externally(id, self.ttl_s)
         self._is_revoked = self._has_lapsed = False
+        self._revoking: asyncio.Task[None] | None = None
         self._on_loss: list[Callable[[], object]] = []
         self._block: asyncio.Task[Any] | None = None
         """The task that is inside ``async with``."""
@@ -183,8 +184,10 @@ class AsyncLease(KeepsFormerNames):
         If the table cannot be reached, this returns after the time to live at the latest, and the
         lease expires.
         """
-        if (revoking := self._abandon()) is not None:
-            await asyncio.wait([revoking])
+        self._abandon()
+        # An earlier call may have been cancelled while it waited for this task.
+        if self._revoking is not None and self._revoking.get_loop() is asyncio.get_running_loop():
+            await asyncio.wait([self._revoking])
 
     def _abandon(self) -> "asyncio.Task[None] | None":
         """Revoke the lease in the background. Returns the task, unless this was done before."""
@@ -197,7 +200,8 @@ class AsyncLease(KeepsFormerNames):
             )
         self._is_revoked = True
         self._keeper.cancel()
-        return self._port.start(_revoke(self._port, self.id, self.ttl_s), is_cleanup=True)
+        self._revoking = self._port.start(_revoke(self._port, self.id, self.ttl_s), is_cleanup=True)
+        return self._revoking
 
     async def __aenter__(self) -> Self:
         if not self.is_valid:

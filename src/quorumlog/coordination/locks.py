@@ -178,4 +178,7 @@ def exiting(entered: dict[K, Held], owner: K, name: str) -> Held:
             f"the block of lock {name!r} ends in another task or thread than it began in: use "
             "`acquire` and `release`"
         )
-    return entered.pop(owner if owner in entered else next(iter(entered)))
+    key = owner if owner in entered else next(iter(entered))
+    held = entered[key]
+    del entered[key]  # after a call of `pop`, a signal handler could drop the result
+    return held

@@ -79,6 +79,8 @@ class BackgroundLoop:
         self._borrow = borrow
         self._affinity = Affinity("this client")
         self._running: LoopThread | None = None
+        self._ending: LoopThread | None = None
+        """The thread during ``close``, and after a ``close`` that was interrupted."""
         self._on_drop = on_drop
         self._finalizer: finalize[..., BackgroundLoop] | None = None
         # Reentrant, because a signal handler may use it in the thread that holds it.
@@ -223,30 +225,37 @@ class BackgroundLoop:
         task.add_done_callback(lambda _: self)  # the callback is a reference to this object
 
     def _running_thread(self) -> LoopThread:
-        if self._closed:
+        if self._running is None and not self._closed:
+            self._start_thread()
+        running = self._running
+        if running is None:
             raise Closed("this client is closed")
         guard_handlers()
-        running = self._running or self._start_thread()
         if threading.current_thread() is running.thread:
             raise WrongContext(
                 "a synchronous client cannot be used from its own callbacks: use it in another "
                 "thread"
             )
+        if self._closed:  # by a signal handler, just now
+            raise Closed("this client is closed")
         return running
 
-    def _start_thread(self) -> LoopThread:
+    def _start_thread(self) -> None:
         watch_forks_of_uwsgi()
         if self._borrow is None:
             # A direct call reads the time in both threads, so they need the same clock.
             running = LoopThread(shares_clock=self._has_direct_calls)
         else:
             running = BorrowedThread(self._borrow())
+        if self._running is not None or self._closed:
+            # A signal handler has used or closed the client in the meantime.
+            running.end_later(asyncio.sleep(0))
+            return
         self._running = running
         _started.add(self)
         if self._on_drop is not None:
             self._finalizer = finalize(self, _end_dropped, running, self._on_drop, self._affinity)
             self._finalizer.atexit = False
-        return running
 
     def close(self, last: Coroutine[Any, Any, None]) -> None:
         """Run ``last``, cancel all other coroutines and end the thread, each with a time limit. Can
@@ -261,7 +270,8 @@ class BackgroundLoop:
             last.close()
             return
         with self._lock:
-            running, self._running = self._running, None
+            running = self._ending = self._running or self._ending
+            self._running = None
             self._closed = True
             if self._finalizer is not None:
                 self._finalizer.detach()
@@ -269,6 +279,7 @@ class BackgroundLoop:
             last.close()
         else:
             running.end(last)
+            self._ending = None
 
 
 def _end_dropped(

@@ -19,7 +19,7 @@ import os
 import selectors
 import threading
 import time
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, Final
 from weakref import WeakSet
 
@@ -27,6 +27,7 @@ from quorumlog.runtime.affinity import is_subinterpreter
 from quorumlog.runtime.log_relay import guard_handlers, relaying
 from quorumlog.runtime.program_end import at_program_end
 from quorumlog.runtime.unpatched import original
+from quorumlog.signal_handlers import reraise_interruption
 
 CLOSE_TIMEOUT_S: Final = 5.0
 """Time limit for the last coroutine of :meth:`LoopThread.end`."""
@@ -68,6 +69,8 @@ class LoopThread:
     """An event loop that runs in a new thread, from the creation of this object on. The thread is a
     daemon, so it does not keep a program from ending."""
 
+    _ending: "_Ending | None" = None
+
     def __init__(self, *, shares_clock: bool, name: str = "quorumlog-client") -> None:
         """With ``shares_clock``, the time of the loop is ``time.monotonic``, which other threads
         can read. That of uvloop stands still between its turns, and may have another origin."""
@@ -86,16 +89,35 @@ class LoopThread:
     def end(self, last: Coroutine[Any, Any, None]) -> None:
         """Run ``last``, cancel all other coroutines and end the thread, each with a time limit.
 
-        An error of ``last`` is raised after the thread has ended.
+        An error of ``last`` is raised after the thread has ended. If a signal handler interrupts
+        this, the work continues, and another call waits for it instead of running its own ``last``.
         """
-        ending = asyncio.run_coroutine_threadsafe(self._end(last, CLOSE_TIMEOUT_S), self.loop)
-        try:
-            concurrent.futures.wait([ending], 2 * CLOSE_TIMEOUT_S)
-        finally:
+        new = _Ending(last)
+        ending = self._ending = self._ending or new
+        if ending is not new:
+            last.close()
+        if not ending.is_done:
+            self._call_soon(self._begin_end, ending)
+        if threading.current_thread() is self.thread:
+            return  # in a callback or a finalizer: waiting would stop the loop
+        if not ending.wait(2 * CLOSE_TIMEOUT_S):
             self._stop()
         self._join()
-        with contextlib.suppress(TimeoutError):
-            ending.result(0)
+        error, ending.error = ending.error, None
+        if error is not None:
+            raise error
+
+    def _begin_end(self, ending: "_Ending") -> None:
+        if ending.task is None:
+            ending.task = self.loop.create_task(self._end(ending.last, CLOSE_TIMEOUT_S))
+            ending.task.add_done_callback(ending.finish)
+            ending.task.add_done_callback(lambda _: self._stop())
+
+    def _call_soon(self, function: Callable[..., object], *arguments: object) -> None:
+        try:
+            self.loop.call_soon_threadsafe(function, *arguments)
+        except RuntimeError as error:  # the loop has just been closed
+            reraise_interruption(error)
 
     def end_later(self, last: Coroutine[Any, Any, None]) -> None:
         """As :meth:`end`, without waiting and without a limit for ``last``. The garbage collector
@@ -110,7 +132,7 @@ class LoopThread:
         self._stop()
 
     def _stop(self) -> None:
-        self.loop.call_soon_threadsafe(self.loop.stop)
+        self._call_soon(self.loop.stop)
 
     def _join(self) -> None:
         self.thread.join(CLOSE_TIMEOUT_S)
@@ -161,12 +183,6 @@ class BorrowedThread(LoopThread):
         else:
             self._tasks.add(work)
 
-    def end(self, last: Coroutine[Any, Any, None]) -> None:
-        if threading.current_thread() is self.thread:
-            self.end_later(last)  # in a finalizer: waiting would stop all users of the thread
-        else:
-            super().end(last)
-
     def _stop(self) -> None:
         pass
 
@@ -177,6 +193,30 @@ class BorrowedThread(LoopThread):
         for future in list(self._futures):
             future.cancel()
         await _cancel(set(self._tasks))
+
+
+class _Ending:
+    """The progress of :meth:`LoopThread.end`. This is no ``concurrent.futures.Future``, whose lock
+    can stay held when a signal handler raises."""
+
+    def __init__(self, last: Coroutine[Any, Any, None]) -> None:
+        self.last = last
+        self.task: asyncio.Task[None] | None = None
+        self.error: BaseException | None = None
+        self.is_done = False
+        self._running = threading.Lock()
+        self._running.acquire()
+
+    def finish(self, task: "asyncio.Task[None]") -> None:
+        if not (task.cancelled() or isinstance(task.exception(), TimeoutError)):
+            self.error = task.exception()
+        self.is_done = True
+        self._running.release()
+
+    def wait(self, timeout_s: float) -> bool:
+        if not self.is_done and self._running.acquire(timeout=timeout_s):
+            self._running.release()
+        return self.is_done
 
 
 async def _cancel(tasks: "set[asyncio.Task[Any]]") -> None:

@@ -57,18 +57,36 @@ class _Kept(KeepsFormerNames, Generic[A]):
     def revoke(self) -> None:
         """End the lease now, and delete its keys. Can be called again."""
         self._is_revoked = True
+        try:
+            with suppress(Closed):
+                self._background.run(self._lease.revoke())
+        except BaseException:
+            self._abandon()
+            raise
+
+    def _abandon(self) -> None:
+        """Revoke the lease without waiting, after the exception of a signal handler. Otherwise it
+        would be renewed for as long as the program runs."""
         with suppress(Closed):
-            self._background.run(self._lease.revoke())
+            self._background.start(self._lease.revoke())
 
     def __enter__(self) -> Self:
-        if not self.is_valid:
-            self.revoke()
-            raise self._lease._ENDED(self.id)
-        return self
+        try:
+            if self.is_valid:
+                return self
+        except BaseException:
+            self._abandon()
+            raise
+        self.revoke()
+        raise self._lease._ENDED(self.id)
 
     def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
-        is_lost = not (self._is_revoked or self.is_valid)
-        self.revoke()
+        try:
+            is_lost = not (self._is_revoked or self.is_valid)
+            self.revoke()
+        except BaseException:
+            self._abandon()
+            raise
         if is_lost and kind is None:
             raise self._lease._ENDED(self.id)
 
@@ -165,13 +183,27 @@ class Lock(Handle):
             return None
 
     def __enter__(self) -> HeldLock:
-        if threading.get_ident() in self._entered:
+        thread = threading.get_ident()
+        if thread in self._entered:
             raise not_reentrant(self.name)
-        held = self._entered[threading.get_ident()] = self.acquire().__enter__()
+        held = self.acquire()
+        try:
+            self._entered[thread] = held.__enter__()
+        except BaseException:
+            held._abandon()
+            raise
         return held
 
     def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
-        exiting(self._entered, threading.get_ident(), self.name).__exit__(kind, *error)
+        held = None
+        try:
+            held = exiting(self._entered, threading.get_ident(), self.name)
+            held.__exit__(kind, *error)
+        except BaseException:
+            held = held or self._entered.pop(threading.get_ident(), None)
+            if held is not None:
+                held._abandon()
+            raise
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
 
@@ -219,6 +251,9 @@ class Election(Handle):
             except LockLost as error:
                 if error.lease != leadership.token:
                     raise
+            except BaseException:
+                leadership._abandon()
+                raise
 
     @complete_read
     def observe(self) -> Iterator[Holder | None]:

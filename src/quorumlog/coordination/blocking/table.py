@@ -16,6 +16,7 @@ from quorumlog.coordination.models import Change, Entry, Listing, V
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.coordination.transactions import Transaction
 from quorumlog.coordination.watches import HOLD_S, AsyncWatch
+from quorumlog.errors import UndecodableValue
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.runtime.former_names import KeepsFormerNames
 
@@ -30,7 +31,10 @@ class Watch(Generic[V]):
         """Use ``table.watch``."""
         self._watch = background.run(watch.__aenter__())
         self._background = background
+        # The background thread sets these, because Ctrl-C would drop a result. The program's thread
+        # clears them without calling a function, after which a signal handler could raise.
         self._changes: deque[Change[V]] = deque()
+        self._undecodable: UndecodableValue | None = None
 
     @property
     def next_revision(self) -> int:
@@ -38,6 +42,8 @@ class Watch(Generic[V]):
 
         While a transaction is returned only in part, this is its revision.
         """
+        if self._undecodable is not None:
+            return self._undecodable.record.offset + 1
         return self._changes[0].revision if self._changes else self._watch.next_revision
 
     def __enter__(self) -> Self:
@@ -51,8 +57,10 @@ class Watch(Generic[V]):
 
     def __next__(self) -> Change[V]:
         while not self._changes:
-            self._background.run(self._fill(HOLD_S))
-        return self._changes.popleft()
+            self._wait(HOLD_S)
+        change = self._changes[0]
+        del self._changes[0]
+        return change
 
     def poll(self, timeout_s: float = 0.0) -> list[Change[V]]:
         """Return the next changes, or an empty list if there are none within ``timeout_s``.
@@ -65,14 +73,23 @@ class Watch(Generic[V]):
             Unavailable: the table had no leader within the time limit of the client.
         """
         if not self._changes:
-            self._background.run(self._fill(timeout_s))
+            self._wait(timeout_s)
         changes, self._changes = list(self._changes), deque()
         return changes
 
+    def _wait(self, timeout_s: float) -> None:
+        self._background.run(self._fill(timeout_s))
+        error, self._undecodable = self._undecodable, None
+        if error is not None:
+            raise error
+
     async def _fill(self, timeout_s: float) -> None:
-        """Store the changes in the background thread, because Ctrl-C would drop a result."""
-        changes = await self._watch.poll(timeout_s)
-        self._changes.extend(changes)
+        if self._changes or self._undecodable is not None:
+            return  # an interrupted call has got its result after all
+        try:
+            self._changes = deque(await self._watch.poll(timeout_s))
+        except UndecodableValue as error:
+            self._undecodable = error
 
 
 class Table(KeepsFormerNames, Locks, Handle, Generic[V]):
