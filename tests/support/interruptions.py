@@ -60,6 +60,8 @@ _HANG_S: Final = 20.0
 
 _PRODUCT: Final = f"{Path(quorumlog.__file__).parent}{os.sep}"
 _NOT_PRODUCT: Final = (f"{Path(__file__).parents[1]}{os.sep}", "<frozen importlib")
+_NOT_INTERRUPTIBLE: Final = {"Thread.start"}
+"""Code of Python that does not survive an exception at each point, and has no replacement."""
 _WAITS: Final = {"sleep", "select", "poll.poll", "epoll.poll", "SimpleQueue.get"}
 _RESUME: Final = dis.opmap["RESUME"]
 _CHECKS_ENTRY_TWICE: Final = sys.version_info < (3, 12)
@@ -354,6 +356,8 @@ def _is_in_product(frame: types.FrameType | None) -> bool:
     while frame is not None and not frame.f_code.co_filename.startswith(_NOT_PRODUCT):
         if frame.f_code.co_filename.startswith(_PRODUCT):
             return True
+        if frame.f_code.co_qualname in _NOT_INTERRUPTIBLE:
+            return False
         frame = frame.f_back
     return False
 

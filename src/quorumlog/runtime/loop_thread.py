@@ -47,14 +47,16 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
     """Return a new event loop, of uvloop if it is installed: streams are a third faster with it."""
     if is_subinterpreter():
         return _standard_loop()  # uvloop would call back into the main interpreter
-    # RuntimeError: uvloop cannot be imported once the main thread has ended.
-    with contextlib.suppress(ImportError, OSError, RuntimeError):
+    try:
         for standard in range(3):
             os.fstat(standard)  # libuv aborts the process if it gets one of these descriptors
         import uvloop
 
         loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()
         return loop
+    # RuntimeError: uvloop cannot be imported once the main thread has ended.
+    except (ImportError, OSError, RuntimeError) as error:
+        reraise_interruption(error)
     return _standard_loop()
 
 
