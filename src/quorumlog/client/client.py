@@ -33,7 +33,6 @@ from quorumlog.client.defaults import (
 from quorumlog.client.metrics import ClientMetrics, recorder_of
 from quorumlog.client.models import OffsetRange, RecordMetadata
 from quorumlog.client.parts import ClientParts, part
-from quorumlog.client.renewer import Renewer
 from quorumlog.client.routing.nodes import Nodes, server_address
 from quorumlog.client.transport import AddressedConnector, Connector
 from quorumlog.codec import Codec
@@ -146,7 +145,11 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         rng = rng or random.Random()
         recorder = recorder_of(metrics)
         nodes = Nodes(addresses, connector, rng, connect_timeout_s, recorder)
-        renewer = Renewer(nodes, tls, token or "", store) if has_renewer else None
+        renewer = None
+        if has_renewer:
+            from quorumlog.client.renewer import Renewer
+
+            renewer = Renewer(nodes, tls, token or "", store)
         super().__init__(nodes, rng, clock or SystemClock(), recorder, renewer, request_timeout_s)
         self._connector = connector
         self._consumers: dict[Consumer[Any] | MultiTopicConsumer[Any], None] = {}

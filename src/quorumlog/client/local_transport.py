@@ -14,12 +14,11 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from copy import copy
 from itertools import count
-from typing import Final, Generic
+from typing import TYPE_CHECKING, Final, Generic
 from weakref import finalize
 
 from google.protobuf.message import Message
 
-from quorumlog.client.direct_calls import DirectCalls
 from quorumlog.client.transport import AddressedConnector, MessageT, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
 from quorumlog.net import local_calls as calls
@@ -27,6 +26,9 @@ from quorumlog.net.local_calls import Link, Messages
 from quorumlog.protocol.local_wording import reword
 from quorumlog.runtime.affinity import forks
 from quorumlog.runtime.calling_thread import enter_loop, is_in_loop
+
+if TYPE_CHECKING:
+    from quorumlog.client.direct_calls import DirectCalls
 
 _MAX_UNSENT_BYTES: Final = 128 * 1024 * 1024
 """New calls are refused beyond this, so that a node that hangs cannot fill the client's memory."""
@@ -135,7 +137,7 @@ class LocalConnector(AddressedConnector):
         self,
         address: str,
         attach: _Attach,
-        direct: DirectCalls | None = None,
+        direct: "DirectCalls | None" = None,
     ) -> None:
         self.address = address
         self.has_direct_calls = direct is not None

@@ -16,10 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from quorumlog.client.admin.quotas import QuotaClient
 from quorumlog.client.client_state import ClientStateCalls
-from quorumlog.client.consuming.fetch_calls import FetchCalls
-from quorumlog.client.keyed import KeyedCalls
 from quorumlog.client.metrics import Recorder
-from quorumlog.client.renewer import Renewer
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.routing.routes import Routes
@@ -31,13 +28,16 @@ from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.tasks import Tasks
 
 if TYPE_CHECKING:
+    from quorumlog.client.consuming.fetch_calls import FetchCalls
     from quorumlog.client.consuming.reader import ReaderServices
     from quorumlog.client.consuming.selection_feed import Feeds
     from quorumlog.client.groups.joining import GroupServices
+    from quorumlog.client.keyed import KeyedCalls
     from quorumlog.client.output_barrier import OpenProducer, OutputBarrier
     from quorumlog.client.producing.accumulator import ProducerIdentity
     from quorumlog.client.producing.conditional import ConditionalAppends
     from quorumlog.client.producing.partition_sender import SenderServices
+    from quorumlog.client.renewer import Renewer
     from quorumlog.client.tables import TableCalls
 
 
@@ -72,7 +72,7 @@ class ClientParts(KeepsFormerNames, QuotaClient):
         rng: random.Random,
         clock: Clock,
         recorder: Recorder | None,
-        renewer: Renewer | None,
+        renewer: "Renewer | None",
         request_timeout_s: float,
     ) -> None:
         """``nodes`` has the connections, and ``recorder`` records the metrics of the client.
@@ -85,9 +85,19 @@ class ClientParts(KeepsFormerNames, QuotaClient):
         routes = Routes(nodes, self._tasks)
         leader_calls = LeaderCalls(nodes, routes, rng)
         super().__init__(nodes, routes, leader_calls, request_timeout_s)
-        self._fetch_calls = FetchCalls(leader_calls, request_timeout_s, recorder)
-        self._keyed_calls = KeyedCalls(leader_calls, routes, request_timeout_s)
         self._client_state = ClientStateCalls(leader_calls, request_timeout_s)
+
+    @part
+    def _fetch_calls(self) -> "FetchCalls":
+        from quorumlog.client.consuming.fetch_calls import FetchCalls
+
+        return FetchCalls(self._leader_calls, self._request_timeout_s, self._recorder)
+
+    @part
+    def _keyed_calls(self) -> "KeyedCalls":
+        from quorumlog.client.keyed import KeyedCalls
+
+        return KeyedCalls(self._leader_calls, self._routes, self._request_timeout_s)
 
     @part
     def _conditional(self) -> "ConditionalAppends":

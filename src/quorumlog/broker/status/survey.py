@@ -27,7 +27,6 @@ from quorumlog.broker.reports.replica_states import (
     node_report_of,
     seen_by_leader,
 )
-from quorumlog.broker.status.held_back import held_back_in
 from quorumlog.errors import QuorumlogError
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.core.members import Members
@@ -180,6 +179,8 @@ class GroupSurvey:
 
         Without ``groups``, it is about all groups that this node leads, and groups in the same
         state are combined. Other tasks can run in between."""
+        from quorumlog.broker.status.held_back import held_back_in
+
         found: dict[object, _SameState] = {}
         held_back: list[HeldBack] = []
         replicas = self._host.replicas

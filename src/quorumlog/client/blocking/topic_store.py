@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 from quorumlog.client.blocking.topic_log import TopicLog
 from quorumlog.client.consuming.consumed import RecordCodec
 from quorumlog.client.defaults import DEFAULT_AUTO_COMMIT_S, DEFAULT_TTL_S
-from quorumlog.eventstore.delivery import DeliveredEvent
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import SnapshotStore
@@ -32,6 +31,8 @@ class TopicEventStore(EventStore):
 
         For asyncio, the codec does this check later, because ``queue`` cannot wait there.
         """
+        from quorumlog.eventstore.delivery import DeliveredEvent
+
         self._log._open_reader("latest")  # creates the topic
         self._check_keys()
         return RecordCodec(partial(DeliveredEvent, self._types, self._subjects))

@@ -31,7 +31,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from hashlib import sha256
 from random import SystemRandom
-from typing import Any, Final, Generic
+from typing import TYPE_CHECKING, Any, Final, Generic
 from uuid import UUID
 
 from quorumlog._dataclasses import dataclass
@@ -42,7 +42,6 @@ from quorumlog.errors import (
     Unavailable,
     WrongExpectedVersion,
 )
-from quorumlog.eventstore.aggregates.inputs import Inputs, spare_arguments
 from quorumlog.eventstore.aggregates.snapshots import Anchor, Snapshot
 from quorumlog.eventstore.aggregates.states import S, States, Store
 from quorumlog.eventstore.event_ids import is_made_between
@@ -61,6 +60,9 @@ from quorumlog.runtime import callables, checks
 from quorumlog.runtime.backoff import delay_after
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import ABSENT, MAX_VERSION, Expectation, KeySpan, KeyState, Receipt, RecordData
+
+if TYPE_CHECKING:
+    from quorumlog.eventstore.aggregates.inputs import Inputs
 
 _FIRST_DELAY_S: Final = 0.002
 _MAX_DELAY_S: Final = 0.2
@@ -188,6 +190,8 @@ class Engine(Generic[S]):
 
     def _decide_presumed(self, command: Command, cached: Snapshot) -> _Decision | None:
         """Return a decision that has left the inputs of ``command`` as they were, or None."""
+        from quorumlog.eventstore.aggregates.inputs import spare_arguments
+
         spare = spare_arguments(command.decide, command.arguments)
         if spare is None:
             return None
@@ -222,6 +226,8 @@ class Engine(Generic[S]):
             presumed: the decision on ``cached``, if one was made. It is used again if the read
                 shows that the state was right, so that ``decide`` does not run twice.
         """
+        from quorumlog.eventstore.aggregates.inputs import Inputs
+
         base = await self._states.current(key)
         is_unchanged = cached is not None and base is not None and base.state is cached.state
         # With other writers, a presumed state would mostly be wrong, and only cost a request.
@@ -265,7 +271,11 @@ class Engine(Generic[S]):
         return self._aggregate(decision.base)
 
     def _check_inputs(
-        self, command: Command, inputs: Inputs, decision: _Decision, conflict: WrongExpectedVersion
+        self,
+        command: Command,
+        inputs: "Inputs",
+        decision: _Decision,
+        conflict: WrongExpectedVersion,
     ) -> None:
         """Raise ``conflict`` if ``decision`` has consumed an input that a retry would need.
 

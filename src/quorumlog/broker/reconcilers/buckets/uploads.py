@@ -29,7 +29,6 @@ from typing import TYPE_CHECKING, Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.catalog_writer import CatalogWriter
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
 from quorumlog.broker.partition.uploaded import catalog_of, stable_offset_of
 from quorumlog.broker.reconcilers.buckets.holders import Holders
@@ -72,6 +71,7 @@ from quorumlog.runtime.tasks import Tasks, together
 from quorumlog.types import Index, Offset, RaftGroupId
 
 if TYPE_CHECKING:
+    from quorumlog.broker.partition.catalog_writer import CatalogWriter
     from quorumlog.broker.reconcilers.buckets.erasure import (
         ErasureContext,
         ErasureStatus,
@@ -116,7 +116,7 @@ class _Progress:
     replica: Replica
     backoff: Backoff
     log_start: LogStart
-    writer: CatalogWriter
+    writer: "CatalogWriter"
     erasure: "PartitionErasure" = field(init=False)
     is_working: bool = False
     is_registered: bool = False
@@ -236,6 +236,7 @@ class UploadReconciler:
             progress = before.get(replica.group)
             if progress is None or (progress.replica is not replica and not progress.is_working):
                 # Imported here, because most nodes upload nothing.
+                from quorumlog.broker.partition.catalog_writer import CatalogWriter
                 from quorumlog.broker.reconcilers.buckets.erasure import PartitionErasure
 
                 backoff = Backoff(min(self._interval_s, _INTERVAL_S), self._interval_s)
@@ -411,7 +412,7 @@ class UploadReconciler:
             end = min(end, next((each.base_offset for each in unindexed), end))
         return end
 
-    async def _upload(self, partition: OpenPartition, end: int, writer: CatalogWriter) -> None:
+    async def _upload(self, partition: OpenPartition, end: int, writer: "CatalogWriter") -> None:
         """Upload some objects with the records before ``end``, and commit them."""
         replica = partition.replica
         machine = partition.machine
