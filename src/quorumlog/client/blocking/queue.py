@@ -10,6 +10,7 @@ import threading
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, suppress
 from contextvars import copy_context
+from functools import partial
 from typing import Any, Final, Generic, Self
 
 from quorumlog.client.groups.handler_threads import HandlerThreads
@@ -23,8 +24,8 @@ from quorumlog.client.groups.job_runner import (
 )
 from quorumlog.client.groups.jobs import Delivery, rejected, released
 from quorumlog.client.groups.queue import Queue
-from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK
-from quorumlog.errors import Closed, InvalidArgument
+from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
+from quorumlog.errors import Closed, InvalidArgument, QuorumlogError
 from quorumlog.runtime import callables
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.types import V
@@ -43,18 +44,31 @@ class SyncJob(Delivery[V]):
         self._background = background
 
     def accept(self) -> None:
-        """The record is processed, and is not delivered again."""
-        self._background.run(self._settle(ACCEPTED))
+        """The record is processed, and is not delivered again.
+
+        This first waits for the records that the client's producers have taken. If one of them has
+        failed unnoticed, the job is released instead, and this raises ``AssignmentLost``.
+        """
+        self._settle_and_wait(ACCEPTED)
 
     def release(self, delay_s: float = 0.0, reason: str = "") -> None:
         """Deliver the record again after ``delay_s``. After its last attempt, it becomes a dead
         letter with ``reason``.
         """
-        self._background.run(self._settle(released(delay_s, reason)))
+        self._settle_and_wait(released(delay_s, reason))
 
     def reject(self, reason: str) -> None:
         """Make the record a dead letter now. It keeps 500 bytes of ``reason``."""
-        self._background.run(self._settle(rejected(reason)))
+        self._settle_and_wait(rejected(reason))
+
+    def _settle_and_wait(self, outcome: Outcome) -> None:
+        try:
+            self._background.run(self._settle(outcome))
+        except QuorumlogError:
+            raise
+        except BaseException:
+            self._was_interrupted = True
+            raise
 
 
 class SyncQueue(Handle, Generic[V]):
@@ -68,6 +82,8 @@ class SyncQueue(Handle, Generic[V]):
         self._background = background
 
     def _reopen(self, fresh: Self) -> None:
+        if self.is_stopped:
+            fresh.stop()
         if not self._queue._is_closed:
             super()._reopen(fresh)
 
@@ -84,6 +100,14 @@ class SyncQueue(Handle, Generic[V]):
     def __exit__(self, *error: object) -> None:
         self.close()
 
+    def stop(self) -> None:
+        """End iteration and ``work`` after the current jobs, and give back the prefetched ones.
+
+        This never waits or raises, so a signal handler or any thread can call it at any time. The
+        jobs that the program has can be settled until the queue is closed.
+        """
+        self._queue.stop()
+
     def close(self) -> None:
         """Send all outcomes, and leave the group. Jobs that are not settled are delivered again,
         and this attempt counts. Can be called again.
@@ -95,19 +119,26 @@ class SyncQueue(Handle, Generic[V]):
         return self
 
     def __next__(self) -> SyncJob[V]:
-        return self.get()
+        try:
+            return self._hand_over(self._take)
+        except StopAsyncIteration:
+            raise StopIteration from None
 
     def get(self, timeout_s: float | None = None) -> SyncJob[V]:
         """Return the next job.
 
         Raises:
-            TimedOut: there was none within ``timeout_s``.
+            TimedOut: there was none within ``timeout_s``, or the queue is stopped.
             UnknownTopic: the topic or the group was deleted.
         """
+        return self._hand_over(lambda: self._queue._get(self._job, timeout_s))
+
+    def _hand_over(self, get: Callable[[], Awaitable[SyncJob[V]]]) -> SyncJob[V]:
+        """Return the job of ``get``, or give it back if this thread is interrupted."""
         taken: list[SyncJob[V]] = []
 
         async def take() -> SyncJob[V]:
-            taken.append(await self._queue._get(self._job, timeout_s))
+            taken.append(await get())
             return taken[0]
 
         async def give_back() -> None:
@@ -116,6 +147,8 @@ class SyncQueue(Handle, Generic[V]):
 
         try:
             return self._background.run(take())
+        except (QuorumlogError, StopAsyncIteration):
+            raise
         except BaseException:
             # Ctrl-C may arrive after the job was taken.
             with suppress(Closed):
@@ -133,7 +166,8 @@ class SyncQueue(Handle, Generic[V]):
         grace_s: float = DEFAULT_GRACE_S,
         log_messages: bool = False,
     ) -> None:
-        """Call ``handler`` for each job, in threads, until ``stop`` is set or Ctrl-C is pressed.
+        """Call ``handler`` for each job, in threads, until :meth:`stop` is called, the event
+        ``stop`` is set, or Ctrl-C is pressed.
 
         A job is accepted when its handler returns, rejected when it raises ``Reject`` or the value
         cannot be decoded, and released when it raises another exception. A handler can also settle
@@ -167,6 +201,11 @@ class SyncQueue(Handle, Generic[V]):
         """
         self._background.run(self._queue.open())
 
+    @property
+    def is_stopped(self) -> bool:
+        """Whether ``stop`` was called."""
+        return self._queue.is_stopped
+
 
 def work_in_threads(
     queue: SyncQueue[V],
@@ -184,33 +223,79 @@ def work_in_threads(
     if not hasattr(stop, "wait") or callables.is_async(stop.wait):
         raise InvalidArgument(f"stop must be a threading.Event, not {stop!r:.80}")
     queue.open()
-
-    def call(job: SyncJob[V]) -> object:
-        return callables.joined(handler(job))
-
-    def handle(job: SyncJob[V]) -> Awaitable[object]:
-        return threads.call(copy_context(), call, job)
-
-    inner = queue._queue
     background = queue._background
-    stopping = asyncio.Event()
     # Handlers that compute would delay the renewals, so a second process must be ready for them.
-    if (renewer := inner._services.tables.renewer) is not None:
+    if (renewer := queue._queue._services.tables.renewer) is not None:
         background.run(renewer.prepare(options.concurrency))
-    runner = JobRunner(
-        queue._take, handle, callables.ran, options, inner._rng, inner._job_durations
-    )
-    with closing(HandlerThreads(options.concurrency)) as threads:
-        running = background.start(runner.run(stopping))
-        try:
-            try:
-                while not running.done() and not stop.wait(_STOP_CHECK_S):
-                    pass
-            finally:
-                # Also after Ctrl-C, the handlers get their time to finish.
-                background.call(stopping.set)
-                error = running.result()
-        finally:
-            running.cancel()
+    work = _ThreadWork(queue, handler, options, stop)
+    try:
+        background.call(work.start)
+        work.wait()
+        error = background.run(work.finish())
+    except BaseException:
+        # Also after Ctrl-C, the handlers get their time to finish.
+        with suppress(Closed):
+            background.run(work.finish())
+        raise
     if error is not None:
         raise error
+
+
+class _ThreadWork(Generic[V]):
+    """One call of ``SyncQueue.work``. A signal handler can raise anywhere in the calling thread, so
+    that thread only waits, and the event loop starts and ends everything."""
+
+    def __init__(
+        self,
+        queue: SyncQueue[V],
+        handler: Callable[[SyncJob[V]], object],
+        options: WorkOptions,
+        stop: threading.Event,
+    ) -> None:
+        self._queue = queue
+        self._handler = handler
+        self._concurrency = options.concurrency
+        self._stop = stop
+        inner = queue._queue
+        self._runner = JobRunner(
+            self._take, self._handle, callables.ran, options, inner._rng, inner._job_durations
+        )
+        self._task: asyncio.Task[BaseException | None] | None = None
+        self._running = threading.Lock()
+        """Held until the task has ended."""
+        self._running.acquire()
+
+    def start(self) -> None:
+        self._task = self._queue._queue._port.start(self._run())
+        self._task.add_done_callback(lambda _: self._running.release())
+
+    def wait(self) -> None:
+        """In the calling thread: return when the work has ended, or its event is set."""
+        stop = self._stop
+        # `Event.wait` takes a lock, for which `stop.set()` in a signal handler would wait for ever.
+        is_set = stop.is_set if type(stop) is threading.Event else partial(stop.wait, 0)
+        while not is_set() and not self._running.acquire(timeout=_STOP_CHECK_S):
+            pass
+
+    async def finish(self) -> BaseException | None:
+        """Stop, and return the error that has ended the work. A cancellation cuts handlers off."""
+        self._runner.stop()
+        return None if self._task is None else await self._task
+
+    async def _run(self) -> BaseException | None:
+        with closing(HandlerThreads(self._concurrency)) as self._threads:
+            return await self._runner.run(self._queue._queue._stopped)
+
+    async def _take(self) -> SyncJob[V]:
+        job = await self._queue._take()
+        # `wait` sees the event only later. Other kinds of events could block the event loop.
+        if type(self._stop) is threading.Event and self._stop.is_set():
+            job._settle_soon(GIVEN_BACK)
+            raise StopAsyncIteration
+        return job
+
+    def _handle(self, job: SyncJob[V]) -> Awaitable[object]:
+        return self._threads.call(copy_context(), self._call, job)
+
+    def _call(self, job: SyncJob[V]) -> object:
+        return callables.joined(self._handler(job))

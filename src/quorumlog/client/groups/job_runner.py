@@ -99,7 +99,7 @@ class JobRunner(Generic[J]):
         """Prepare the work, which ``run`` begins.
 
         Args:
-            get: waits for the next job.
+            get: waits for the next job. It raises StopAsyncIteration to end the work.
             check: gets the result of a handler. It raises ConfigError if that shows that the
                 handler has not run, as a generator does.
             durations: the metric for the time that the handler takes.
@@ -111,38 +111,50 @@ class JobRunner(Generic[J]):
         self._options = options
         self._rng = rng
         self._context = copy_context()
-        self._is_stopping = self._is_cutting_off = False
         self._tasks: dict[asyncio.Task[Any], J | None] = {}
         """The job of each task. None: it waits for one."""
         self._error: BaseException | None = None
-        self._failed = asyncio.Event()
+        self._stopping = asyncio.Event()
+        self._ends: list[asyncio.Task[Any]] = []
+        """The tasks that wait for a reason to stop."""
 
-    async def run(self, stop: asyncio.Event) -> BaseException | None:
-        """Return when ``stop`` is set and the handlers have ended.
+    def stop(self) -> None:
+        """Begin no further job. Only in the event loop."""
+        self._stopping.set()
+
+    async def run(self, *stops: asyncio.Event) -> BaseException | None:
+        """Return after :meth:`stop` or one of ``stops``, when the handlers have ended.
 
         Returns the error that has ended the work instead, for the caller to raise: SystemExit and
         KeyboardInterrupt would end the event loop here.
         """
-        if stop.is_set():
+        stops = (self._stopping, *stops)
+        if any(event.is_set() for event in stops):
             return None
         self._loop = asyncio.get_running_loop()
         for _ in range(self._options.concurrency):
             self._start()
-        ends = [asyncio.create_task(event.wait()) for event in (stop, self._failed)]
+        self._ends = [asyncio.create_task(event.wait()) for event in stops]
+        # Only a cancellation ends this one, so it also shows a shutdown during the grace period.
+        self._ends.append(asyncio.create_task(asyncio.Event().wait()))
         try:
-            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-            self._is_stopping = True
+            await asyncio.wait(self._ends, return_when=asyncio.FIRST_COMPLETED)
+            self.stop()
             for task, job in self._tasks.items():
                 if job is None:
                     task.cancel()
             if self._tasks:
                 await asyncio.wait(list(self._tasks), timeout=self._options.grace_s)
         finally:
-            await self._cut_off([*ends, *self._tasks])
+            await self._cut_off([*self._ends, *self._tasks])
         return self._error
 
+    def _is_cutting_off(self) -> bool:
+        """Whether the handlers were cancelled: by this runner, or by a shutdown of all tasks."""
+        return self._ends[-1].cancelling() > 0
+
     async def _cut_off(self, tasks: list["asyncio.Task[Any]"]) -> None:
-        self._is_stopping = self._is_cutting_off = True
+        self.stop()
         for task in tasks:
             task.cancel()
         try:
@@ -158,17 +170,16 @@ class JobRunner(Generic[J]):
         self._tasks[self._loop.create_task(self._serve(context), context=context)] = None
 
     def _fail(self, error: BaseException) -> None:
-        self._is_stopping = True
         if self._error is None:
             self._error = error
-        self._failed.set()
+        self.stop()
 
     async def _serve(self, context: Context) -> None:
         """Run one job after the other. If the task ends before the work does, start another one."""
         task = cast("asyncio.Task[Any]", asyncio.current_task())
         variables = list(context.items())
         try:
-            while not self._is_stopping:
+            while not self._stopping.is_set():
                 self._tasks[task] = job = await self._get()
                 began_s = perf_counter()
                 outcome = await self._outcome_of(job)
@@ -185,10 +196,12 @@ class JobRunner(Generic[J]):
                     break
         except asyncio.CancelledError:
             pass
+        except StopAsyncIteration:
+            self.stop()
         except Exception as error:
             self._fail(error)
         del self._tasks[task]
-        if not self._is_stopping:
+        if not (self._stopping.is_set() or self._is_cutting_off()):
             self._start()
 
     async def _outcome_of(self, job: J) -> Outcome:
@@ -212,6 +225,11 @@ class JobRunner(Generic[J]):
             return self._after_error(job, error, timeout is not None and timeout.expired())
         if affinity.forks() != forks:
             affinity.exit_child(None)
+        # A handler that catches its cancellation returns without having finished.
+        if self._is_cutting_off():
+            return GIVEN_BACK
+        if timeout is not None and timeout.expired():
+            return self._after_error(job, TimeoutError(), is_late=True)
         if result is not None:
             try:
                 self._check(HANDLER, result)
@@ -229,12 +247,12 @@ class JobRunner(Generic[J]):
         if isinstance(error, Reject):
             return rejected(text_of(error))
         is_cancelled = isinstance(error, asyncio.CancelledError)
-        if not (is_cancelled and self._is_cutting_off):
+        if not (is_cancelled and self._is_cutting_off()):
             describe = _with_message if options.log_messages else _without_records
             _log.warning("job_failed", job=repr(job), error="", exc_info=raised, describe=describe)
         if not (is_cancelled or isinstance(error, Exception) or options.survives):
             self._fail(raised)
-        if self._is_cutting_off:
+        if self._is_cutting_off():
             return GIVEN_BACK
         # Another attempt cannot decode this value either. An error about another record is
         # ordinary.

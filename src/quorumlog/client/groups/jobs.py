@@ -14,7 +14,7 @@ from quorumlog.client.consuming.consumed import Decoded, DecodedRecords, RecordC
 from quorumlog.client.groups.session import ACCEPTED, Outcome, Session, Settlements
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
-from quorumlog.errors import InvalidArgument
+from quorumlog.errors import AssignmentLost, InvalidArgument
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES, number_of
@@ -66,16 +66,31 @@ class Delivery(KeepsFormerNames, Generic[V]):
 
     _former_names = ("settle_soon",)
 
-    __slots__ = ("_codec", "_message", "_record", "_sequence", "_session", "_topic", "is_settled")
+    __slots__ = (
+        "_call",
+        "_codec",
+        "_lost_outputs",
+        "_message",
+        "_outcome",
+        "_record",
+        "_sequence",
+        "_session",
+        "_topic",
+        "_was_interrupted",
+        "is_settled",
+    )
 
     def __init__(
         self, message: pb.Job, sequence: int, session: Session, topic: str, codec: Codec[V] | None
     ) -> None:
         """Use ``queue.get``."""
         self.is_settled = False
+        self._was_interrupted = False
+        """The program cannot know whether its last call has settled the job."""
         self._message = message
         self._sequence = sequence
         self._session = session
+        self._lost_outputs = session.outputs.lost_count
         self._topic = topic
         self._codec = codec
         self._record: ConsumedRecord | None = None
@@ -165,18 +180,29 @@ class Delivery(KeepsFormerNames, Generic[V]):
         """Send the outcome without waiting. Only in the event loop of the client."""
         if self.is_settled:
             raise InvalidArgument("this job is settled already: accept, release or reject it once")
+        self._call = self._session.settle(
+            self._message, self._sequence, outcome, self._lost_outputs
+        )
+        self._outcome = outcome
         self.is_settled = True
-        return self._session.settle(self._message, self._sequence, outcome)
+        return self._call
 
     async def _settle(self, outcome: Outcome) -> None:
         if (loop := self._session.loop) is not asyncio.get_running_loop():
             # A decorator runs the handler with `asyncio.run`, in a thread.
             settling = asyncio.run_coroutine_threadsafe(self._settle(outcome), loop)
             return await asyncio.wrap_future(settling)
-        call = self._settle_soon(outcome)
-        await call.done.wait()
-        if call.error is not None:
-            raise call.error
+        if not (self.is_settled and self._was_interrupted):
+            self._settle_soon(outcome)
+        try:
+            await self._call.done.wait()
+        except BaseException:
+            self._was_interrupted = True
+            raise
+        if self._call.error is not None:
+            raise self._call.error
+        if self._outcome is ACCEPTED and self._lost_outputs < self._call.lost_outputs:
+            raise AssignmentLost(self.group) from self._session.outputs.last_error
 
 
 J = TypeVar("J", bound=Delivery[Any])
@@ -202,13 +228,18 @@ class Job(Delivery[V]):
     reject it once.
 
     These calls return when the outcome is replicated. They raise ``AssignmentLost`` if the queue's
-    lease was lost first: the record may then be delivered again.
+    lease was lost first: the record may then be delivered again. After a call was interrupted or
+    cancelled, you can make another one. The first outcome that was sent applies.
     """
 
     __slots__ = ()
 
     async def accept(self) -> None:
-        """The record is processed, and is not delivered again."""
+        """The record is processed, and is not delivered again.
+
+        This first waits for the records that the client's producers have taken. If one of them has
+        failed unnoticed, the job is released instead, and this raises ``AssignmentLost``.
+        """
         await self._settle(ACCEPTED)
 
     async def release(self, delay_s: float = 0.0, reason: str = "") -> None:

@@ -97,7 +97,11 @@ class Queue(KeepsFormerNames, Generic[V]):
         self._error: QuorumlogError | None = None
         self._tasks = Tasks()
         self._opening = asyncio.Lock()
-        self._is_open = self._is_closed = False
+        self._is_open = self._is_closed = self._is_stopped = False
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._stopped = asyncio.Event()
+        """Set when the event loop has learned of ``stop``."""
+        self._open_timeout: asyncio.Timeout | None = None
 
     async def __aenter__(self) -> Self:
         await self.open()
@@ -112,32 +116,42 @@ class Queue(KeepsFormerNames, Generic[V]):
         Raises:
             UnknownTopic, InvalidArgument.
         """
-        services, topic = self._services, self.topic
-        services.readers.nodes.affinity.check_loop(asyncio.get_running_loop())
+        self._services.readers.nodes.affinity.check_loop(asyncio.get_running_loop())
+        self._loop = asyncio.get_running_loop()
         async with self._opening:
-            if not (self._is_open or self._is_closed):
-                await joining.check_kind(
-                    services, self.group, QUEUE_TABLE, GROUP_TABLE, "a consumer group"
-                )
-                await self._check_not_shared()
-                await prepare_codec(self._options.codec)
-                self._layouts = {topic: await services.layout(topic)}
-                dead_letters = dead_letter_topic(topic, self.group)
-                if len(dead_letters) > MAX_NAME_CHARACTERS:
-                    raise InvalidArgument(
-                        f"the name of the dead-letter topic must have at most {MAX_NAME_CHARACTERS}"
-                        f" characters, not {len(dead_letters)}: use a shorter topic or group"
-                    )
-                if await services.find(dead_letters) is None:
-                    await services.create_topic(dead_letters)
-                elif "." in topic + self.group and not await _works_on(services, topic, self.group):
-                    await _check_no_namesake(services, topic, self.group)
-                await self._join()
-                self._is_open = True
-                services.members[self] = None
+            if not (self._is_open or self._is_closed or self._is_stopped):
+                timeout = asyncio.timeout(None)  # it expires at `stop`
+                try:
+                    async with timeout as self._open_timeout:
+                        await self._open()
+                except TimeoutError:
+                    if not timeout.expired():
+                        raise
+                finally:
+                    self._open_timeout = None
         if self._is_closed:
             await self.close()
             raise Closed("this queue is closed")
+
+    async def _open(self) -> None:
+        services, topic = self._services, self.topic
+        await joining.check_kind(services, self.group, QUEUE_TABLE, GROUP_TABLE, "a consumer group")
+        await self._check_not_shared()
+        await prepare_codec(self._options.codec)
+        self._layouts = {topic: await services.layout(topic)}
+        dead_letters = dead_letter_topic(topic, self.group)
+        if len(dead_letters) > MAX_NAME_CHARACTERS:
+            raise InvalidArgument(
+                f"the name of the dead-letter topic must have at most {MAX_NAME_CHARACTERS}"
+                f" characters, not {len(dead_letters)}: use a shorter topic or group"
+            )
+        if await services.find(dead_letters) is None:
+            await services.create_topic(dead_letters)
+        elif "." in topic + self.group and not await _works_on(services, topic, self.group):
+            await _check_no_namesake(services, topic, self.group)
+        await self._join()
+        self._is_open = True
+        services.members[self] = None
 
     async def _check_not_shared(self) -> None:
         """Raise InvalidArgument if a new queue would take the name of a group of Kafka's clients.
@@ -171,13 +185,17 @@ class Queue(KeepsFormerNames, Generic[V]):
             lambda: self._waiting,
             self._wake,
             self._ended,
-            self._services.metrics,
+            self._services,
         )
 
     def _ended(self, error: QuorumlogError) -> None:
         """Join again after the end of a session, or pass a lasting error on to the program."""
-        self._session = None
-        if joining.can_join_again(error):
+        session, self._session = self._session, None
+        if self._is_closed or self._is_stopped:
+            if session is not None and session.has_lost_outcomes:
+                reason = "the last outcomes were not confirmed, so their jobs may run again"
+                self._services.membership_lost(self.group, reason)
+        elif joining.can_join_again(error):
             self._services.membership_lost(self.group, str(error))
             self._tasks.start(self._join_again(), self.group)
         else:
@@ -191,6 +209,31 @@ class Queue(KeepsFormerNames, Generic[V]):
         except QuorumlogError as error:
             self._ended(error)
 
+    def stop(self) -> None:
+        """End iteration and ``work`` after the current jobs, and give back the prefetched ones.
+
+        This never waits or raises, so a signal handler or any thread can call it at any time. The
+        jobs that the program has can be settled until the queue is closed.
+        """
+        self._is_stopped = True
+        if self._loop is not None:
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._on_stop)
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether ``stop`` was called."""
+        return self._is_stopped
+
+    def _on_stop(self) -> None:
+        self._stopped.set()
+        self._tasks.cancel()
+        if self._open_timeout is not None and not self._open_timeout.expired():
+            self._open_timeout.reschedule(0)
+        if self._session is not None:
+            self._session.stop_receiving()
+        self._wake()
+
     async def close(self) -> None:
         """Send all outcomes, and leave the group. Jobs that are not settled are delivered again,
         and this attempt counts. Can be called again."""
@@ -198,14 +241,13 @@ class Queue(KeepsFormerNames, Generic[V]):
             return
         self._is_closed = True
         self._error = Closed("this queue is closed")
-        self._services.members.pop(self, None)
-        session, self._session = self._session, None
+        self._tasks.cancel()
         self._wake()
-        try:
-            if session is not None:
-                await session.close()
-        finally:
-            await self._tasks.close()
+        if self._session is not None:
+            await self._session.close()
+        await self._tasks.close()
+        # Only now, so that the client completes a close that was interrupted.
+        self._services.members.pop(self, None)
 
     def __aiter__(self) -> AsyncIterator[Job[V]]:
         return self
@@ -217,7 +259,7 @@ class Queue(KeepsFormerNames, Generic[V]):
         """Return the next job. A cancelled call loses none.
 
         Raises:
-            TimedOut: there was none within ``timeout_s``.
+            TimedOut: there was none within ``timeout_s``, or the queue is stopped.
             UnknownTopic: the topic or the group was deleted.
         """
         return await self._get(Job, timeout_s)
@@ -230,15 +272,19 @@ class Queue(KeepsFormerNames, Generic[V]):
                 return await self.take(kind)
         except TimeoutError:
             raise TimedOut(f"no job arrived within {timeout_s} s") from None
+        except StopAsyncIteration:
+            raise TimedOut(
+                "this queue is stopped: end the loop when `is_stopped` is true"
+            ) from None
 
     async def take(self, kind: Callable[..., J]) -> J:
-        """As ``get``, for the jobs of both clients."""
+        """Return the next job, for both clients. Raises StopAsyncIteration after ``stop``."""
         if not self._is_open:
             await self.open()
         if (now_s := self._port.now_s()) >= self._turn_at_s:
             await asyncio.sleep(0)
             self._turn_at_s = now_s + _TURN_S
-        while True:
+        while not self._is_stopped:
             session = self._session
             if session is not None and session.received and session.lease.is_valid:
                 message, sequence = session.received.popleft()
@@ -247,6 +293,7 @@ class Queue(KeepsFormerNames, Generic[V]):
             if self._error is not None:
                 raise self._error
             await self._wait(session)
+        raise StopAsyncIteration
 
     async def _wait(self, session: Session | None) -> None:
         waiter = asyncio.get_running_loop().create_future()
@@ -265,9 +312,9 @@ class Queue(KeepsFormerNames, Generic[V]):
             self._waiting -= 1
 
     def _wake(self) -> None:
-        """Wake one waiting task for each received record, or all of them after an error."""
+        """Wake one waiting task for each received record, or all after an error or a stop."""
         count = 0 if self._session is None else len(self._session.received)
-        while self._waiters and (count or self._error is not None):
+        while self._waiters and (count or self._error is not None or self._is_stopped):
             waiter = self._waiters.popleft()
             if not waiter.done():
                 waiter.set_result(None)
@@ -285,7 +332,7 @@ class Queue(KeepsFormerNames, Generic[V]):
         grace_s: float = DEFAULT_GRACE_S,
         log_messages: bool = False,
     ) -> None:
-        """Call ``handler`` for each job until ``stop`` is set.
+        """Call ``handler`` for each job, until :meth:`stop` is called or the event ``stop`` is set.
 
         A job is accepted when its handler returns, rejected when it raises ``Reject`` or the value
         cannot be decoded, and released when it raises another exception. A handler can also settle
@@ -331,7 +378,7 @@ async def work_in_tasks(
         runner = JobRunner(
             queue.__anext__, handle, check, options, queue._rng, queue._job_durations
         )
-        error = await runner.run(stop or asyncio.Event())
+        error = await runner.run(queue._stopped, stop or asyncio.Event())
     if error is not None:
         raise error
 

@@ -4,16 +4,21 @@ A session lasts as long as its lease, and ``Queue`` starts a new one after that.
 One asks the queue's leader for records. Each such request has a *sequence* number, so that it can
 be repeated. The other task *settles* records: it sends their outcomes (accept, release, reject or
 give back), as many in one call as have gathered during the previous call.
+
+A call that accepts jobs first waits for the *outputs*: the records that the producers of the client
+have taken. A job is released instead if an output was lost since the program got the job.
+
+A session ends in steps, which continue if the caller of ``close`` is interrupted: it stops
+receiving, sends the remaining outcomes, and revokes its lease.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
+from functools import partial
 from typing import Any, Final, NamedTuple
 
-from quorumlog.client.groups.joining import RETRY_S
-from quorumlog.client.metrics import Recorder
+from quorumlog.client.groups.joining import RETRY_S, GroupServices
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.tables import ClusterTable
 from quorumlog.client.transport import MessageT
@@ -22,14 +27,20 @@ from quorumlog.coordination.watches import HOLD_S
 from quorumlog.errors import AssignmentLost, OutcomeUnknown, QuorumlogError
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
+from quorumlog.protocol.group_keys import MAX_REASON_BYTES
 from quorumlog.protocol.table_limits import MAX_OPERATIONS
-from quorumlog.runtime.tasks import Tasks
+from quorumlog.runtime.logger import get_logger
+
+_log = get_logger(__name__)
 
 _RATE_S: Final = 0.2
 """A member asks in advance for half as many records as it has settled in this time. So slow
 handlers leave the records to other processes, and fast ones do not wait for the network."""
 _UNUSED_S: Final = 1.0
 """Records that no handler has begun after this time are given back."""
+_LOST_OUTPUT_DELAYS_MS: Final = (1000, 5000)
+"""Jobs that were released for one lost output come back at random times in this range, so that the
+job that has caused the loss does not use up the attempts of the others."""
 
 
 class Outcome(NamedTuple):
@@ -47,10 +58,17 @@ GIVEN_BACK: Final = Outcome(pb.Settlement.GIVE_BACK)
 class Settlements:
     """The outcomes of one call. ``error`` is valid when ``done`` is set."""
 
-    def __init__(self) -> None:
-        self.offsets: dict[tuple[int, bool, int, Outcome], list[int]] = {}
-        """The offsets by partition, ``is_redriven``, sequence of their request, and outcome."""
+    def __init__(self, abandoned_sequence: int = 0) -> None:
+        self.abandoned_sequence = abandoned_sequence
+        """If not 0, the call has no outcomes, and gives back the records of this request."""
+        self.offsets: dict[tuple[int, bool, int, Outcome, int], list[int]] = {}
+        """The offsets by partition, ``is_redriven``, sequence of their request, outcome, and the
+        number of outputs that were lost before the program got the job."""
+        self.has_accepted = False
+        self.lost_outputs = 0
+        """The number of outputs that were lost before the call was sent."""
         self.count = 0
+        self.doubt = Doubt()
         self.error: QuorumlogError | None = None
         self.done = asyncio.Event()
 
@@ -62,6 +80,7 @@ class Session:
 
     Attributes:
         received: the records that no handler has begun, each with the sequence of its request.
+        has_lost_outcomes: the session has ended before the cluster had confirmed all outcomes.
     """
 
     def __init__(
@@ -74,7 +93,7 @@ class Session:
         waiting: Callable[[], int],
         on_records: Callable[[], None],
         on_end: Callable[[QuorumlogError], None],
-        metrics: Recorder | None,
+        services: GroupServices,
     ) -> None:
         """``waiting`` returns the number of handlers that wait for a record."""
         self.lease = lease
@@ -88,25 +107,43 @@ class Session:
         self._waiting = waiting
         self._on_records = on_records
         self._on_end = on_end
-        self._metrics = metrics
+        self._metrics = services.metrics
+        self._rng = services.tables.rng
+        self.outputs = services.readers.outputs
         self._sequence = 1
         self._unsent: deque[Settlements] = deque()
         self._sending: Settlements | None = None
+        self.has_lost_outcomes = False
+        self._is_receiving = True
+        self._is_leaving = self._was_cancelled = False
+        self._has_ended = asyncio.Event()
+        self._revoking: asyncio.Task[None] | None = None
         self._settled: deque[tuple[float, int]] = deque()
         """When the recent calls were sent, and the number of their outcomes."""
         self._ahead = 0
         """The number of records to ask for in advance."""
         self._wants = asyncio.Event()
         self._has_unsent = asyncio.Event()
-        self._tasks = Tasks()
-        self._receiving = self._tasks.start(self._receive(), f"receive-{topic}")
-        self._settling = self._tasks.start(self._send_outcomes(), f"settle-{topic}")
-        lease.on_loss(lambda: self._end(AssignmentLost(group)))
+        self._receiving = port.start(self._receive())
+        self._start_settling()
+        lease.on_loss(self._on_lease_lost)
 
     def want(self) -> None:
         """Call this when a handler begins to wait, or has taken a record."""
-        if len(self.received) <= self._ahead // 2:
+        if self._was_cancelled:
+            self._leave()  # the program continues, and needs a new session
+        elif len(self.received) <= self._ahead // 2:
             self._wants.set()
+
+    def stop_receiving(self) -> None:
+        """Give back what no handler has begun, and ask for no more. Can be called again."""
+        if self._is_receiving and self.error is None:
+            self._is_receiving = False
+            self._receiving.cancel()
+            self._give_back(self._sequence)
+            # Otherwise the records of a request in flight would count as failed attempts.
+            self._unsent.append(Settlements(abandoned_sequence=self._sequence))
+            self._has_unsent.set()
 
     async def _receive(self) -> None:
         while True:
@@ -149,11 +186,12 @@ class Session:
         while self.received and self.received[0][1] <= through_sequence:
             self.settle(*self.received.popleft(), GIVEN_BACK)
 
-    def settle(self, job: pb.Job, sequence: int, outcome: Outcome) -> Settlements:
+    def settle(
+        self, job: pb.Job, sequence: int, outcome: Outcome, lost_outputs: int = 0
+    ) -> Settlements:
         """Send the outcome soon. Returns the call that it is a part of."""
-        if self._unsent and self._unsent[-1].count < MAX_OPERATIONS:
-            call = self._unsent[-1]
-        else:
+        call = self._unsent[-1] if self._unsent else None
+        if call is None or call.count >= MAX_OPERATIONS or call.abandoned_sequence:
             call = Settlements()
             if self.error is not None:
                 call.error = AssignmentLost(self.group)
@@ -161,44 +199,70 @@ class Session:
                 return call
             self._unsent.append(call)
             self._has_unsent.set()
-        key = job.partition, job.is_redriven, sequence, outcome
+        key = job.partition, job.is_redriven, sequence, outcome, lost_outputs
+        call.has_accepted |= outcome is ACCEPTED
         call.offsets.setdefault(key, []).append(job.offset)
         call.count += 1
         return call
 
+    def _start_settling(self) -> None:
+        self._settling = self._port.start(self._send_outcomes())
+        self._settling.add_done_callback(self._on_settling_ended)
+
     async def _send_outcomes(self) -> None:
         while True:
-            while not self._unsent:
-                self._has_unsent.clear()
-                await self._has_unsent.wait()
-            call = self._sending = self._unsent.popleft()
-            request = pb.SettleRequest(topic=self._topic, lease=self.lease.id)
-            settled = 0
-            for (partition, is_redriven, sequence, outcome), offsets in call.offsets.items():
-                request.settlements.add(
-                    partition=partition,
-                    is_redriven=is_redriven,
-                    sequence=sequence,
-                    offsets=offsets,
-                    **outcome._asdict(),
-                )
-                settled += 0 if outcome is GIVEN_BACK else len(offsets)
-            self._settled.append((self._port.now_s(), settled))
-            doubt = Doubt()
+            if self._sending is None:
+                while not self._unsent:
+                    if self._is_leaving:
+                        return self._end(AssignmentLost(self.group))
+                    self._has_unsent.clear()
+                    await self._has_unsent.wait()
+                self._sending = self._unsent.popleft()
             try:
-                await self._call("Settle", request, pb.SettleResponse, doubt)
+                await self._send(self._sending)
             except QuorumlogError as error:
                 # The outcomes were certainly not stored, so `_end` must not call them unknown.
-                if not doubt.exists:
-                    self._unsent.appendleft(call)
+                if not self._sending.doubt.exists:
+                    self._unsent.appendleft(self._sending)
                     self._sending = None
                 return self._end(error)
-            if self._metrics is not None:
-                for each in request.settlements:
-                    name = pb.Settlement.Outcome.Name(each.outcome).lower()
-                    self._metrics.settled(self.group, name, len(each.offsets))
+            self._sending.done.set()
             self._sending = None
-            call.done.set()
+
+    async def _send(self, call: Settlements) -> None:
+        if call.has_accepted:
+            await self.outputs.settled()
+            call.lost_outputs = self.outputs.lost_count
+        request = pb.SettleRequest(
+            topic=self._topic, lease=self.lease.id, abandoned_sequence=call.abandoned_sequence
+        )
+        settled = 0
+        for key, offsets in call.offsets.items():
+            partition, is_redriven, sequence, outcome, lost_outputs = key
+            add = partial(
+                request.settlements.add,
+                partition=partition,
+                is_redriven=is_redriven,
+                sequence=sequence,
+            )
+            if outcome is ACCEPTED and lost_outputs < call.lost_outputs:
+                for offset in offsets:
+                    add(offsets=[offset], **self._after_lost_output(partition, offset)._asdict())
+            else:
+                add(offsets=offsets, **outcome._asdict())
+            settled += 0 if outcome is GIVEN_BACK else len(offsets)
+        self._settled.append((self._port.now_s(), settled))
+        await self._call("Settle", request, pb.SettleResponse, call.doubt)
+        if self._metrics is not None:
+            for each in request.settlements:
+                name = pb.Settlement.Outcome.Name(each.outcome).lower()
+                self._metrics.settled(self.group, name, len(each.offsets))
+
+    def _after_lost_output(self, partition: int, offset: int) -> Outcome:
+        reason = f"a produced record was not stored: {self.outputs.last_error}"
+        _log.warning("job_failed", job=f"<job {self._topic}/{partition}@{offset}>", error=reason)
+        delay_ms = self._rng.randint(*_LOST_OUTPUT_DELAYS_MS)
+        return Outcome(pb.Settlement.RELEASE, delay_ms, reason[:MAX_REASON_BYTES])
 
     async def _call(
         self, method: str, request: Any, kind: type[MessageT], doubt: Doubt | None = None
@@ -214,16 +278,39 @@ class Session:
                     raise
             await asyncio.sleep(RETRY_S)
 
+    def _on_lease_lost(self) -> None:
+        if not (self._was_cancelled or self._settling.cancelling()):
+            self._end(AssignmentLost(self.group))
+
+    def _on_settling_ended(self, task: "asyncio.Task[None]") -> None:
+        """Continue once if a shutdown has cancelled all tasks. The lease is not renewed any more,
+        but the cluster takes outcomes until it expires."""
+        if self.error is not None or self._was_cancelled or not task.cancelled():
+            return self._end(AssignmentLost(self.group))
+        self._was_cancelled = True
+        self.loop.call_later(self.lease.remaining_s, self._end, AssignmentLost(self.group))
+        self.stop_receiving()
+        self._start_settling()
+        if self._waiting():
+            self._leave()
+
+    def _leave(self) -> None:
+        """End the session when all outcomes are sent."""
+        self.stop_receiving()
+        self._is_leaving = True
+        self._has_unsent.set()
+
     def _end(self, error: QuorumlogError) -> None:
         if self.error is not None:
             return
         self.error = error
-        self.lease._abandon()
+        self._revoking = self.lease._abandon()
         self.received.clear()
         self._receiving.cancel()
         self._settling.cancel()
         for call in (*self._unsent, self._sending):
             if call is not None:
+                self.has_lost_outcomes |= call.count > 0
                 call.error = AssignmentLost(self.group)
                 if call is self._sending:
                     call.error.__cause__ = OutcomeUnknown(
@@ -231,28 +318,14 @@ class Session:
                     )
                 call.done.set()
         self._unsent.clear()
+        self._has_ended.set()
         self._on_end(error)
 
     async def close(self) -> None:
         """Give back what no handler has begun, send all outcomes, and leave the group."""
-        self._on_end = lambda error: None
-        self._receiving.cancel()
-        try:
-            self._give_back(self._sequence)
-            last = self._unsent[-1] if self._unsent else self._sending
-            if last is not None:
-                await last.done.wait()
-            if self.error is None:
-                # Otherwise the records of a request in flight would count as failed attempts.
-                request = pb.SettleRequest(
-                    topic=self._topic, lease=self.lease.id, abandoned_sequence=self._sequence
-                )
-                with suppress(QuorumlogError, TimeoutError):
-                    async with asyncio.timeout(self.lease.remaining_s):
-                        await self._port.call("Settle", request, pb.SettleResponse)
-        finally:
-            revoking = self.lease._abandon()
-            self._end(AssignmentLost(self.group))
-            await self._tasks.close()
-            if revoking is not None:
-                await asyncio.wait([revoking])
+        self._leave()
+        await self._has_ended.wait()
+        await asyncio.wait([self._receiving, self._settling])
+        # If the last call got no response, the revocation would wait in vain too.
+        if self._revoking is not None and self._sending is None:
+            await asyncio.wait([self._revoking])
