@@ -30,6 +30,7 @@ from contextlib import suppress
 from copy import copy
 from datetime import datetime
 from functools import partial
+from itertools import chain, repeat
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
@@ -58,7 +59,7 @@ from quorumlog.log.opening.recovery import RecoveryReport
 from quorumlog.ports import Executor
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.checks import many_records
-from quorumlog.runtime.complete_reads import complete_read
+from quorumlog.runtime.complete_reads import complete_items, complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.system import PathArgument, ThreadExecutor, absolute_path
 from quorumlog.runtime.tasks import shielded
@@ -342,7 +343,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         begin, stop = checked_range(start, end, log_range, follow=follow, reverse=reverse)
         if reverse and stop is not None:
             return self._read_backward(begin, stop, wanted)
-        return self._read(Cursor(self._log._source, begin, wanted), stop, follow)
+        return complete_items(self._read(Cursor(self._log._source, begin, wanted), stop, follow))
 
     def read_versioned(
         self, start: Start | None = None, *, end: int | None = None, follow: bool = False
@@ -542,8 +543,9 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         grown, self._grown = self._grown, asyncio.Event()
         grown.set()
 
-    @complete_read
-    async def _read(self, cursor: Cursor, end: int | None, follow: bool) -> AsyncIterator[Record]:
+    async def _read(
+        self, cursor: Cursor, end: int | None, follow: bool
+    ) -> AsyncIterator[Iterable[Record]]:
         """The records from ``cursor`` up to ``end``. With ``follow`` it waits for more, and ends
         without an error when the log is closed."""
         while end is None or cursor.offset < end:
@@ -556,9 +558,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
             lists = cursor.lists(limit)
             try:
                 while (batches := await self._run_read(partial(next, lists, None))) is not None:
-                    for batch in batches:
-                        for record in cursor.of_batch(batch, limit):
-                            yield record
+                    yield chain.from_iterable(map(cursor.of_batch, batches, repeat(limit)))
             except Closed:
                 if follow:
                     return

@@ -12,7 +12,6 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic
 
 from quorumlog.embedded.background import Stop
-from quorumlog.embedded.closing import close_safely
 from quorumlog.embedded.log_read import LogRead, log_read, parts
 from quorumlog.embedded.options import coder_of, key_ring
 from quorumlog.embedded.reading import Cursor, backward, checked_range, resolved
@@ -22,6 +21,7 @@ from quorumlog.log.config import check_number
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.following.follower import FollowedLog
 from quorumlog.log.following.journal import follow_log
+from quorumlog.runtime.closing import close_safely
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, absolute_path
 from quorumlog.scalars import argument, time_in_ms

@@ -22,7 +22,6 @@ from quorumlog.embedded.background import (
     Syncer,
     create_maintenance,
 )
-from quorumlog.embedded.closing import close_safely
 from quorumlog.embedded.commit import ONLY_INCARNATION, GroupCommit
 from quorumlog.embedded.committed import CommittedLog
 from quorumlog.embedded.directory import IN_MEMORY, lock_directory, unusable
@@ -50,6 +49,7 @@ from quorumlog.log.opening.recovery import RecoveryReport
 from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.ports import Clock, Disk
 from quorumlog.runtime.checks import many_records
+from quorumlog.runtime.closing import close_safely
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.system import PathArgument

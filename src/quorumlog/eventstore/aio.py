@@ -51,7 +51,7 @@ from quorumlog.eventstore.translation import (
     time_bound,
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.runtime.complete_reads import complete_read
+from quorumlog.runtime.complete_reads import complete_items, complete_read
 from quorumlog.runtime.threads import to_thread
 from quorumlog.scalars import argument
 from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, VersionedRecord
@@ -199,7 +199,7 @@ class AsyncEventStore:
             since, before: only events whose ``event_time`` is in ``[since, before)``.
         """
         wanted = ReadFilter.of(since, before, None, None)
-        return self._read(stream_key(stream), start, reverse, wanted)
+        return complete_items(self._read(stream_key(stream), start, reverse, wanted))
 
     def read_all(
         self,
@@ -223,8 +223,10 @@ class AsyncEventStore:
             since, before: only events whose ``event_time`` is in ``[since, before)``.
         """
         wanted = ReadFilter.of(since, before, None, None)
-        return self._read_to_end(
-            start, EventFilter(self._types, types, prefix), allow_follower, wanted
+        return complete_items(
+            self._read_to_end(
+                start, EventFilter(self._types, types, prefix), allow_follower, wanted
+            )
         )
 
     def subscribe(
@@ -362,10 +364,9 @@ class AsyncEventStore:
             return self._open_at_follower
         return self._log._open_reader
 
-    @complete_read
     async def _read(
         self, key: bytes, start: int | datetime | None, reverse: bool, wanted: ReadFilter | None
-    ) -> AsyncIterator[Event]:
+    ) -> AsyncIterator[Sequence[Event]]:
         start = argument(start)
         if isinstance(start, datetime):
             offset = await self._log.offset_for_time(time_bound(start, reverse=reverse))
@@ -380,16 +381,13 @@ class AsyncEventStore:
             if is_wanted(record):
                 page.append(record)
             if len(page) == PAGE_EVENTS:
-                for event in await self._events_of(page):
-                    yield event
+                yield await self._events_of(page)
                 page = []
-        for event in await self._events_of(page):
-            yield event
+        yield await self._events_of(page)
 
-    @complete_read
     async def _read_to_end(
         self, start: Start, chosen: EventFilter, allow_follower: bool, wanted: ReadFilter | None
-    ) -> AsyncIterator[Event]:
+    ) -> AsyncIterator[Sequence[Event]]:
         reader = await self._opener(allow_follower)(start, None)
         if wanted is not None:
             reader.filter_by(wanted)
@@ -397,8 +395,7 @@ class AsyncEventStore:
             events: Sequence[Event] | None = chosen.plain_events(records)
             if events is None:
                 events = await self._events_of(chosen.select(records))
-            for event in events:
-                yield event
+            yield events
 
     async def _events_of(self, records: Sequence[VersionedRecord]) -> Sequence[Event]:
         """Return the events of ``records``, decrypted if they have a subject."""

@@ -16,9 +16,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from threading import Lock
 from typing import Final, NamedTuple, Protocol
 
-from quorumlog.embedded.closing import close_safely
 from quorumlog.errors import StorageError
 from quorumlog.runtime.affinity import at_fork
+from quorumlog.runtime.closing import close_safely
 from quorumlog.runtime.system import PathArgument, real_path, refuse_connection_string
 from quorumlog.signal_handlers import reraise_interruption
 

@@ -4,7 +4,7 @@ A generator that has raised an exception, also that of a signal handler or a can
 reports its normal end. A program that continues would miss the other records without noticing.
 """
 
-from collections.abc import AsyncGenerator, Callable, Generator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator, Iterable
 from functools import wraps
 from itertools import chain
 from types import AsyncGeneratorType
@@ -23,16 +23,17 @@ def complete_read(function: F) -> F:
     @wraps(function)
     def guarded(*arguments: Any, **keywords: Any) -> Any:
         items = function(*arguments, **keywords)
-        return _AsyncRead(items) if isinstance(items, AsyncGeneratorType) else _Read.of(items)
+        if isinstance(items, AsyncGeneratorType):
+            return _AsyncRead(items, _End.watch_async)
+        return _Read.of(items)
 
     return cast(F, guarded)
 
 
-def _incomplete() -> Closed:
-    return Closed(
-        "this read was ended by an exception or a cancellation, and cannot continue: start a new "
-        "read after the last item that it has returned"
-    )
+def complete_items(pages: AsyncIterator[Iterable[T]]) -> AsyncIterator[T]:
+    """The items in the pages of a generator, guarded as by :func:`complete_read`. This is faster,
+    because an item passes through one generator instead of two."""
+    return _AsyncRead(pages, _End.watch_pages)
 
 
 class _End:
@@ -44,9 +45,23 @@ class _End:
         yield from items
         self.is_regular = True
 
+    async def watch_async(self, items: AsyncIterator[T]) -> AsyncIterator[T]:
+        async for item in items:
+            yield item
+        self.is_regular = True
+
+    async def watch_pages(self, pages: AsyncIterator[Iterable[T]]) -> AsyncIterator[T]:
+        async for page in pages:
+            for item in page:
+                yield item
+        self.is_regular = True
+
     def check(self) -> None:
         if not self.is_regular:
-            raise _incomplete()
+            raise Closed(
+                "this read was ended by an exception or a cancellation, and cannot continue: start "
+                "a new read after the last item that it has returned"
+            )
 
 
 class _Read(chain[Any]):
@@ -70,31 +85,26 @@ class _Read(chain[Any]):
         self._end.is_regular = True
 
 
-class _AsyncRead(AsyncGenerator[T, None]):
+class _AsyncRead(AsyncGenerator[Any, None]):
     """The same for an asynchronous generator."""
 
-    def __init__(self, items: "AsyncGeneratorType[T, None]") -> None:
-        self._items = items
-        self._has_failed = False
+    def __init__(self, source: Any, watch: Callable[[_End, Any], Any]) -> None:
+        self._end = _End()
+        self._source: AsyncGenerator[Any, None] = source
+        self._items: AsyncGeneratorType[Any, None] = watch(self._end, source)
 
-    async def __anext__(self) -> T:
-        if self._has_failed:
-            raise _incomplete()
-        try:
-            return await anext(self._items)
-        except StopAsyncIteration:
-            raise
-        except BaseException:
-            # The generator survives the error that a second task gets while it runs.
-            self._has_failed = self._items.ag_frame is None
-            raise
+    def __anext__(self) -> Coroutine[Any, Any, Any]:
+        if self._items.ag_frame is None:
+            self._end.check()
+        return self._items.asend(None)
 
-    async def asend(self, value: None) -> T:
+    async def asend(self, value: None) -> Any:
         return await anext(self)
 
-    async def athrow(self, *error: Any) -> T:
+    async def athrow(self, *error: Any) -> Any:
         return await self._items.athrow(*error)
 
     async def aclose(self) -> None:
         await self._items.aclose()
-        self._has_failed = False
+        await self._source.aclose()
+        self._end.is_regular = True

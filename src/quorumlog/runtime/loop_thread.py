@@ -124,6 +124,9 @@ class LoopThread:
     def end_later(self, last: Coroutine[Any, Any, None]) -> None:
         """As :meth:`end`, without waiting and without a limit for ``last``. The garbage collector
         may call this in any thread."""
+        if self._ending is not None:
+            last.close()
+            return
         ending = asyncio.run_coroutine_threadsafe(self._end(last, None), self.loop)
         ending.add_done_callback(self._stop_after)
 

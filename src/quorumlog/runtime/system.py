@@ -162,9 +162,11 @@ class SystemLock:
         fcntl.flock(self._descriptor, fcntl.LOCK_UN)
 
     def release(self) -> None:
+        # Looked up first, so that no signal handler can run between forgetting and closing.
+        close = unpatched.original(os, "close")
         if self._descriptor >= 0:
             descriptor, self._descriptor = self._descriptor, -1
-            unpatched.close(descriptor)
+            close(descriptor)
 
 
 class SystemDisk:

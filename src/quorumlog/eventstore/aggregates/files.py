@@ -9,7 +9,6 @@ store calls ``drop`` when it removes events of a stream, which deletes all snaps
 """
 
 import os
-import shutil
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
@@ -44,8 +43,12 @@ class SnapshotFiles:
             file.write(encryption.sealed(self._secret, data))
 
     def drop(self, stream: bytes) -> None:
+        # Not `shutil.rmtree`, which can swallow the TimeoutError of a signal handler.
+        folder = self._folder_of(stream)
         with suppress(FileNotFoundError):
-            shutil.rmtree(self._folder_of(stream))
+            for name in os.listdir(folder):
+                (folder / name).unlink(missing_ok=True)
+            folder.rmdir()
 
     def _folder_of(self, stream: bytes) -> Path:
         return self._directory / sha256(stream).hexdigest()[:32]

@@ -1,0 +1,43 @@
+"""The exception of a signal handler is told from that of a codec, in each form of handler."""
+
+import signal
+from functools import partial
+
+import pytest
+
+import quorumlog
+from quorumlog.errors import InvalidArgument
+
+
+def _plain(number, frame):
+    raise TimeoutError
+
+
+def _deleting(number, frame):
+    del number, frame
+    raise TimeoutError
+
+
+class _Limit:
+    def expire(self, *arguments):
+        raise TimeoutError
+
+
+def _append(encode):
+    with quorumlog.open(None, codec=quorumlog.Codec(encode, bytes)) as log:
+        log.append(b"value")
+
+
+@pytest.mark.parametrize("handler", [_plain, _deleting, _Limit().expire, partial(_Limit.expire, 0)])
+def test_the_exception_of_a_handler_passes_through_a_codec(handler):
+    previous = signal.signal(signal.SIGUSR2, handler)
+    try:
+        with pytest.raises(TimeoutError):
+            _append(lambda value: signal.raise_signal(signal.SIGUSR2))
+    finally:
+        signal.signal(signal.SIGUSR2, previous)
+
+
+def test_the_same_exception_of_the_codec_itself_refuses_the_value():
+    with pytest.raises(InvalidArgument, match="cannot encode"):
+        _append(lambda value: _plain(0, None))
