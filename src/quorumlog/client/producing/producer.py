@@ -22,7 +22,7 @@ from datetime import datetime
 from functools import partial
 from threading import get_ident
 from types import TracebackType
-from typing import Final, Generic, Protocol
+from typing import Any, Final, Generic, Protocol
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.client_state import checked_token
@@ -248,6 +248,8 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._turn_end_bytes = 0
         """At this size of the buffer, ``produce`` lets the event loop run."""
         self._inbox: Inbox | None = None
+        self._sending: set[asyncio.Future[RecordMetadata]] = set()
+        """The futures that calls of ``send`` wait for. The barrier's weak set is slower."""
         self._shares_futures = False
         """Whether the library reads the futures of records too, for a thread or a span."""
 
@@ -298,9 +300,15 @@ class Producer(KeepsFormerNames, Generic[V]):
         future = await self.submit(
             value, key=key, headers=headers, partition=partition, timestamp=timestamp
         )
-        self._services.outputs.watched.add(future)
-        with self._waiting():
+        self._sending.add(future)
+        try:
             return await future
+        except BaseException:
+            self._services.outputs.watched.add(future)
+            with self._waiting():
+                raise
+        finally:
+            self._sending.discard(future)
 
     async def submit(
         self,
@@ -571,14 +579,13 @@ class Producer(KeepsFormerNames, Generic[V]):
         return f"{records} for topic {self.topic!r} may be lost: {', and '.join(causes)}"
 
     def _unacknowledged_records(self) -> int:
-        """Return their number, without those for which a call of the program waits."""
+        """Return their number, without those whose `send` waits or has raised an exception."""
         count = 0 if self._inbox is None or self._closed else self._inbox.record_count
-        watched = self._services.outputs.watched
         for sender in list(self._senders.values()):
             for batch in sender.queue.batches:
                 count += batch.record_count
                 for future, record_count in futures_of(batch).items():
-                    if future in watched and not future.cancelled():
+                    if self._is_watched(future):
                         count -= record_count
         return count
 
@@ -626,7 +633,7 @@ class Producer(KeepsFormerNames, Generic[V]):
             self._losses.note_lost(without_callback, error)
             outputs.note_lost(without_callback, error)
         for future, record_count in futures_of(batch).items():
-            if future not in outputs.watched:
+            if not self._is_watched(future):
                 failure = Failure(future, record_count, error, self._shares_futures)
                 self._losses.note_failed(failure)
                 outputs.note_failed(failure)
@@ -641,6 +648,9 @@ class Producer(KeepsFormerNames, Generic[V]):
         if self._inbox is not None and not was_closed:
             self._inbox.empty()
         self._buffer.close()
+
+    def _is_watched(self, future: "asyncio.Future[Any]") -> bool:
+        return future in self._sending or future in self._services.outputs.watched
 
     def _end_if_finished(self) -> None:
         """Complete a close that was interrupted. With losses, that is left to the client."""
