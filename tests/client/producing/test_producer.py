@@ -160,7 +160,7 @@ async def test_an_unknown_topic_or_partition_is_refused_before_anything_is_sent(
     cluster = HookedCluster()
     cluster.add_topic("t", 2)
     async with client_of(cluster) as client:
-        with pytest.raises(UnknownTopic, match="quorumlog topic create nosuch"):
+        with pytest.raises(UnknownTopic, match=r'client.create_topic\("nosuch"\)'):
             await client.producer("nosuch").send(b"v")
         with pytest.raises(PartitionOutOfRange, match="no partition 2: its partitions are 0 to 1"):
             await client.producer("t").send(b"v", partition=2)
