@@ -1,15 +1,19 @@
 """Recognizes the signal handlers of a program, which run in the middle of other code.
 
 A handler may raise any exception, as the timeouts of Celery and of ``signal.alarm`` do. Code that
-catches ``Exception`` or ``OSError`` must not take that for a bad value or a failed disk.
+catches ``Exception`` or ``OSError`` must not take that for a bad value or a failed disk. And a
+handler must not wait for a lock of the call that it has interrupted.
 
 A handler is recognized by its arguments: Python passes it the frame that it has interrupted.
 """
 
 import sys
+from collections.abc import Callable
+from threading import Thread
 from types import FrameType
 from typing import Final
 
+_CLOSE_WAIT_S: Final = 1.0
 _HAS_VARARGS: Final = 0x04
 """``inspect.CO_VARARGS``. That module is slow to import."""
 
@@ -50,6 +54,34 @@ def has_interrupted(module_prefix: str) -> bool:
             calls.clear()
         frame = caller
     return False
+
+
+def close_safely(close: Callable[[], None]) -> None:
+    """Call ``close``, which takes locks.
+
+    In a signal handler, the interrupted call may hold them. Then another thread closes, and if that
+    takes more than a moment, it finishes after the handler. The program's exit waits for it.
+    """
+    if not has_interrupted("quorumlog."):
+        close()
+        return
+    errors: list[Exception] = []
+    is_awaited = True
+
+    def run() -> None:
+        try:
+            close()
+        except Exception as error:
+            errors.append(error)
+            if not is_awaited:
+                raise
+
+    thread = Thread(target=run, name="quorumlog-close", daemon=False)
+    thread.start()
+    thread.join(_CLOSE_WAIT_S)
+    is_awaited = False
+    if errors:
+        raise errors[0]
 
 
 def _is_handler(frame: FrameType, caller: FrameType) -> bool:

@@ -21,10 +21,10 @@ from quorumlog.log.config import check_number
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.following.follower import FollowedLog
 from quorumlog.log.following.journal import follow_log
-from quorumlog.runtime.closing import close_safely
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, absolute_path
 from quorumlog.scalars import argument, time_in_ms
+from quorumlog.signal_handlers import close_safely
 from quorumlog.types import Offset, Record, Start, V
 
 if TYPE_CHECKING:

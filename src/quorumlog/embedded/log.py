@@ -49,11 +49,11 @@ from quorumlog.log.opening.recovery import RecoveryReport
 from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.ports import Clock, Disk
 from quorumlog.runtime.checks import many_records
-from quorumlog.runtime.closing import close_safely
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.system import PathArgument
 from quorumlog.scalars import argument, as_bytes, time_in_ms, whole
+from quorumlog.signal_handlers import close_safely
 from quorumlog.types import (
     MAX_RECORD_BYTES,
     MAX_VERSION,

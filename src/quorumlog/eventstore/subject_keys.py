@@ -18,9 +18,8 @@ from typing import Final, NamedTuple, Protocol
 
 from quorumlog.errors import StorageError
 from quorumlog.runtime.affinity import at_fork
-from quorumlog.runtime.closing import close_safely
 from quorumlog.runtime.system import PathArgument, real_path, refuse_connection_string
-from quorumlog.signal_handlers import reraise_interruption
+from quorumlog.signal_handlers import close_safely, reraise_interruption
 
 KEY_ID_BYTES: Final = 8
 _SECRET_BYTES: Final = 32
