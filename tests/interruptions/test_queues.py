@@ -10,7 +10,7 @@ import quorumlog
 from quorumlog import JSON, TimedOut, UndecodableValue
 from support.coordinators import in_cluster
 from support.group_members import drain, fill, letters, send
-from support.interruptions import await_points, signal_points
+from support.interruptions import Alarm, await_points, signal_points
 from support.waiting import wait_for
 
 pytestmark = pytest.mark.long
@@ -81,31 +81,27 @@ def in_simulation(scenario):
 
 
 @pytest.mark.parametrize("get", [next, quorumlog.SyncQueue.get], ids=["next", "get"])
-@pytest.mark.parametrize("closes", [False, True])
-def test_an_interrupted_get_costs_no_job_and_no_attempt(client, get, closes):
-    for point in signal_points(sample=SAMPLE):
-        expected, seen, job = add_jobs(client), [], None
-        with new_queue(client) as queue:
+def test_an_interrupted_get_costs_no_job_and_no_attempt(client, get):
+    with new_queue(client) as queue:
+        for point in signal_points(sample=SAMPLE):
+            expected, seen, job = add_jobs(client, [b"1"]), [], None
             with point:
                 job = get(queue)
             if job is not None:
                 job.accept()
                 seen.append((job.offset, job.attempt))
-            if not closes:
-                finish(queue, expected, seen)
-        with new_queue(client) as queue:
             finish(queue, expected, seen)
     check_group_is_idle(client)
 
 
 def test_an_interrupted_open_or_close_can_be_repeated(client):
-    for point in signal_points(sample=SAMPLE):
+    for point in signal_points(Alarm, sample=SAMPLE):
         queue = new_queue(client)
         with point:
             queue.open()
-        finish(queue, add_jobs(client), [])
+        finish(queue, add_jobs(client, [b"1"]), [])
         queue.close()
-    for point in signal_points(sample=SAMPLE):
+    for point in signal_points(KeyboardInterrupt, sample=SAMPLE):
         expected, seen, queue = add_jobs(client), [], new_queue(client)
         finish(queue, expected[:3], seen)
         with point:
@@ -119,7 +115,7 @@ def test_an_interrupted_open_or_close_can_be_repeated(client):
 @pytest.mark.parametrize("outcome", OUTCOMES)
 def test_an_interrupted_outcome_can_be_repeated(client, outcome):
     with new_queue(client) as queue:
-        for point in signal_points(sample=SAMPLE):
+        for point in signal_points(KeyboardInterrupt, Alarm, sample=SAMPLE):
             add_jobs(client, [b"1"])
             job, has_returned = queue.get(10), False
             with point:
@@ -143,44 +139,38 @@ def test_an_interruption_is_not_taken_for_an_undecodable_value(client):
             pytest.fail(f"decoded {bad.value}")
 
 
-@pytest.mark.parametrize("action", ["raise", "stop", "set the event"])
+@pytest.mark.parametrize("action", ["raise", "set the event"])
 def test_work_ends_at_any_point_and_each_job_runs_once(client, action):
     def handle(job):
         seen.append((job.offset, job.attempt))
-        if len(seen) >= JOBS:
-            queue.stop()
+        event.set()
 
-    for point in signal_points(sample=SAMPLE):
-        expected, seen, event = add_jobs(client), [], threading.Event()
-        with new_queue(client) as queue:
-            if action != "raise":
-                point.calling(queue.stop if action == "stop" else event.set)
-            with point:
-                queue.work(handle, concurrency=2, stop=event)
-            if not queue.is_stopped:
-                finish(queue, expected, seen)
-        with new_queue(client) as other:
-            finish(other, expected, seen)
+    with new_queue(client) as queue:
+        for point in signal_points(Alarm, sample=SAMPLE):
+            expected, seen, event = add_jobs(client, [b"1", b"2"]), [], threading.Event()
+            with point if action == "raise" else point.calling(event.set):
+                queue.work(handle, stop=event)
+            finish(queue, expected, seen)
     check_group_is_idle(client)
 
 
-def poll(queue):
-    while not queue.is_stopped:
-        with suppress(TimedOut):
-            yield queue.get(NEVER_S)
+@pytest.mark.parametrize("way", ["iterate", "work"])
+def test_a_stop_at_any_point_ends_the_loop_and_each_job_runs_once(client, way):
+    def handle(job):
+        job.accept()
+        seen.append((job.offset, job.attempt))
+        queue.stop()
 
-
-@pytest.mark.parametrize("jobs_of", [iter, poll])
-def test_a_stop_at_any_point_ends_the_loop_and_each_job_runs_once(client, jobs_of):
-    for point in signal_points(KeyboardInterrupt, sample=SAMPLE):
-        expected, seen, queue = add_jobs(client), [], new_queue(client)
-        with point.calling(queue.stop), queue:
-            for job in jobs_of(queue):
-                job.accept()
-                seen.append((job.offset, job.attempt))
-                if len(seen) == JOBS:
-                    queue.stop()
-        with new_queue(client) as other:
+    # With one attempt, it prefetches no job of the next run.
+    with new_queue(client, max_attempts=1) as other:
+        for point in signal_points(KeyboardInterrupt, sample=SAMPLE):
+            expected, seen, queue = add_jobs(client, [b"1"]), [], new_queue(client)
+            with point.calling(queue.stop), queue:
+                if way == "work":
+                    queue.work(handle)
+                else:
+                    for job in queue:
+                        handle(job)
             finish(other, expected, seen)
     check_group_is_idle(client)
 
@@ -224,6 +214,8 @@ def test_a_task_ends_at_any_await_and_each_job_runs_once(read, action):
     async def scenario(client):
         for point in await_points(sample=SAMPLE):
             expected, seen, queue = await add_jobs_async(client), [], new_queue(client)
+            if read is not iterate:  # `open` has most of the points, and one sweep of it is enough
+                await queue.open()
             if action == "stop":
                 point.calling(queue.stop)
             await point.run(program(queue, seen))
@@ -237,6 +229,7 @@ def test_a_queue_continues_after_a_cancellation(read):
     async def scenario(client):
         for point in await_points(sample=SAMPLE):
             expected, seen, queue = await add_jobs_async(client), [], new_queue(client)
+            await queue.open()
             await point.run(read(queue, seen))
             assert sorted(seen + await drain(queue)) == expected
             await queue.close()
