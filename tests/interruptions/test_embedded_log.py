@@ -7,6 +7,7 @@ import threading
 from contextlib import closing, suppress
 from functools import partial
 from operator import attrgetter
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -22,9 +23,9 @@ from support.swept_calls import (
     Scenarios,
     check_read,
     done,
+    entered,
     interrupt,
     new_name,
-    opened_program,
     take,
 )
 
@@ -130,15 +131,16 @@ def _open(path, is_async):
     return (quorumlog.open_async if is_async else quorumlog.open)(path, key_index=True, codec=JSON)
 
 
-@pytest.fixture(params=["sync", "async"])
-def opened(request, tmp_path):
-    yield from opened_program(request.param, partial(_open, tmp_path / "log"))
-
-
+@pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("name", scenarios)
-def test_after_an_interruption(opened, name):
-    program, log = opened
-    program.sweep(partial(scenarios[name], log), sample=30)
+def test_after_an_interruption(name, is_async):
+    async def in_new_log(point):
+        # In a log that grows, each run would have more points than the one before.
+        async with entered(_open(None, is_async)) as log:
+            await scenarios[name](log, point)
+
+    with closing(Program(is_async=is_async)) as program:
+        program.sweep(in_new_log, sample=30)
 
 
 @pytest.mark.parametrize("is_async", [False, True])
@@ -170,11 +172,15 @@ def test_a_reader_can_be_interrupted_while_it_waits_at_the_end():
 
 def test_the_read_of_a_follower_is_whole(tmp_path):
     async def follow(point):
-        _, offset = await _filled(log)
-        await check_read(point, partial(follower.read, offset), _VALUE, [0, 1, 2])
+        with (
+            TemporaryDirectory(dir=tmp_path) as path,
+            quorumlog.open(path, codec=JSON) as log,
+            quorumlog.follow(path, codec=JSON) as follower,
+        ):
+            await _filled(log)
+            await check_read(point, follower.read, _VALUE, [0, 1, 2])
 
-    with _open(tmp_path, False) as log, quorumlog.follow(tmp_path, codec=JSON) as follower:
-        Program(is_async=False).sweep(follow, sample=30)
+    Program(is_async=False).sweep(follow, sample=30)
 
 
 def test_a_signal_handler_can_close_the_log_that_it_has_interrupted(tmp_path, monkeypatch):
