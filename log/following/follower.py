@@ -286,10 +286,22 @@ class FollowedLog:
             self._relist(is_changed=True, is_cut=True)
             return
         added = active.headers_until(mark)
-        with self._state.lock:
+
+        def advance() -> None:
             active.extend(mark, added)
             self._state.start_offset = max(self._state.start_offset, mark.start_offset)
             self._move_end(active)
+
+        with self._state.lock:
+            first_new = active.mark.index + 1
+            try:
+                advance()
+            except BaseException:
+                # A signal handler may have left half an entry in the index, or the old end.
+                if active.segment.index is not None:
+                    active.segment.index = active.segment.index.until(first_new)
+                advance()
+                raise
 
     def _move_end(self, active: ActiveSegment) -> None:
         """Let the log end at the mark of ``active``, or after the batches in the journal that

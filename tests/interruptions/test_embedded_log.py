@@ -185,15 +185,17 @@ def test_the_read_of_a_follower_is_whole(tmp_path):
 
 def test_a_signal_handler_can_close_the_log_that_it_has_interrupted(tmp_path, monkeypatch):
     monkeypatch.setattr("quorumlog.signal_handlers._CLOSE_WAIT_S", 0.01)
-    acknowledged_end = 0
     for point in signal_points(KeyboardInterrupt):
-        with _open(tmp_path, False) as log, suppress(Closed):
-            assert log.end_offset >= acknowledged_end
-            with point.calling(log.close):
-                acknowledged_end = log.append(0, key="key") + 1
-                assert log.newest("key").offset == acknowledged_end - 1
-            log.flush()
-            assert not point.was_reached
+        acknowledged_end = 0
+        with TemporaryDirectory(dir=tmp_path) as path:
+            with _open(path, False) as log, suppress(Closed):
+                with point.calling(log.close):
+                    acknowledged_end = log.append(0, key="key") + 1
+                    assert log.newest("key").offset == 0
+                log.flush()
+                assert not point.was_reached
+            with quorumlog.follow(path) as follower:
+                assert follower.end_offset >= acknowledged_end
 
 
 @pytest.mark.parametrize("settings", [{}, {"fsync": "never"}, {"key_index": True}])

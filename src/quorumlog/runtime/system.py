@@ -18,6 +18,7 @@ from typing import IO, TYPE_CHECKING, Any, TypeVar
 from quorumlog.errors import ConfigError
 from quorumlog.ports import Space
 from quorumlog.runtime import unpatched
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import Buffer
 
 if TYPE_CHECKING:
@@ -429,6 +430,7 @@ def _count_descriptors() -> int:
     try:
         lowest_free = os.open(os.devnull, os.O_RDONLY)
     except OSError as error:
+        reraise_interruption(error)
         return sys.maxsize if error.errno in (errno.EMFILE, errno.ENFILE) else 0
     unpatched.close(lowest_free)
     return lowest_free
