@@ -111,7 +111,7 @@ TRANSLATED: Final = (
 )
 DOCSTRINGS_ONLY: Final = (
     Twin("eventstore.aggregates.api.AsyncAggregates", "eventstore.aggregates.api.Aggregates"),
-    Twin("eventstore.aio_subscription.AsyncSubscription", "eventstore.subscription.Subscription"),
+    Twin("eventstore.subscription.AsyncSubscription", "eventstore.subscription.Subscription"),
     Twin("replicated.replicated.Replicated", "replicated.machine.Group"),
 )
 """All their methods are written by hand, and only the docstrings are copied."""

@@ -120,7 +120,7 @@ def matching(batch: Batch, wanted: ReadFilter, bounds: Bounds | None = None) -> 
     if header.codec & CODEC_KAFKA:
         body = bytes(decompress(batch.body, header.codec))
     plain = header if header.codec == CODEC_NONE else replace(header, codec=CODEC_NONE)
-    deltas, _, message = parse_message(plain, body)
+    deltas, message = parse_message(plain, body)
     kept = list(zip(deltas, message.records[:], strict=True))
     # HasField tells an empty key or value from a missing one.
     if key is not None:

@@ -65,7 +65,7 @@ ENCRYPTION_OVERHEAD_BYTES: Final = 32
 MAX_GAP: Final = 2**32 - 1
 """The most indexes, and the most offsets, that one GAP batch can cover."""
 
-_MAX_COPIED_BYTES: Final = 4096
+MAX_COPIED_BYTES: Final = 4096
 """A batch up to this size is copied out of its buffer. A node holds tens of thousands of small
 batches, and the garbage collector would visit each view of them, but not bytes."""
 
@@ -74,7 +74,7 @@ _EXTENT: Final = struct.Struct("<8xII16xQ")
 """``body_length``, ``record_count`` and ``base_offset`` of a header."""
 _CRC = struct.Struct("<I")
 _CRC_AT = HEADER_SIZE - _CRC.size
-_INTACT: Final = crc32c(_CRC.pack(crc32c(b"")))
+INTACT_CRC: Final = crc32c(_CRC.pack(crc32c(b"")))
 """The CRC-32C of any bytes that end with their own CRC-32C."""
 
 _FLAGS_AT: Final = 70
@@ -255,6 +255,11 @@ def decode_header(buffer: Buffer, at: int = 0) -> BatchHeader:
     return header_of(decode_fields(buffer, at))
 
 
+def verified_header(head: bytes) -> BatchHeader:
+    """Decode a header that was checked before."""
+    return header_of(_FIELDS.unpack_from(head))
+
+
 def header_of(fields: Fields) -> BatchHeader:
     """The header with the fields that :func:`decode_fields` returned."""
     # The fields of BatchHeader are in the order of the format. Only their types are narrower.
@@ -276,7 +281,7 @@ def decode_fields(buffer: Buffer, at: int) -> Fields:
     magic, _, body_length, record_count, _, _, _, _, _, _, _, kind, _, flags, index_count = fields
     if magic != MAGIC:
         raise ProtocolError(f"batch magic is {magic:#010x}, expected {MAGIC:#010x}")
-    if crc32c(head) != _INTACT:
+    if crc32c(head) != INTACT_CRC:
         (header_crc,) = _CRC.unpack_from(head, _CRC_AT)
         computed = crc32c(head[:_CRC_AT])
         raise ProtocolError(f"header checksum is {header_crc:#010x}, computed {computed:#010x}")
@@ -347,7 +352,7 @@ def iterate_batches(buffer: Buffer) -> Iterator[Batch]:
         if end > size_bytes or crc32c(body) != header.body_crc:
             check_body(header, body)  # raises the error
         head = view[at:body_at].tobytes()
-        yield Batch(header, head, body.tobytes() if end - at <= _MAX_COPIED_BYTES else body)
+        yield Batch(header, head, body.tobytes() if end - at <= MAX_COPIED_BYTES else body)
         at = end
 
 

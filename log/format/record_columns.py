@@ -1,10 +1,10 @@
-"""Decodes the records of a batch field by field: all values, keys, headers and event times.
+"""Decodes the records of a batch or a page field by field: values, keys, headers and event times.
 
 Protobuf creates a Python object for each record that is read, which takes longer than everything
 else. That is not needed if all records have the same fields: then the body is parsed as one record
 with repeated fields (``_pb/columns.proto``), and iterating takes less than half the time.
 
-The client uses this when a program reads the records of a consumed batch
+The client uses this when a program reads the records that it has consumed
 (``client/consuming/consumed.py``). The *merged* form of a batch is the result of that second parse.
 Its lists omit missing fields, so they match the records only if all have the same fields.
 Kafka's bodies are decoded without protobuf (``kafka/columns.py``).
@@ -12,57 +12,79 @@ Kafka's bodies are decoded without protobuf (``kafka/columns.py``).
 
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
+from itertools import chain, repeat
+from operator import add
 from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import DecodeError
 
-from quorumlog.errors import InvalidBatch
+from quorumlog.errors import CodecUnavailable, InvalidBatch
 from quorumlog.log._pb.columns_pb2 import Columns, MergedBatch
 from quorumlog.log._pb.record_pb2 import Record, RecordBatch
 from quorumlog.log.format.batch import CODEC_KAFKA, BatchHeader
 from quorumlog.log.format.compression import inflate
 from quorumlog.log.format.kafka.work import Work, at_once
-from quorumlog.log.format.records import parse_message, time_of
+from quorumlog.log.format.records import parse_plain, plain_body, time_of
 from quorumlog.types import NO_HEADERS, Buffer
 
 if TYPE_CHECKING:
     from quorumlog.log.format.kafka.columns import KafkaColumns
+    from quorumlog.log.format.page import Page
 
 _MIN_MERGED: Final = 16
 """With fewer records, parsing the body again takes longer than it saves."""
 
+_MAX_DECODED_BYTES: Final = 4 * 1024 * 1024
+"""Compressed batches of a page are decoded together until their records have this size."""
+
 
 class RecordColumns:
-    """The records ``[start, end)`` of a batch, as one list for each field. All lists have the order
-    of ``offsets``.
+    """The records ``[start, end)`` of some batches, as one list for each field. All lists have the
+    order of ``offsets``.
 
-    Raises:
-        InvalidBatch: the body does not match its header.
+    Raises (in each constructor):
+        InvalidBatch: a body does not match its header.
         CodecUnavailable: the library of the codec is not installed.
     """
 
-    __slots__ = ("_batch", "_data", "_kafka", "_wanted", "offsets")
+    __slots__ = ("_batch", "_data", "_kafka", "_wanted", "end", "offsets", "timestamps_ms")
 
-    def __init__(self, header: BatchHeader, body: Buffer, start: int, end: int) -> None:
+    def __init__(
+        self,
+        records: "bytes | KafkaColumns",
+        offsets: Sequence[int],
+        timestamps_ms: Sequence[int],
+        start: int,
+        end: int,
+    ) -> None:
+        """``offsets`` and ``timestamps_ms`` have an entry for each of ``records``."""
         self._kafka: KafkaColumns | None = None
-        deltas: Sequence[int]
-        if header.codec & CODEC_KAFKA:
-            self._kafka = _kafka_columns(header, body)
-            deltas = range(header.record_count)
+        if isinstance(records, bytes):
+            self._data, self._batch = records, parse_plain(records, len(offsets))
         else:
-            deltas, self._data, self._batch = parse_message(header, body)
-        base_offset = header.base_offset
-        # A delta is an offset minus the base offset. After compaction some are missing, so the
-        # records are found by a search.
-        self._wanted = slice(
-            bisect_left(deltas, start - base_offset), bisect_left(deltas, end - base_offset)
-        )
-        deltas = deltas[self._wanted]
-        self.offsets: Sequence[int] = (
-            range(base_offset + deltas.start, base_offset + deltas.stop)
-            if isinstance(deltas, range)
-            else [base_offset + delta for delta in deltas]
-        )
+            self._kafka = records
+        # After compaction some offsets are missing, so the records are found by a search.
+        self._wanted = slice(bisect_left(offsets, start), bisect_left(offsets, end))
+        self.offsets = offsets[self._wanted]
+        self.timestamps_ms = timestamps_ms[self._wanted]
+        self.end = end
+
+    @staticmethod
+    def of_batch(header: BatchHeader, body: Buffer, start: int, end: int) -> "RecordColumns":
+        run = _Run()
+        run.add(header, body)
+        return run.columns(start, end)
+
+    @staticmethod
+    def of_page(page: "Page", start: int) -> "RecordColumns":
+        """The records from ``start`` on of as many batches as can be decoded together. An error
+        concerns the first of them."""
+        first = page.number_at(start)
+        try:
+            return _joined(page, first, start) if page.is_plain else _unpacked(page, first, start)
+        except (InvalidBatch, CodecUnavailable):
+            batch, end = page.batch(first), page.offset_of(first + 1)
+        return RecordColumns.of_batch(batch.header, batch.body, start, end)
 
     def values(self) -> Sequence[bytes | None]:
         """The values alone. For them, parsing the body again saves nothing."""
@@ -108,18 +130,85 @@ class RecordColumns:
         )
 
 
-def _kafka_columns(header: BatchHeader, body: Buffer) -> "KafkaColumns":
-    # Every client imports this module, and most never meet such a body.
-    from quorumlog.log.format.kafka.columns import columns_of
-    from quorumlog.log.format.kafka.layout import fields_of
+def _joined(page: "Page", first: int, start: int) -> RecordColumns:
+    """The records of the plain batches from number ``first`` on, without Python code for each."""
+    counts, bases = page.counts[first:], page.base_offsets[first:]
+    offsets: Sequence[int] = bases
+    timestamps_ms = page.timestamps_ms[first:]
+    total = sum(counts)
+    if total > len(counts):
+        timestamps_ms = list(chain.from_iterable(map(repeat, timestamps_ms, counts)))
+        offsets = range(bases[0], bases[-1] + counts[-1])
+        if len(offsets) > total:  # there are gaps between the batches
+            offsets = list(chain.from_iterable(map(range, bases, map(add, bases, counts))))
+    data = b"".join(page.bodies[first:])
+    return RecordColumns(data, offsets, timestamps_ms, start, page.next_offset)
 
-    fields = fields_of(body)
-    if fields.record_count != header.record_count:
-        raise InvalidBatch(
-            f"the batch header says {header.record_count} records, but the body has "
-            f"{fields.record_count}"
-        )
-    return columns_of(at_once(inflate(body, header.codec, Work())), fields)
+
+def _unpacked(page: "Page", first: int, start: int) -> RecordColumns:
+    """The records of the batches from number ``first`` on, of which some are not plain."""
+    run, number = _Run(), first
+    while number < len(page) and run.size_bytes < _MAX_DECODED_BYTES:
+        batch = page.batch(number)
+        if not run.accepts(batch.header):
+            break
+        run.add(batch.header, batch.body)
+        number += 1
+    return run.columns(start, page.offset_of(number))
+
+
+class _Run:
+    """The decompressed records of consecutive batches. All or none have Kafka's encoding."""
+
+    def __init__(self) -> None:
+        self.size_bytes = 0
+        self._offsets: list[int] = []
+        self._timestamps_ms: list[int] = []
+        self._bodies: list[Buffer] = []
+        self._kafka: KafkaColumns | None = None
+
+    def accepts(self, header: BatchHeader) -> bool:
+        return not self._bodies if header.codec & CODEC_KAFKA else self._kafka is None
+
+    def add(self, header: BatchHeader, body: Buffer) -> None:
+        deltas: Sequence[int] = range(header.record_count)
+        if header.codec & CODEC_KAFKA:
+            self._add_kafka(header, body)
+        else:
+            deltas, data = plain_body(header, body)
+            self._bodies.append(data)
+            self.size_bytes += len(data)
+        if isinstance(deltas, range):
+            self._offsets += range(header.base_offset, header.next_offset)
+        else:
+            self._offsets += [header.base_offset + delta for delta in deltas]
+        self._timestamps_ms += [header.timestamp_ms] * len(deltas)
+
+    def columns(self, start: int, end: int) -> RecordColumns:
+        records = self._kafka or b"".join(self._bodies)
+        return RecordColumns(records, self._offsets, self._timestamps_ms, start, end)
+
+    def _add_kafka(self, header: BatchHeader, body: Buffer) -> None:
+        # Every client imports this module, and most never meet such a body.
+        from quorumlog.log.format.kafka.columns import columns_of
+        from quorumlog.log.format.kafka.layout import fields_of
+
+        fields = fields_of(body)
+        if fields.record_count != header.record_count:
+            raise InvalidBatch(
+                f"the batch header says {header.record_count} records, but the body has "
+                f"{fields.record_count}"
+            )
+        data = at_once(inflate(body, header.codec, Work()))
+        self.size_bytes += len(data)
+        columns = columns_of(data, fields)
+        if self._kafka is None:
+            self._kafka = columns
+        else:
+            self._kafka.values.extend(columns.values)
+            self._kafka.keys.extend(columns.keys)
+            self._kafka.headers.extend(columns.headers)
+            self._kafka.times.extend(columns.times)
 
 
 def _values(messages: Sequence[Record]) -> Sequence[bytes | None]:

@@ -372,21 +372,23 @@ def parse_records(
         InvalidBatch: the body does not match its header.
         CodecUnavailable: the library of the codec is not installed.
     """
-    deltas, _, batch = parse_message(header, body)
+    deltas, batch = parse_message(header, body)
     return deltas, batch.records
 
 
-def parse_message(header: BatchHeader, body: Buffer) -> tuple[Sequence[int], bytes, "RecordBatch"]:
-    """As :func:`parse_records`. Returns the deltas, the plain body without them, and its
-    message."""
-    data = bytes(decompress(body, header.codec))
-    deltas, at = _deltas_of(header, data)
-    data = data[at:]
-    return deltas, data, _parse_rest(data, deltas, 0)
+def parse_message(header: BatchHeader, body: Buffer) -> tuple[Sequence[int], "RecordBatch"]:
+    """As :func:`parse_records`, with the message of the whole body."""
+    deltas, data = plain_body(header, body)
+    return deltas, parse_plain(bytes(data), len(deltas))
+
+
+def parse_plain(data: bytes, record_count: int) -> "RecordBatch":
+    """The message in one or several joined results of :func:`plain_body`. Raises InvalidBatch."""
+    return _parse_rest(data, range(record_count), 0)
 
 
 def plain_body(header: BatchHeader, body: Buffer) -> tuple[Sequence[int], Buffer]:
-    """As :func:`parse_message`, without parsing or counting the records."""
+    """The offsets of the records minus base_offset, and the plain body without those."""
     data = decompress(body, header.codec)
     if not header.flags & SPARSE:
         return range(header.record_count), data

@@ -12,6 +12,7 @@ from types import ModuleType
 from typing import Final
 
 MOVED: Final = {
+    "eventstore.aio_subscription": "eventstore.subscription",
     "system": "runtime.system",
     "channels": "net.channels",
     "tls": "net.tls",

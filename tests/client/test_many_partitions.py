@@ -294,13 +294,18 @@ async def test_the_error_of_one_listed_partition_names_it_and_a_request_has_a_li
 
 
 def test_the_ready_partition_with_the_oldest_turn_comes_first():
-    rotation = Rotation()
-    for partition in "abcd":
-        rotation.move_to_end(partition)
-    for partition in "dbab":
-        rotation.set_ready(partition, True)
-    assert rotation.ready == ["a", "b", "d"]
-    rotation.move_to_end("a")
-    rotation.remove("b")
-    rotation.set_ready("c", True)
-    assert rotation.ready == ["c", "d", "a"]
+    class Reader:
+        is_ready = True
+
+    rotation = Rotation(head_start=None)
+    a, b, c, d = readers = [Reader() for _ in range(4)]
+    for reader in readers:
+        rotation.move_to_end(reader)
+    for reader in (d, b, a, b):
+        rotation.update(reader)
+    assert rotation.ready == [a, b, d]
+    rotation.move_to_end(a)
+    rotation.remove(b)
+    rotation.update(b)
+    rotation.update(c)
+    assert rotation.ready == [c, d, a]

@@ -27,7 +27,7 @@ def _fetched(batch: Batch) -> tuple[bytes, int]:
 
 
 def _columns(batch: Batch) -> list[list[object]]:
-    columns = RecordColumns(batch.header, batch.body, 0, batch.header.next_offset)
+    columns = RecordColumns.of_batch(batch.header, batch.body, 0, batch.header.next_offset)
     return [list(column) for column in columns.fields()]
 
 

@@ -78,12 +78,11 @@ def _never_recalled(needed_writes: Any) -> Any:
     )
 
 
-def _returned_is_processed(note_position: Any) -> Any:
-    def mutant(self: Member[Any]) -> None:
+def _returned_is_processed(automatic: Any) -> Any:
+    def mutant(self: Member[Any], partitions: Any) -> Any:
         """Automatic commits include the records that the program is still processing."""
-        note_position(self)
-        for owned in self._unprocessed:
-            owned.processed = owned.position
+        self.mark_processed()
+        return automatic(self, partitions)
 
     return mutant
 
@@ -211,7 +210,7 @@ GROUP_MUTANTS: Final = (
     _mutant(
         "commit of records that are not processed",
         Member,
-        "_note_position",
+        "_automatic",
         _returned_is_processed,
         _with(READERS),
     ),

@@ -125,7 +125,7 @@ def _starts(name: str, value: Any) -> Any:
     return _converted(name, value)
 
 
-def _seconds(name: str, value: Any) -> Any:
+def seconds(name: str, value: Any) -> Any:
     # The unary plus turns a bool into an int. These calls have always accepted a bool.
     return checks.seconds(name, +checks.number_of_seconds(name, value))
 
@@ -135,7 +135,7 @@ _CHECKS: Final[dict[Any, Check]] = {
     bytes: _bytes,
     bool: checks.flag,
     int: checks.whole_number,
-    float: _seconds,
+    float: seconds,
     Sequence[int]: _numbers,
     Sequence[str]: _texts,
     Sequence[Sequence[str]]: _lists_of_texts,

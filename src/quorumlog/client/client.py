@@ -192,7 +192,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             await self._close_producers()  # first, because members commit as they leave
         finally:
             for consumer in list(self._consumers):
-                await consumer.close()
+                await consumer._close()
             await self._close_parts()
 
     async def _close_dropped(self) -> None:
@@ -539,6 +539,8 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         *,
         group: str,
         start: Start = "earliest",
+        end: Literal["latest"] | None = None,
+        follow: bool = True,
         max_bytes: int = DEFAULT_FETCH_BYTES,
         prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
@@ -603,17 +605,24 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                     "the members of a group share their positions, so they read all records: leave "
                     "out since, before, key and contains, or use a checkpoint"
                 )
-            own = (partitions, end, checkpoint, fencing_token, topic_id)
-            if not follow or isinstance(start, Mapping) or any(each is not None for each in own):
+            own = (
+                partitions,
+                None if end == "latest" else end,
+                checkpoint,
+                fencing_token,
+                topic_id,
+            )
+            if isinstance(start, Mapping) or any(each is not None for each in own):
                 raise InvalidArgument(
                     "a group assigns its partitions and stores its positions: leave out "
-                    "partitions, end, follow, checkpoint, fencing_token and topic_id, and pass "
-                    "one start"
+                    "partitions, checkpoint, fencing_token and topic_id, pass one start, and no "
+                    "other end than 'latest'"
                 )
             return self.group_consumer(
                 topic,
                 group,
                 start=start,
+                follow=follow and end is None,
                 max_bytes=max_bytes,
                 prefetch_bytes=prefetch_bytes,
                 retry_timeout_s=retry_timeout_s,
@@ -644,6 +653,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         group: str,
         *,
         start: Start = "earliest",
+        follow: bool = True,
         auto_commit_s: float | None = DEFAULT_AUTO_COMMIT_S,
         on_assigned: "Callback | None" = None,
         on_revoked: "Callback | None" = None,
@@ -662,6 +672,8 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             topics: one topic, or up to 1,000. A name that ends with ``*`` is a prefix, as in
                 :meth:`multi_topic_consumer`.
             start: where the group begins in a topic that it has never read.
+            follow: wait for new records. Otherwise the iteration ends when the group has read the
+                records that exist when this consumer is opened.
             auto_commit_s: commit the processed records at this interval, before a partition moves,
                 and at the end. None: the program calls ``commit``, or uses transactions.
             on_assigned: is called with new partitions, before their first record.
@@ -691,8 +703,15 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             checked_ttl(ttl_s),
             None if instance is None else checked_name("instance", instance),
             0 if instance is None else delay_ms("rejoin_s", rejoin_s),
-            ReaderOptions(True, plain.max_bytes, plain.prefetch_bytes, plain.retry_timeout_s),
-            codec,
+            ReaderOptions(
+                True,
+                plain.max_bytes,
+                plain.prefetch_bytes,
+                plain.retry_timeout_s,
+                codec=codec,
+                group=group,
+            ),
+            follow,
         )
         member = Member(self._groups, checked_name("group", group), checked_topics(topics), options)
         return GroupConsumer(member, Callbacks(on_assigned, on_revoked, on_lost))

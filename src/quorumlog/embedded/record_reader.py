@@ -13,6 +13,7 @@ A reader with *selectors* wants only the records of certain keys, prefixes or he
 a watch (``watches.py``), which lets it sleep through all other appends and skip them.
 """
 
+import _thread
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from threading import Event
@@ -203,7 +204,17 @@ class RecordReader:
             OffsetOutOfRange: the next records were deleted.
             Corrupt, StorageError, LogFenced, Closed
         """
-        timeout_s = argument(timeout_s)
+        try:
+            self._is_waiting = wait
+            return self._read(wait, argument(timeout_s))
+        finally:
+            self._is_waiting = False
+
+    def _rewind(self, offset: int) -> None:
+        if self._place.offset > offset:
+            self._place = Place(offset)
+
+    def _read(self, wait: bool, timeout_s: float | None) -> Sequence[VersionedRecord]:
         if wait and self._selectors:
             with self._watches.watch(self._selectors, self._woken.set) as watch:
                 return self._read_selected(watch, timeout_s)
@@ -251,17 +262,19 @@ class RecordReader:
                 self._woken.wait(remaining_s)
 
     def _wait(self, timeout_s: float | None) -> bool:
-        self._is_waiting = True
-        try:
-            return self._wait_beyond(self._place.offset, lambda: self._is_stopped, timeout_s)
-        finally:
-            self._is_waiting = False
+        return self._wait_beyond(self._place.offset, lambda: self._is_stopped, timeout_s)
 
     def stop(self) -> None:
         """Let the present and all further calls of ``read`` return nothing."""
         self._is_stopped = True
-        self._woken.set()
-        # Only then, because it takes the lock of the log. The garbage collector may close a dropped
-        # generator, and so its subscription, in a thread that holds that lock.
+        # Waking takes locks, which the thread of a signal handler or a finalizer may hold. So does
+        # the start of a `threading.Thread`.
         if self._is_waiting:
-            self._wake()
+            try:
+                _thread.start_new_thread(self._end_wait, ())
+            except RuntimeError:  # Python 3.12 starts no thread during its shutdown
+                self._end_wait()
+
+    def _end_wait(self) -> None:
+        self._woken.set()
+        self._wake()

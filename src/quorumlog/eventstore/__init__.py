@@ -6,7 +6,6 @@
 from quorumlog.eventstore.aggregates.api import Aggregates, AsyncAggregates
 from quorumlog.eventstore.aggregates.engine import Aggregate
 from quorumlog.eventstore.aio import AsyncEventStore
-from quorumlog.eventstore.aio_subscription import AsyncSubscription
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import (
     STREAM_DELETED,
@@ -19,7 +18,7 @@ from quorumlog.eventstore.models import (
 )
 from quorumlog.eventstore.store import EventStore
 from quorumlog.eventstore.subject_keys import SqliteSubjectKeys, SubjectKey, SubjectKeys
-from quorumlog.eventstore.subscription import Subscription
+from quorumlog.eventstore.subscription import AsyncSubscription, Subscription
 
 __all__ = [
     "STREAM_DELETED",

@@ -28,7 +28,6 @@ from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import TaskCalls
 from quorumlog.eventstore.aggregates.engine import Engine
 from quorumlog.eventstore.aggregates.states import S
-from quorumlog.eventstore.aio_subscription import AsyncSubscription
 from quorumlog.eventstore.encryption import subjects_of
 from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
@@ -37,6 +36,7 @@ from quorumlog.eventstore.ports import AsyncEventLog, AsyncOpenReader, AsyncSnap
 from quorumlog.eventstore.selection import EventFilter
 from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.eventstore.subjects import Subjects, UsedKey, ranges_from_end, used_keys
+from quorumlog.eventstore.subscription import AsyncSubscription
 from quorumlog.eventstore.translation import (
     conditions,
     conflict_of,

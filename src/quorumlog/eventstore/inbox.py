@@ -1,74 +1,92 @@
 """What a subscription has read and not returned yet. Without input and output."""
 
-from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from quorumlog.eventstore.models import CaughtUp, Event
 from quorumlog.eventstore.selection import EventFilter
+from quorumlog.runtime.cursor import NO_ITEMS, Cursor, CursorPage, Items, Position
 from quorumlog.types import VersionedRecord
 
 Item = Event | CaughtUp
 
 
-class Inbox:
-    """Records come in, and events go out.
+class EventPage(CursorPage[Item]):
+    """The items of one read. Its position counts them, because ``CaughtUp`` takes no offset.
 
-    Between both, the caller decrypts the records. They stay here until that has succeeded, so a
-    subscription that is cancelled or raises an error can continue without a gap.
+    Attributes:
+        next_offset: where the next read begins.
+        is_caught_up: whether the history ends with this page or before it.
+    """
+
+    __slots__ = ("is_caught_up", "items", "next_offset")
+
+    def __init__(self, items: Sequence[Item], next_offset: int, is_caught_up: bool) -> None:
+        super().__init__(Position(0), len(items))
+        self.items = items
+        self.next_offset = next_offset
+        self.is_caught_up = is_caught_up
+
+    def decode(self, start: int) -> Items[Item]:
+        return enumerate(self.items[start:], start + 1)
+
+
+class EventCursor(Cursor[Item, EventPage]):
+    """The cursor of a subscription."""
+
+    __slots__ = ()
+
+    def take_all(self) -> Sequence[Item]:
+        page = self.first_page()
+        if page is None:
+            return ()
+        items = tuple(page.items[page.position.returned :])
+        page.rest, page.position.returned = NO_ITEMS, page.end
+        return items
+
+
+class Inbox:
+    """Records come in, and a page of events goes out.
+
+    Between both, the caller decrypts the records. They stay here until that has succeeded, and each
+    change is one statement. So a subscription can continue after any exception without a gap.
 
     Attributes:
         records: the records that have to be decrypted.
-        is_caught_up: whether the history was returned, so that the next read has to wait.
     """
 
     def __init__(self, chosen: EventFilter, start: int) -> None:
         self._chosen = chosen
-        self._ready: deque[Item] = deque()
-        self._position = start
-        self._next_position = start
+        self.page = EventPage((), start, is_caught_up=False)
         self.records: Sequence[VersionedRecord] = ()
-        self.is_caught_up = False
+        self._records_end = start
 
     @property
     def position(self) -> int:
         """All events before this position were returned, or are not wanted."""
-        return self._ready[0].position if self._ready else self._position
-
-    @property
-    def is_empty(self) -> bool:
-        return not self._ready
+        page = self.page
+        index = page.position.returned
+        return page.items[index].position if index < page.end else page.next_offset
 
     def add_records(self, records: Sequence[VersionedRecord], offset: int) -> bool:
-        """Take what a read returned. ``offset`` is that of the reader after it. False: the
+        """Take what a read returned. ``offset`` is the reader's offset after it. False: the
         subscription has ended."""
-        events = self._chosen.plain_events(records)
-        self._next_position = offset
-        if events is None:
-            self.records = self._chosen.select(records)
+        if not records:
+            if self.page.is_caught_up:
+                return False
+            self.page = EventPage([CaughtUp(offset)], offset, is_caught_up=True)
+        elif (events := self._chosen.plain_events(records)) is not None:
+            self.page = EventPage(events, offset, self.page.is_caught_up)
+        elif selected := self._chosen.select(records):
+            self.records, self._records_end = selected, offset
         else:
-            self.add_events(events)
-        if records:
-            return True
-        has_ended, self.is_caught_up = self.is_caught_up, True
-        if not has_ended:
-            self._ready.append(CaughtUp(offset))
-        return not has_ended
+            self.skip_to(offset)
+        return True
 
-    def add_events(self, events: Iterable[Event]) -> None:
+    def add_events(self, events: Sequence[Event]) -> None:
         """Take the events of ``records``."""
-        self._ready.extend(events)
-        self._position = self._next_position
-        self.records = ()
+        self.page, self.records = EventPage(events, self._records_end, self.page.is_caught_up), ()
 
     def skip_to(self, offset: int) -> None:
-        """Take the offset of the reader after a read that found no records in time. It may have
-        passed removed records, or those of other streams."""
-        self._position = offset
-
-    def take(self) -> Item:
-        return self._ready.popleft()
-
-    def take_all(self) -> Sequence[Item]:
-        items = tuple(self._ready)
-        self._ready.clear()
-        return items
+        """Take the offset of the reader after a read that found no events. It may have passed
+        removed records, or those of other streams."""
+        self.page.next_offset = offset

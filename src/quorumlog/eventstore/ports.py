@@ -57,13 +57,18 @@ class RecordReader(Protocol):
         that the log was closed.
 
         Raises:
-            TimeoutError: there were no such records for ``timeout_s``. The next call continues.
+            TimedOut: there were no such records for ``timeout_s``. The next call continues.
         """
         ...
 
+    def _rewind(self, offset: int) -> None:
+        """Let the next ``read`` begin at ``offset``, if the reader has passed it. An exception of a
+        signal handler may have kept the last records from the caller."""
+        ...
+
     def stop(self) -> None:
-        """Let the present and all further calls of ``read`` return nothing. Any thread may call
-        this."""
+        """Let the present and all further calls of ``read`` return nothing. Any thread and any
+        signal handler may call this."""
         ...
 
 

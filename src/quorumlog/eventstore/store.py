@@ -198,7 +198,7 @@ class EventStore:
             finally:
                 if timer is not None:
                     timer.cancel()
-        if subscription._is_stopped:
+        if subscription.is_stopped:
             raise TimedOut(f"no such event was appended within {timeout_s} seconds")
         raise Closed("the event store was closed")
 

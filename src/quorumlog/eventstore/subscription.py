@@ -1,25 +1,23 @@
-"""The subscriptions of :class:`quorumlog.EventStore`."""
+"""The subscriptions of :class:`quorumlog.EventStore` and :class:`quorumlog.AsyncEventStore`."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from types import TracebackType
 
-from quorumlog.errors import Closed
-from quorumlog.eventstore.inbox import Inbox, Item
+from quorumlog.errors import Closed, TimedOut
+from quorumlog.eventstore.inbox import EventCursor, Inbox, Item
 from quorumlog.eventstore.models import Event
-from quorumlog.eventstore.ports import RecordReader
+from quorumlog.eventstore.ports import AsyncRecordReader, RecordReader
 from quorumlog.eventstore.selection import EventFilter
-from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.scalars import argument
 from quorumlog.types import VersionedRecord
 
 
-class Subscription(KeepsFormerNames):
+class Subscription:
     """Iterate over it. One thread at a time may do so, and any thread may call ``stop``.
 
     The iteration ends after ``stop``, or when the store is closed.
     """
-
-    _former_names = ("is_stopped",)
 
     def __init__(
         self,
@@ -32,8 +30,7 @@ class Subscription(KeepsFormerNames):
         self._reader = reader
         self._events_of = events_of
         self._inbox = Inbox(chosen, reader.offset)
-        self._is_stopped = False
-        """Whether ``stop`` was called."""
+        self._cursor = EventCursor()
 
     @property
     def position(self) -> int:
@@ -49,38 +46,50 @@ class Subscription(KeepsFormerNames):
                 wait.
         """
         self._fill(argument(timeout_s))
-        return self._inbox.take_all()
+        return self._cursor.take_all()
 
     def stop(self) -> None:
-        """End the iteration, also while it waits. Any thread may call this."""
-        self._is_stopped = True
+        """End the iteration after the current item, also while it waits. ``position`` then says
+        where to continue.
+
+        This returns at once, and is safe in a signal handler and in any thread.
+        """
+        self._cursor.stop()
         self._reader.stop()
 
+    @property
+    def is_stopped(self) -> bool:
+        """Whether :meth:`stop` was called."""
+        return self._cursor.is_stopped
+
     def _fill(self, timeout_s: float | None = None) -> None:
-        """Wait until an item is ready, or the subscription has ended."""
-        inbox = self._inbox
-        while inbox.is_empty and not self._is_stopped:
-            if not inbox.records:
-                try:
-                    records = self._reader.read(wait=inbox.is_caught_up, timeout_s=timeout_s)
-                except Closed:
-                    return
-                except TimeoutError:
-                    inbox.skip_to(self._reader.offset)
-                    raise
-                if self._is_stopped or not inbox.add_records(records, self._reader.offset):
-                    return
-            inbox.add_events(self._events_of(inbox.records))
+        """Wait until the cursor has an item, or the subscription has ended."""
+        inbox, reader = self._inbox, self._reader
+        while inbox.page.is_finished and not self.is_stopped:
+            if inbox.records:
+                inbox.add_events(self._events_of(inbox.records))
+                continue
+            reader._rewind(inbox.position)
+            try:
+                records = reader.read(wait=inbox.page.is_caught_up, timeout_s=timeout_s)
+            except Closed:
+                return
+            except TimedOut:
+                inbox.skip_to(reader.offset)
+                raise
+            if self.is_stopped or not inbox.add_records(records, reader.offset):
+                return
+        self._cursor.fill([inbox.page])
 
     def __iter__(self) -> "Subscription":
         return self
 
     def __next__(self) -> Item:
-        if self._inbox.is_empty:
+        if (item := self._cursor.take()) is None:
             self._fill()
-            if self._inbox.is_empty:
+            if (item := self._cursor.take()) is None:
                 raise StopIteration
-        return self._inbox.take()
+        return item
 
     def __enter__(self) -> "Subscription":
         return self
@@ -92,3 +101,107 @@ class Subscription(KeepsFormerNames):
         traceback: TracebackType | None,
     ) -> None:
         self.stop()
+
+
+class AsyncSubscription:
+    """Iterate over it with ``async for``, one task at a time.
+
+    It begins with ``async with`` or with the first item. The iteration ends after ``stop``, or when
+    the store is closed. A task that is cancelled while it waits for an item loses none: the
+    iteration can continue.
+    """
+
+    def __init__(
+        self,
+        open_reader: Callable[[], Awaitable[AsyncRecordReader]],
+        chosen: EventFilter,
+        events_of: Callable[[Sequence[VersionedRecord]], Awaitable[Sequence[Event]]],
+    ) -> None:
+        """Use :meth:`AsyncEventStore.subscribe`."""
+        self._open_reader = open_reader
+        self._chosen = chosen
+        self._events_of = events_of
+        self._opened: tuple[AsyncRecordReader, Inbox] | None = None
+        self._cursor = EventCursor()
+
+    @property
+    def position(self) -> int:
+        """Where to continue: all events before this position were returned, or are not wanted.
+
+        Raises Closed before the subscription has begun.
+        """
+        if self._opened is None:
+            raise Closed("the subscription has not begun: use `async with`, or read an item")
+        return self._opened[1].position
+
+    async def next_batch(self, timeout_s: float | None = None) -> Sequence[Item]:
+        """All items that are ready, for programs that save the position once for many events. Wait
+        until there is one. Empty: the subscription has ended.
+
+        Raises:
+            TimedOut: there were no such events for ``timeout_s``. The next call continues to
+                wait.
+        """
+        await self._cursor.wait(partial(self._fill, argument(timeout_s)))
+        return self._cursor.take_all()
+
+    def stop(self) -> None:
+        """End the iteration after the current item, also while it waits. ``position`` then says
+        where to continue.
+
+        This returns at once, and is safe in a signal handler and in any thread.
+        """
+        self._cursor.stop()
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether :meth:`stop` was called."""
+        return self._cursor.is_stopped
+
+    async def _fill(self, timeout_s: float | None = None) -> None:
+        """Wait until the cursor has an item, or the subscription has ended."""
+        reader, inbox = self._opened or await self._open()
+        while inbox.page.is_finished:
+            if inbox.records:
+                inbox.add_events(await self._events_of(inbox.records))
+                continue
+            try:
+                records = await reader.read(wait=inbox.page.is_caught_up, timeout_s=timeout_s)
+            except Closed:
+                return
+            except TimeoutError:
+                inbox.skip_to(reader.offset)
+                raise TimedOut(f"no such event was appended for {timeout_s} s") from None
+            if not inbox.add_records(records, reader.offset):
+                return
+        self._cursor.fill([inbox.page])
+
+    async def _open(self) -> tuple[AsyncRecordReader, Inbox]:
+        reader = await self._open_reader()
+        reader.wait_only_for(self._chosen.selectors)
+        self._opened = reader, Inbox(self._chosen, reader.offset)
+        return self._opened
+
+    def __aiter__(self) -> "AsyncSubscription":
+        return self
+
+    async def __anext__(self) -> Item:
+        if (item := self._cursor.take()) is None:
+            await self._cursor.wait(self._fill)
+            if (item := self._cursor.take()) is None:
+                raise StopAsyncIteration
+        return item
+
+    async def __aenter__(self) -> "AsyncSubscription":
+        if self._opened is None:
+            await self._open()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if self._opened is not None:
+            self._opened[0].release()

@@ -37,6 +37,8 @@ T = TypeVar("T")
 _ITEMS: Final = 256
 """How many items an iteration fetches with one change of thread."""
 
+_SIGNAL_CHECK_S: Final = 1.0
+
 _inherited: Final[list[object]] = []
 """Event loops and other objects of a parent process. Their finalizers must not run in a child."""
 
@@ -315,7 +317,10 @@ class _Call(Generic[T]):
         self.task.add_done_callback(self._end)
 
     def wait(self) -> None:
-        self._running.acquire()
+        # A signal that arrives just before the wait, or in another thread, does not interrupt it.
+        # Its handler may be all that can end the call, and runs only when this thread does.
+        while not self._running.acquire(timeout=_SIGNAL_CHECK_S):
+            pass
 
     def cancel(self, on_end: Callable[[Self], None]) -> None:
         if hasattr(self, "task"):

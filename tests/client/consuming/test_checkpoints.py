@@ -35,7 +35,7 @@ async def test_a_consumer_continues_from_its_checkpoint() -> None:
             committed = await consumer.commit()
             assert sum(committed.values()) == 2
             assert await consumer.commit() == {}
-        assert await client.checkpoints("t") == {"billing": {0: 1, 1: 1}}
+        assert await client.checkpoints("t") == {"billing": {0: 2, 1: 0}}
         async with client.consumer("t", checkpoint="billing", follow=False) as consumer:
             read += [record.value async for record in consumer]
             await consumer.commit()

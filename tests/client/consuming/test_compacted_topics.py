@@ -110,7 +110,7 @@ def test_a_synchronous_consumer_passes_removed_offsets() -> None:
     with_records(cluster, 3, 5, 52)
     with Client(*cluster.addresses, connector=cluster) as client:
         with client.consumer("t", follow=False, checkpoint="c") as consumer:
-            assert (next(consumer).offset, consumer.position(0)) == (3, 4)
+            assert (next(consumer).offset, consumer.position(0)) == (3, 5)
             assert [record.offset for record in consumer] == [5, 52]
             assert consumer.commit() == {0: 100}
             consumer.seek(0, 6)

@@ -130,7 +130,9 @@ def test_next_batch_of_a_synchronous_consumer_has_a_timeout() -> None:
 
 
 @simulated
-async def test_a_multi_topic_consumer_reads_and_commits_all_topics() -> None:
+async def test_a_multi_topic_consumer_reads_and_commits_all_topics(monkeypatch) -> None:
+    monkeypatch.setattr("quorumlog.log.format.page.PAGE_RECORDS", 10)
+    monkeypatch.setattr("quorumlog.client.consuming.consumer.FILL_RECORDS", 10)
     cluster = HookedCluster(nodes=1)
     filled(cluster.add_topic("a", 2)[1])
     filled(cluster.add_topic("b")[0], batches=2)

@@ -106,7 +106,7 @@ def test_versions_are_encoded_as_by_protobuf(versions: list[int]) -> None:
 
 
 def columns_of(header: BatchHeader, body: bytes, start: int, end: int) -> list[Record]:
-    columns = RecordColumns(header, body, start, end)
+    columns = RecordColumns.of_batch(header, body, start, end)
     assert columns.values() == columns.fields()[0]
     fields = zip(columns.offsets, *columns.fields()[:3], strict=True)
     return [Record(Offset(offset), value, key, named, 77) for offset, value, key, named in fields]

@@ -175,7 +175,7 @@ def _records_of(batch: Batch) -> _Parsed:
     """The offsets of the records, minus that of the batch, the records, and their versions."""
     if batch.header.kind is not Kind.RECORDS:
         return (), (), ()
-    deltas, _, message = parse_message(batch.header, batch.body)
+    deltas, message = parse_message(batch.header, batch.body)
     records, stored = message.records, iter(message.key_versions)
     if not message.key_versions:
         return deltas, records, [None] * len(records)

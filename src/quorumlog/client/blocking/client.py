@@ -894,6 +894,8 @@ class Client(Coordinator):
         *,
         group: str,
         start: Start = "earliest",
+        end: Literal["latest"] | None = None,
+        follow: bool = True,
         max_bytes: int = DEFAULT_FETCH_BYTES,
         prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
@@ -983,6 +985,7 @@ class Client(Coordinator):
         group: str,
         *,
         start: Start = "earliest",
+        follow: bool = True,
         auto_commit_s: float | None = DEFAULT_AUTO_COMMIT_S,
         on_assigned: "Callback | None" = None,
         on_revoked: "Callback | None" = None,
@@ -1001,6 +1004,8 @@ class Client(Coordinator):
             topics: one topic, or up to 1,000. A name that ends with ``*`` is a prefix, as in
                 :meth:`multi_topic_consumer`.
             start: where the group begins in a topic that it has never read.
+            follow: wait for new records. Otherwise the iteration ends when the group has read the
+                records that exist when this consumer is opened.
             auto_commit_s: commit the processed records at this interval, before a partition moves,
                 and at the end. None: the program calls ``commit``, or uses transactions.
             on_assigned: is called with new partitions, before their first record.
@@ -1017,6 +1022,7 @@ class Client(Coordinator):
             topics,
             group,
             start=start,
+            follow=follow,
             auto_commit_s=auto_commit_s,
             on_assigned=on_assigned,
             on_revoked=on_revoked,

@@ -1,25 +1,25 @@
 """The consumers of ``Client``, for programs without asyncio.
 
-The consumer itself runs in the client's background event loop. A ``Handover`` passes its batches to
-the program's thread, which then takes the records of a batch without the loop. An exception of a
-signal handler, such as Ctrl-C, can end any call here, and must lose no record.
+The consumer itself runs in the client's background event loop, and fills its cursor there. The
+program's thread takes the records from the cursor without the loop. The methods that return records
+follow the rules of ``runtime/cursor.py``, so an exception of a signal handler loses none.
 """
 
 import contextlib
 import threading
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self
 
-from quorumlog.client.blocking.handover import Handover
-from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch
+from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.consuming.consumer import Consumer
+from quorumlog.client.consuming.handling import Handling
 from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
-from quorumlog.client.consuming.record_source import ArrowStream, RecordSource
+from quorumlog.client.consuming.record_source import ArrowStream, RecordSource, in_time
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.errors import Closed, UndecodableValue
+from quorumlog.errors import Closed, WrongContext
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.runtime.checks import number_of_seconds
 from quorumlog.types import Start, V
@@ -28,75 +28,108 @@ if TYPE_CHECKING:
     import pyarrow
 
 
-class SyncRecordSource(Generic[V]):
-    """The base class of blocking consumers. Iterate over it for single records, or over
-    :meth:`batches`, which is faster. Both can be mixed.
+class Batches(Generic[V]):
+    """The result of ``batches``. A generator would end silently after its first exception."""
 
-    Only one thread can iterate at a time. Any thread can close the consumer. Iterating waits for
-    the client's thread once per batch, not per record.
+    def __init__(
+        self, next_batch: Callable[[], ConsumedBatch[V] | None], handling: Handling
+    ) -> None:
+        self._next_batch = next_batch
+        self._handling = handling
+        self._is_closed = False
+
+    def __iter__(self) -> Self:
+        return self._handling.watched(self, self.__next__)
+
+    def __next__(self) -> ConsumedBatch[V]:
+        batch = None if self._is_closed else self._next_batch()
+        if batch is None:
+            raise StopIteration
+        return batch
+
+    def close(self) -> None:
+        self._is_closed = True
+
+
+class SyncRecordSource(Generic[V]):
+    """The base class of synchronous consumers. Iterate over it for single records, or over
+    :meth:`batches` for the batches as they were written. Both can be mixed.
+
+    Only one thread can iterate at a time. Any thread can stop or close the consumer.
     """
 
     def __init__(self, source: RecordSource[V], background: BackgroundLoop) -> None:
         self._background = background
         self._source = source
-        self._handover = Handover(source)
-        self._current: BatchCursor[V] | None = None
+        self._cursor = source._cursor
+        self._handling = source._handling
+        self._waiting_thread: int | None = None
 
-    def __iter__(self) -> Iterator[ConsumedRecord[V]]:
+    def __enter__(self) -> Self:
+        self._background.run(self._source.open())
         return self
 
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        self._close(commits=kind is None and self._source._commits_at_close())
+
+    def __iter__(self) -> Iterator[ConsumedRecord[V]]:
+        return self._handling.watched(self, self.__next__) if self._source._has_checkpoint else self
+
     def __next__(self) -> ConsumedRecord[V]:
-        while True:
-            current = self._current
-            if current is not None and not current.is_discarded:
-                if current.rest is None:
-                    current.rest = iter(current.batch)
-                try:
-                    # No call between taking a record and returning it: a signal handler, which may
-                    # raise, runs only in calls. A `for` loop takes each record for one thread only.
-                    for record in current.rest:
-                        current.position = record.offset + 1
-                        return record
-                except UndecodableValue as error:
-                    current.position = error.record.offset + 1
-                    raise
-            received = self._receive(None)
-            if received is None:
+        while (record := self._cursor.take()) is None:
+            if not self._wait(None):
                 raise StopIteration
-            self._current = received
+        return record
 
     def batches(self) -> Iterator[ConsumedBatch[V]]:
         """Iterate over the records batch by batch. The position moves when a batch is returned."""
-        while (batch := self.next_batch()) is not None:
-            yield batch
+        return Batches(self.next_batch, self._handling)
 
     def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
-        """Return the next batch, or None at the end.
-
-        If an exception of a signal handler ends the call (a time limit, Ctrl-C in a notebook), no
-        records are lost: the next call returns the same batch.
+        """Return the next batch, or None at the end. An interrupted call loses no records.
 
         Raises:
             TimedOut: no batch arrived within ``timeout_s``. The next call continues to wait.
         """
-        if timeout_s is not None:
-            timeout_s = number_of_seconds("timeout_s", timeout_s)
-        current = self._current
-        if current is None or current.is_finished:
-            current = self._receive(timeout_s)
-            if current is None:
+        timeout_s = _seconds(timeout_s)
+        while (batch := self._cursor.take_batch()) is None:
+            if not in_time(self._wait(timeout_s), timeout_s):
                 return None
-        batch = current.take_rest()
-        self._current = current
         return batch
 
     def getmany(self, timeout_s: float = 0.0) -> list[ConsumedRecord[V]]:
-        """Return the records of the next batch; an empty list if there is none in time."""
-        try:
-            batch = self.next_batch(timeout_s)
-        except TimeoutError:
-            return []
-        return [] if batch is None else batch.records()
+        """Return records of one partition that have arrived; an empty list if there is none in
+        time. The list ends before an undecodable record, for which the next call raises."""
+        wait_s = _seconds(timeout_s)
+        records = self._source._new_list()
+        while not self._cursor.take_many(records, max_pages=1):
+            if not self._wait(wait_s):
+                break
+        return records
+
+    def stop(self) -> None:
+        """End the iteration after the current record, also while it waits.
+
+        If the ``with`` block then ends without an exception, a consumer with a checkpoint waits
+        for the records of the client's producers, and commits.
+
+        This returns at once, and is safe in a signal handler and in any thread.
+        """
+        self._cursor.stop()
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether :meth:`stop` was called. A loop around ``getmany`` checks it."""
+        return self._cursor.is_stopped
+
+    def close(self) -> None:
+        """Stop reading. After :meth:`stop`, commit the checkpoint first. Can be called again."""
+        self._close(commits=self._source._commits_at_close())
 
     def to_arrow(self, *, json: bool = False, schema: Any = None) -> "pyarrow.RecordBatchReader":
         """Return the records as an Arrow stream, which Polars, DuckDB and pandas read.
@@ -118,7 +151,7 @@ class SyncRecordSource(Generic[V]):
             InvalidArgument: the read has no end, or a partition is paused.
             UndecodableValue: a value is no JSON object, or does not fit the columns.
         """
-        stream = ArrowStream(self._source, json, schema, self._handover.put_back)
+        stream = ArrowStream(self._source, json, schema)
         # Here an error keeps its class. A library that reads the stream passes only its text on.
         self._background.run(self._source.open())
         lists = iter(lambda: self._background.run(stream.take()), [])
@@ -132,28 +165,32 @@ class SyncRecordSource(Generic[V]):
         async def run() -> None:
             await self._source.open()
             pause()
-            self._handover.put_back(if_paused=True)
 
         self._background.run(run())
 
-    def _receive(self, timeout_s: float | None) -> BatchCursor[V] | None:
-        """Return the batch after the current one. Repeated calls return the same batch until it is
-        the current one."""
-        after = self._handover.after(self._current, threading.get_ident(), timeout_s)
-        return self._background.run(after)
+    def _wait(self, timeout_s: float | None) -> bool | None:
+        """Wait until the cursor has pages. Returns False at the end, and None at the timeout."""
+        thread = threading.get_ident()
+        if self._waiting_thread not in (None, thread):
+            raise WrongContext(
+                "another thread waits for the next record of this consumer: use a consumer from "
+                "one thread at a time, and pass records on to other threads through a queue.Queue"
+            )
+        try:
+            self._waiting_thread = thread
+            self._handling.note_read(thread)
+            return self._background.run(self._source._fill(timeout_s))
+        finally:
+            self._waiting_thread = None
 
-    def _move(
-        self, seek: Callable[[], Coroutine[Any, Any, None]], topic: str, partition: int
-    ) -> None:
-        async def move() -> None:
-            await seek()
-            self._handover.moved(topic, partition)
-
-        self._background.run(move())
-
-    def _close(self, close: Coroutine[Any, Any, None]) -> None:
+    def _close(self, *, commits: bool) -> None:
+        is_reader = self._handling.is_reader(threading.get_ident())
         with contextlib.suppress(Closed):
-            self._background.run(close)
+            self._background.run(self._source._end(commits, is_reader))
+
+
+def _seconds(timeout_s: float | None) -> float | None:
+    return None if timeout_s is None else number_of_seconds("timeout_s", timeout_s)
 
 
 class SyncConsumer(SyncRecordSource[V]):
@@ -169,51 +206,11 @@ class SyncConsumer(SyncRecordSource[V]):
     def topic(self) -> str:
         return self._consumer.topic
 
-    def __enter__(self) -> Self:
-        self.open()
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self.close()
-
-    def commit(self, *, rewind: bool = False) -> dict[int, int]:
-        """Set the checkpoint to the position of this consumer, after the last record that it
-        returned.
-
-        The checkpoint is replicated and durable when this returns. The next consumer with this
-        checkpoint begins there. Returns the new offsets of the partitions where it changed. It
-        moves back only with ``rewind``. A ``RuntimeWarning`` says once if another consumer commits
-        the same checkpoint at the same time.
-
-        Raises:
-            InvalidArgument: the consumer has no checkpoint.
-            TopicRecreated: the topic was deleted and created again. The checkpoint of the new topic
-                is unchanged.
-            StaleFencingToken: a partition whose position has moved has a newer token than the
-                consumer. Its checkpoint is unchanged.
-            Unavailable, OutcomeUnknown: as ``Client.commit_checkpoint``.
-        """
-        self.open()
-        positions = {partition: self.position(partition) for partition in self.partitions}
-        return self._background.run(self._consumer._commit_positions(positions, rewind))
-
     def position(self, partition: int) -> int:
         """Return the offset from which this consumer continues in ``partition``: that of the next
         record, or of a removed one before it.
         """
-        return self._consumer._position_with(self._current, partition)
-
-    def seek(self, partition: int, start: Start) -> None:
-        """Continue from ``start`` in this partition.
-
-        This also works if :meth:`open` raised ``OffsetOutOfRange``, to begin at another offset.
-        """
-        self._move(lambda: self._consumer.seek(partition, start), self.topic, partition)
+        return self._consumer.position(partition)
 
     def pause(self, partition: int | None = None) -> None:
         """Return no records of this partition until :meth:`resume`. None: of all present ones.
@@ -229,10 +226,6 @@ class SyncConsumer(SyncRecordSource[V]):
         self.open()
         for partition in self.partitions:
             self.seek(partition, "earliest")
-
-    def close(self) -> None:
-        """Stop reading. Can be called again."""
-        self._close(self._consumer.close())
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
 
@@ -259,6 +252,13 @@ class SyncConsumer(SyncRecordSource[V]):
         """The partitions that this consumer reads, sorted. Empty before :meth:`open`."""
         return self._consumer.partitions
 
+    def seek(self, partition: int, start: Start) -> None:
+        """Continue from ``start`` in this partition.
+
+        This also works if :meth:`open` raised ``OffsetOutOfRange``, to begin at another offset.
+        """
+        self._background.run(self._consumer.seek(partition, start))
+
     def resume(self, partition: int | None = None) -> None:
         """Continue at the position in a paused partition. None: in all."""
         self._background.call(partial(self._consumer.resume, partition))
@@ -272,6 +272,26 @@ class SyncConsumer(SyncRecordSource[V]):
         """Return the current end of every partition: the offset that its next record will get."""
         return self._background.run(self._consumer.end_offsets())
 
+    def commit(self, *, rewind: bool = False) -> dict[int, int]:
+        """Set the checkpoint to the position of this consumer, after the last record that it
+        returned.
+
+        It first waits for the records that the client's producers have accepted.
+        The checkpoint is replicated and durable when this returns. The next consumer with this
+        checkpoint begins there. Returns the new offsets of the partitions where it changed. It
+        moves back only with ``rewind``. A ``RuntimeWarning`` says once if another consumer commits
+        the same checkpoint at the same time.
+
+        Raises:
+            InvalidArgument: the consumer has no checkpoint.
+            TopicRecreated: the topic was deleted and created again. The checkpoint of the new topic
+                is unchanged.
+            StaleFencingToken: a partition whose position has moved has a newer token than the
+                consumer. Its checkpoint is unchanged.
+            Unavailable, OutcomeUnknown: as ``Client.commit_checkpoint``.
+        """
+        return self._background.run(self._consumer.commit(rewind=rewind))
+
 
 class SyncMultiTopicConsumer(SyncRecordSource[V]):
     """A consumer of several topics. ``Client.multi_topic_consumer`` creates it.
@@ -282,45 +302,15 @@ class SyncMultiTopicConsumer(SyncRecordSource[V]):
         super().__init__(consumer, background)
         self._consumer = consumer
 
-    def __enter__(self) -> Self:
-        self.open()
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self.close()
-
-    def commit(self, *, rewind: bool = False) -> dict[str, dict[int, int]]:
-        """Set the checkpoint of every topic to the position of this consumer, as
-        ``Consumer.commit`` does. Returns the new offsets by topic and partition.
-
-        The topics are committed one after the other, so some may be committed when an error is
-        raised.
-        """
-        self.open()
-        return self._background.run(self._consumer._commit_with(self._current, rewind))
-
     def position(self, topic: str, partition: int) -> int:
         """Return the offset from which this consumer continues in a partition, as
         ``Consumer.position`` does.
         """
-        return self._consumer._position_with(self._current, topic, partition)
-
-    def seek(self, topic: str, partition: int, start: Start) -> None:
-        """Continue from ``start`` in this partition, as ``Consumer.seek`` does."""
-        self._move(lambda: self._consumer.seek(topic, partition, start), topic, partition)
+        return self._consumer.position(topic, partition)
 
     def pause(self, topic: str | None = None, partition: int | None = None) -> None:
         """Pause a partition, all of a topic, or all present ones, as ``Consumer.pause`` does."""
         self._pause(lambda: self._consumer.pause(topic, partition))
-
-    def close(self) -> None:
-        """Stop reading. Can be called again."""
-        self._close(self._consumer.close())
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
 
@@ -333,6 +323,10 @@ class SyncMultiTopicConsumer(SyncRecordSource[V]):
         """The partitions that this consumer reads, by topic. Empty before :meth:`open`."""
         return self._consumer.partitions
 
+    def seek(self, topic: str, partition: int, start: Start) -> None:
+        """Continue from ``start`` in this partition, as ``Consumer.seek`` does."""
+        self._background.run(self._consumer.seek(topic, partition, start))
+
     def resume(self, topic: str | None = None, partition: int | None = None) -> None:
         """Continue at the position in a paused partition, in all of a topic, or in all."""
         self._background.call(partial(self._consumer.resume, topic, partition))
@@ -341,3 +335,12 @@ class SyncMultiTopicConsumer(SyncRecordSource[V]):
     def paused(self) -> dict[str, tuple[int, ...]]:
         """The partitions that are paused, by topic."""
         return self._consumer.paused
+
+    def commit(self, *, rewind: bool = False) -> dict[str, dict[int, int]]:
+        """Set the checkpoint of every topic to the position of this consumer, as
+        ``Consumer.commit`` does. Returns the new offsets by topic and partition.
+
+        The topics are committed one after the other, so some may be committed when an error is
+        raised.
+        """
+        return self._background.run(self._consumer.commit(rewind=rewind))

@@ -1,25 +1,33 @@
 """The consumer of a consumer group, for programs without asyncio.
 
-Its ``Member`` runs in the client's background event loop. The program's thread takes the records of
-the member's current batch by itself, and goes to the loop for a *step*: at the end of a batch, and
-at short intervals. A step can return a *rebalance*, a change of the assigned partitions. The
-callback for it then runs in the program's thread.
+Its ``Member`` runs in the client's background event loop. The program's thread takes records from
+the member's cursor by itself, and goes to the loop for a *step*: when the cursor is empty, and at
+short intervals. A step can return a *rebalance*, a change of the assigned partitions. The callback
+for it then runs in the program's thread.
+
+The methods that return records check their arguments themselves: after a wrapper's call, a signal
+handler could run (``runtime/cursor.py``).
 """
 
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Any, Generic, Self
 
-from quorumlog.client.arguments import checks_arguments
+from quorumlog.client.arguments import seconds
+from quorumlog.client.blocking.consumer import Batches
 from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.groups.consumer import DEFAULT_MAX_RECORDS, GroupConsumer
+from quorumlog.client.consuming.handling import WatchedRecords
+from quorumlog.client.consuming.record_source import in_time
+from quorumlog.client.consuming.rotation import FILL_RECORDS
+from quorumlog.client.groups.consumer import DEFAULT_MAX_RECORDS, GroupConsumer, no_batch
 from quorumlog.client.groups.member import Member, Rebalance
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.outputs import Outputs
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.errors import Closed, InvalidArgument, QuorumlogError, TimedOut, UndecodableValue
+from quorumlog.errors import Closed, InvalidArgument, QuorumlogError
 from quorumlog.runtime import callables, checks
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.types import Start, V
@@ -34,6 +42,7 @@ class SyncGroupTransaction(Outputs):
         self._background = background
 
     def __enter__(self) -> Self:
+        self._member.has_open_transaction |= not self._is_done
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
@@ -49,14 +58,15 @@ class SyncGroupTransaction(Outputs):
             AssignmentLost, UnknownTopic, InvalidArgument: nothing was written.
             OutcomeUnknown: no answer within the time limit. All or nothing was written.
         """
+        self._member.has_open_transaction |= not self._is_done
         return self._background.run(self._commit())
 
     def abort(self) -> None:
         """Write nothing. The consumer continues at the positions that the group has."""
+        self._member.has_open_transaction |= not self._is_done
         self._background.run(self._abort())
 
 
-@checks_arguments
 class SyncGroupConsumer(Generic[V]):
     """A member of a consumer group, as :class:`GroupConsumer` describes it.
 
@@ -74,8 +84,8 @@ class SyncGroupConsumer(Generic[V]):
         self._member = consumer._member
         self._callbacks = consumer._callbacks
         self._background = background
-        self._thread: int | None = None
-        """The thread that has iterated last."""
+        self._cursor = consumer._cursor
+        self._handling = consumer._handling
 
     def __enter__(self) -> Self:
         self.open()
@@ -85,102 +95,111 @@ class SyncGroupConsumer(Generic[V]):
         if kind is None:
             self.close()
         else:
-            self._close(has_finished=False)
+            with suppress(QuorumlogError):  # the program keeps its own exception
+                self._close(has_finished=False)
 
     def close(self) -> None:
         """Call ``on_revoked``, commit if commits are automatic, and leave the group. Can be called
-        again. The last record that was returned counts as processed.
+        again.
 
-        From another thread than the one that iterates, that record does not count, and no callback
-        is called.
+        The last records that were returned count as processed, unless that is in doubt: in a
+        signal handler, while an exception is raised or handled, after one has ended a ``for`` loop
+        over the records, or in another thread than the one that iterates. Then no callback is
+        called, and the group gets these records again.
         """
-        is_reader = self._thread == threading.get_ident()
+        is_reader = self._handling.is_reader(threading.get_ident())
+        has_finished = is_reader and not self._handling.is_interrupted()
         last = None
         try:
-            if is_reader:
+            if has_finished or (is_reader and not self._member.is_processing):
                 with suppress(Closed):
                     last = self._background.call(self._member.last_rebalance)
             if last is not None:
                 self._call(last)
         finally:
-            self._close(has_finished=is_reader)
+            self._close(has_finished=has_finished)
 
     def _close(self, *, has_finished: bool) -> None:
         with suppress(Closed):
             self._background.run(self._member.close(has_finished=has_finished))
 
     def __iter__(self) -> Iterator[ConsumedRecord[V]]:
-        return self
+        self._member.step_at_s = -inf  # the step forgets how an earlier loop has ended
+        return self._handling.watched(self, self.__next__)
 
     def __next__(self) -> ConsumedRecord[V]:
         member = self._member
         now_s = member.now_s  # Python 3.11 calls an attribute faster from a variable
-        if now_s() >= member.step_at_s:
-            self._step(None)
-        while True:
-            if (current := member.current) is not None:
-                if current.rest is None:
-                    current.rest = iter(current.batch)
-                try:
-                    # No call between taking a record and returning it: a signal handler, which may
-                    # raise, runs only in calls.
-                    for record in current.rest:
-                        current.position = record.offset + 1
-                        return record
-                except UndecodableValue as error:
-                    current.position = error.record.offset + 1
-                    raise
-            self._step(None)
+        record = self._cursor.take() if now_s() < member.step_at_s else None
+        while record is None:
+            if not self._step(None):
+                raise StopIteration
+            record = self._cursor.take()
+        return record
 
     def batches(self) -> Iterator[ConsumedBatch[V]]:
         """Iterate over the records batch by batch. The position moves when a batch is returned."""
-        while True:
-            yield self.next_batch()
+        return Batches(self._next_batch, self._handling)
 
     def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V]:
-        """Return the next batch. A cancelled call loses no records.
+        """Return the next batch. An interrupted call loses no records.
 
         Raises:
-            TimedOut: no batch arrived within ``timeout_s``.
+            TimedOut: no batch arrived within ``timeout_s``, or :meth:`stop` was called.
+            Closed: a consumer without ``follow`` has reached its end.
         """
-        while True:
-            if not self._step(timeout_s):
-                raise TimedOut(f"no record arrived within {timeout_s} s")
-            if (current := self._member.current) is not None:
-                return current.take_rest()
+        batch = self._next_batch(None if timeout_s is None else seconds("timeout_s", timeout_s))
+        if batch is None:
+            raise no_batch(self.is_stopped)
+        return batch
+
+    def _next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
+        member = self._member
+        batch = self._cursor.take_batch() if member.now_s() < member.step_at_s else None
+        while batch is None:
+            if not in_time(self._step(timeout_s), timeout_s):
+                return None
+            batch = self._cursor.take_batch()
+        return batch
 
     def getmany(
         self, timeout_s: float = 0.0, max_records: int = DEFAULT_MAX_RECORDS
     ) -> list[ConsumedRecord[V]]:
         """Return the records that have arrived from all partitions, up to about ``max_bytes``. The
-        list is empty if there is none within ``timeout_s``.
+        list is empty if there is none within ``timeout_s``. It ends before an undecodable record,
+        for which the next call raises.
         """
-        checks.number("max_records", max_records)
-        member = self._member
-        background = self._background
-        if not self._step(timeout_s):
+        max_records = checks.number("max_records", max_records)
+        if not self._step(seconds("timeout_s", timeout_s), max_records):
             return []
-        try:
-            return background.call(member.take_many, max_records)
-        except BaseException as error:
-            if not isinstance(error, QuorumlogError):
-                # The position may have passed records that the program will not get.
-                background.call(member.leave, "a read was interrupted")
-            raise
+        return self._cursor.take_many(WatchedRecords.of(self._handling), max_records)
 
-    def _step(self, timeout_s: float | None) -> bool:
-        """Return whether a record has arrived in time. A time-out in a callback is raised."""
-        member = self._member
-        self._thread = threading.get_ident()
-        while True:
-            try:
-                rebalance = self._background.run(member.step(timeout_s))
-            except TimedOut:
-                return False
-            if rebalance is None:
-                return True
-            self._call(rebalance)
-            self._background.run(member.finish(rebalance))
+    def stop(self) -> None:
+        """End the iteration after the current record, also while it waits.
+
+        The end of the ``with`` block then waits for the records of the client's producers,
+        commits if commits are automatic, and leaves the group.
+
+        This returns at once, and is safe in a signal handler and in any thread.
+        """
+        self._cursor.stop()
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether :meth:`stop` was called. A loop around ``getmany`` checks it."""
+        return self._cursor.is_stopped
+
+    def _step(self, timeout_s: float | None, max_records: int = FILL_RECORDS) -> bool | None:
+        """Wait until the cursor has records. Returns False at the end, and None at the timeout."""
+        member, run = self._member, self._background.run
+        self._handling.note_read(threading.get_ident())
+        # If this call is interrupted, its step may run later. It must not find a new record that
+        # it would count as processed.
+        self._cursor.clear()
+        while isinstance(ready := run(member.step(timeout_s, max_records)), Rebalance):
+            self._call(ready)
+            run(member.finish(ready))
+        return ready
 
     def _call(self, rebalance: Rebalance) -> None:
         callables.ran(f"on_{rebalance.kind}", self._callbacks.call(rebalance))

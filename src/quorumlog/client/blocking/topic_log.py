@@ -5,18 +5,20 @@ An ``EventStore`` needs a log, readers and a store for snapshots whose calls blo
 (``client/events/``) in the client's background event loop.
 """
 
+import asyncio
 from collections.abc import Collection, Iterator, Sequence
-from concurrent.futures import CancelledError, Future
 from contextlib import suppress
+from functools import partial
 from typing import Self
 
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.events.topic_log import AsyncTopicLog, TopicReader
 from quorumlog.client.events.topic_snapshots import AsyncTopicSnapshots
-from quorumlog.errors import Closed, WrongContext
+from quorumlog.errors import Closed
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
+from quorumlog.runtime.cursor import Stoppable
 from quorumlog.types import (
     Appended,
     Conditions,
@@ -136,8 +138,11 @@ class SyncTopicReader:
     def __init__(self, reader: TopicReader, background: BackgroundLoop) -> None:
         self._reader = reader
         self._background = background
-        self._reading: Future[Sequence[VersionedRecord]] | None = None
-        self._is_stopped = False
+        self._stop = Stoppable()
+        self._start: int | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._reading = asyncio.Lock()
+        """A read that was interrupted has to end before the next one begins."""
 
     @property
     def offset(self) -> int:
@@ -153,29 +158,30 @@ class SyncTopicReader:
     def wait_only_for(self, selectors: Collection[Selector]) -> None:
         self._reader.wait_only_for(selectors)
 
+    def _rewind(self, offset: int) -> None:
+        self._start = offset
+
     def read(self, *, wait: bool, timeout_s: float | None = None) -> Sequence[VersionedRecord]:
-        reading = self._reading = self._background.start(
-            self._reader.read(wait=wait, timeout_s=timeout_s)
-        )
-        if self._is_stopped:
-            reading.cancel()
+        start, self._start = self._start, None
+        read = partial(self._read, start, wait, timeout_s)
         try:
-            return reading.result()
-        except CancelledError:
-            if wait or self._is_stopped:
+            return self._background.run(self._stop.wait(read)) or ()
+        except Closed:
+            if wait or self._stop.is_stopped:
                 return ()
-            # Not an empty result: that would mean the end of the log.
-            raise Closed("this client is closed") from None
-        except BaseException:
-            reading.cancel()
-            raise
+            raise  # an empty result would mean the end of the log
+
+    async def _read(
+        self, start: int | None, wait: bool, timeout_s: float | None
+    ) -> Sequence[VersionedRecord]:
+        self._loop = asyncio.get_running_loop()
+        async with self._reading:
+            if start is not None:
+                self._reader.rewind(start)
+            return await self._reader.read(wait=wait, timeout_s=timeout_s)
 
     def stop(self) -> None:
-        self._is_stopped = True
-        if self._reading is not None:
-            self._reading.cancel()
-            with suppress(Closed, WrongContext):
-                self._background.start(self._release())
-
-    async def _release(self) -> None:
-        self._reader.release()
+        self._stop.stop()
+        if self._loop is not None:
+            with suppress(RuntimeError):  # the client is closed
+                self._loop.call_soon_threadsafe(self._reader.release)

@@ -1,19 +1,18 @@
 """The batches that consumers return. Their records are decoded on demand."""
 
-from bisect import bisect_left
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import repeat, tee
 from operator import itemgetter, length_hint
-from typing import Any, Final, Generic, NoReturn, cast
+from typing import Any, Generic, NoReturn, cast
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
-from quorumlog.errors import ProtocolError, UndecodableValue
-from quorumlog.log.format.batch import SPARSE, Batch, Kind, iterate_batches
+from quorumlog.errors import UndecodableValue
+from quorumlog.log.format.batch import Batch
 from quorumlog.log.format.record_columns import RecordColumns
-from quorumlog.log.format.records import parse_records
-from quorumlog.log.key_index.reading import decode_versioned
+from quorumlog.log.key_index.reading import EncodedRecords
+from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import V, VersionedRecord, given_time_ms, timed_class, with_event_time
 
 
@@ -72,20 +71,17 @@ class ConsumedBatch(Generic[V]):
     def __iter__(self) -> Iterator[ConsumedRecord[V]]:
         """Iterate over the records. After ``UndecodableValue``, the iterator can continue with the
         next record."""
-        records = _Records.of(self, self._columns())
+        records = LazyRecords.of(self._columns(), self.topic, self.partition)
         if self.codec is None:
             return cast("Iterator[ConsumedRecord[V]]", records)
-        if isinstance(self.codec, RecordCodec):
-            found = decode_versioned(self.batch.header, self.batch.body, self.start)
-            versions: dict[int, int] = {each.offset: each.version for each in found}
-            return DecodedRecords(list(records), self.codec, versions)
-        return Decoded(list(records), self.codec)
+        return _Decoded(list(records), self.codec, versions_for(self.codec, [self.batch]))
 
     def _columns(self) -> RecordColumns:
-        return RecordColumns(self.batch.header, self.batch.body, self.start, self.next_offset)
+        batch = self.batch
+        return RecordColumns.of_batch(batch.header, batch.body, self.start, self.next_offset)
 
 
-class _Records(map):  # type: ignore[type-arg]  # `map` takes no argument at run time
+class LazyRecords(map):  # type: ignore[type-arg]  # `map` takes no argument at run time
     """An iterator that creates each record when it is asked for, without running Python code.
 
     A list of all records takes twice as long, because the garbage collector visits them. And no
@@ -96,7 +92,7 @@ class _Records(map):  # type: ignore[type-arg]  # `map` takes no argument at run
     _offsets: Iterator[int]
 
     @classmethod
-    def of(cls, batch: ConsumedBatch[Any], columns: RecordColumns) -> Iterator[ConsumedRecord]:
+    def of(cls, columns: RecordColumns, topic: str, partition: int) -> Iterator[ConsumedRecord]:
         offsets = iter(columns.offsets)
         values, keys, headers, times = columns.fields()
         fields = zip(
@@ -104,9 +100,9 @@ class _Records(map):  # type: ignore[type-arg]  # `map` takes no argument at run
             values,
             keys,
             headers,
-            repeat(batch.timestamp_ms),
-            repeat(batch.topic),
-            repeat(batch.partition),
+            columns.timestamps_ms,
+            repeat(topic),
+            repeat(partition),
         )
         if not times:
             records = cls(tuple.__new__, repeat(ConsumedRecord), fields)
@@ -127,48 +123,66 @@ class _Records(map):  # type: ignore[type-arg]  # `map` takes no argument at run
         return length_hint(self._offsets)
 
 
-def batches_from(data: bytes, offset: int, topic: str, partition: int) -> Iterator[Batch]:
-    """Iterate over the batches of a response that have offsets from ``offset`` on, including gaps.
-
-    The offsets follow from the batches alone, which have checksums. So no other field of a response
-    can make a client skip records.
-
-    Raises:
-        ProtocolError: a batch is damaged, or offsets are missing.
-    """
-    for batch in iterate_batches(data):
-        header = batch.header
-        if header.base_offset > offset:
-            raise ProtocolError(
-                f"partition {partition} of {topic!r}: expected offset {offset}, the next batch "
-                f"begins at {header.base_offset}"
-            )
-        next_offset = header.next_offset
-        if next_offset > offset:
-            offset = next_offset
-            yield batch
+def decoded_value(codec: Codec[V], record: ConsumedRecord, version: int) -> V:
+    """Return the value of ``record``. Raises UndecodableValue."""
+    return next(_Decoded([record], codec, {record.offset: version})).value
 
 
-def has_records(batch: Batch, start: int, end: int | None = None) -> bool:
-    """Whether compaction has left a record in ``[start, end)``, which overlaps ``batch``."""
-    header = batch.header
-    if not header.flags & SPARSE:
-        return header.kind is Kind.RECORDS
-    if start == header.base_offset and (end is None or end >= header.next_offset):
-        return header.body_length > 0
-    deltas, _ = parse_records(header, batch.body)
-    first = bisect_left(deltas, start - header.base_offset)
-    return first < len(deltas) and (end is None or header.base_offset + deltas[first] < end)
+def versions_for(codec: Codec[Any], batches: Iterable[Batch]) -> Mapping[int, int]:
+    """The versions of the records by offset, if ``codec`` needs them."""
+    if not isinstance(codec, RecordCodec):
+        return {}
+    records = EncodedRecords()
+    for batch in batches:
+        records.add(batch.header, batch.body, 0)
+    return {offset: version for _, offset, _, version in records.encoded}
 
 
-class Decoded(Generic[V]):
-    """An iterator that decodes the values of records, and can continue after one that fails."""
+def decoded_or_error(
+    codec: Codec[V], versions: Mapping[int, int], record: ConsumedRecord
+) -> ConsumedRecord[V] | UndecodableValue:
+    try:
+        return _decoded(codec, versions, record)
+    except Exception as error:
+        reraise_interruption(error)
+        first = error
+    # An exception can also come from another thread. Only one that repeats is the codec's own.
+    try:
+        _decoded(codec, versions, record)
+    except Exception as error:
+        reraise_interruption(error)
+        undecodable = UndecodableValue(record, type(first).__name__)
+        undecodable.__cause__ = first
+        return undecodable
+    raise first
 
-    __slots__ = ("_at", "_codec", "_records")
 
-    def __init__(self, records: Sequence[ConsumedRecord], codec: Codec[V]) -> None:
+def _decoded(
+    codec: Codec[V], versions: Mapping[int, int], record: ConsumedRecord[Any]
+) -> ConsumedRecord[V]:
+    if versions and isinstance(codec, RecordCodec):
+        whole = VersionedRecord(*record[:5], versions[record.offset])
+        value = codec.value_of(with_event_time(whole, given_time_ms(record)))
+    else:
+        value = None if record.value is None else codec.decode(record.value)
+    kind: type[ConsumedRecord[Any]] = type(record)
+    decoded = tuple.__new__(kind, (record.offset, value) + record[2:])  # noqa: RUF005  # faster
+    if kind is not ConsumedRecord:
+        decoded.__dict__ = record.__dict__  # the event time
+    return decoded
+
+
+class _Decoded(Generic[V]):
+    """An iterator that decodes the values of records, and can continue after any exception."""
+
+    __slots__ = ("_at", "_codec", "_records", "_versions")
+
+    def __init__(
+        self, records: Sequence[ConsumedRecord], codec: Codec[V], versions: Mapping[int, int]
+    ) -> None:
         self._records = records
         self._codec = codec
+        self._versions = versions
         self._at = 0
 
     def __iter__(self) -> Iterator[ConsumedRecord[V]]:
@@ -177,27 +191,12 @@ class Decoded(Generic[V]):
     def __next__(self) -> ConsumedRecord[V]:
         if self._at == len(self._records):
             raise StopIteration
-        record = self._records[self._at]
-        try:
-            decoded = self._decode(record)
-        except Exception as error:
-            try:
-                self._decode(record)
-            except Exception:
-                self._at += 1
-                raise UndecodableValue(record, type(error).__name__) from error
-            # The codec can decode it: this was the exception of a signal handler.
-            raise
-        # No call from here on: an exception of a signal handler must not lose the record.
+        decoded = decoded_or_error(self._codec, self._versions, self._records[self._at])
+        # No call after the step: an exception of a signal handler must not lose the record.
+        if isinstance(decoded, UndecodableValue):
+            self._at += 1
+            raise decoded
         self._at += 1
-        return decoded
-
-    def _decode(self, record: ConsumedRecord) -> ConsumedRecord[V]:
-        value = None if record.value is None else self._codec.decode(record.value)
-        kind: type[ConsumedRecord[Any]] = type(record)
-        decoded = tuple.__new__(kind, (record.offset, value) + record[2:])  # noqa: RUF005  # faster
-        if kind is not ConsumedRecord:
-            decoded.__dict__ = record.__dict__  # the event time
         return decoded
 
     def __length_hint__(self) -> int:
@@ -228,70 +227,3 @@ def _needs_records(value: object) -> NoReturn:
 async def prepare_codec(codec: Codec[Any] | None) -> None:
     if isinstance(codec, RecordCodec) and codec.prepare is not None:
         await codec.prepare()
-
-
-class DecodedRecords(Decoded[V]):
-    """A :class:`Decoded` for a :class:`RecordCodec`, which gets whole records with versions."""
-
-    __slots__ = ("_value_of", "_versions")
-
-    def __init__(
-        self, records: Sequence[ConsumedRecord], codec: RecordCodec[V], versions: Mapping[int, int]
-    ) -> None:
-        """``versions`` are those of ``records``, by offset."""
-        super().__init__(records, codec)
-        self._value_of = codec.value_of
-        self._versions = versions
-
-    def _decode(self, record: ConsumedRecord[Any]) -> ConsumedRecord[V]:
-        whole = VersionedRecord(*record[:5], self._versions[record.offset])
-        return record._replace(value=self._value_of(with_event_time(whole, given_time_ms(record))))
-
-
-class BatchCursor(Generic[V]):
-    """A batch that a program has read in part.
-
-    ``position`` is the offset after the last returned record. ``is_discarded`` is True after a
-    ``seek`` or ``pause`` in this partition, and when the consumer's position has passed the batch:
-    this cursor returns no more records.
-    """
-
-    __slots__ = ("batch", "is_discarded", "position", "rest")
-
-    def __init__(self, batch: ConsumedBatch[V]) -> None:
-        self.batch = batch
-        self.position = batch.start
-        self.rest: Iterator[ConsumedRecord[V]] | None = None
-        """The remaining records; None before the first one is read."""
-        self.is_discarded = False
-
-    @property
-    def is_finished(self) -> bool:
-        """Whether no record is left to return."""
-        return self.is_discarded or (self.rest is not None and length_hint(self.rest) == 0)
-
-    @property
-    def next_offset(self) -> int:
-        """``position``, or after the last record the end of the batch, whose last offsets may be
-        removed."""
-        is_read = self.rest is not None and length_hint(self.rest) == 0
-        return self.batch.next_offset if is_read else self.position
-
-    def take_rest(self) -> ConsumedBatch[V]:
-        """Return the remaining records as a batch, and mark them as returned."""
-        batch = self.batch
-        end = batch.next_offset
-        if self.position > batch.start:
-            batch = ConsumedBatch(
-                batch.topic, batch.partition, self.position, batch.batch, batch.end, batch.codec
-            )
-        # No call from here on: an exception of a signal handler must not lose the batch.
-        self.rest = _NOTHING
-        self.position = end
-        return batch
-
-    def is_of(self, topic: str, partition: int) -> bool:
-        return self.batch.partition == partition and self.batch.topic == topic
-
-
-_NOTHING: Final[Iterator[Any]] = iter(())

@@ -1,26 +1,24 @@
 """The consumer: returns each record of one or more partitions once, in order within its partition.
 
-Each partition has a ``PartitionReader``, which fetches batches in the background. The consumer
-takes a batch from each in turn, and keeps its *position*: the offset after the last record that the
-program has got. A *checkpoint* is a named set of positions that the cluster stores.
-``RecordSource`` has the iteration itself.
+Each partition has a ``PartitionReader``, which fetches pages in the background, and has the
+*position*: the offset after the last record that the program has got. A *checkpoint* is a named set
+of positions that the cluster stores. ``RecordSource`` has the iteration itself.
 """
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import replace
-from functools import partial
 from types import TracebackType
 from typing import Final, Generic
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.arguments import checks_arguments, names_offset, start_message
 from quorumlog.client.client_state import ClientStateCalls, Committer, checked_token
-from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch
+from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.consuming.offset_lists import OffsetLists
 from quorumlog.client.consuming.reader import PartitionReader, ReaderOptions, ReaderServices
+from quorumlog.client.consuming.record_pages import RecordPage
 from quorumlog.client.consuming.record_source import RecordSource, Wakeup
-from quorumlog.client.consuming.rotation import Rotation
+from quorumlog.client.consuming.rotation import FILL_RECORDS, Rotation
 from quorumlog.client.defaults import (
     DEFAULT_FETCH_BYTES,
     DEFAULT_PREFETCH_BYTES,
@@ -111,10 +109,10 @@ class ConsumerOptions(Generic[V]):
 class Consumer(RecordSource[V]):
     """A consumer of the partitions of one topic. ``AsyncClient.consumer`` creates it.
 
-    Iterate over it for single records, or over :meth:`batches`, which is faster. Partitions take
-    turns, batch by batch. A partition without a leader does not delay the others. Only one task can
-    iterate at a time. With a checkpoint, or with a start for each partition, the turns begin in a
-    random order, so that short runs get to all partitions.
+    Iterate over it for single records, or over :meth:`batches`. Partitions take turns, each with
+    about 500 records or one larger batch. A partition without a leader does not delay the others.
+    Only one task can iterate at a time. With a checkpoint, or with a start for each partition, the
+    turns begin in a random order, so that short runs get to all partitions.
 
     A consumer that follows all partitions of a topic, without ``end``, also reads partitions that
     are added later, from their first record. Any other consumer reads the partitions that exist
@@ -147,7 +145,9 @@ class Consumer(RecordSource[V]):
         wakeup: Wakeup | None = None,
     ) -> None:
         """Consumers that one task waits for share a ``wakeup``."""
-        super().__init__(is_bounded=options.is_bounded)
+        super().__init__(
+            is_bounded=options.is_bounded, has_checkpoint=options.checkpoint is not None
+        )
         self.topic = topic
         self._partitions_option = partitions
         self._start = start
@@ -159,20 +159,17 @@ class Consumer(RecordSource[V]):
         self._topic_id = ANY_TOPIC
         self._committed: dict[int, int] = {}
         self._committer = Committer()
-        self._readers: dict[int, PartitionReader] = {}
+        self._readers: dict[int, PartitionReader[V]] = {}
         self._reading: dict[int, asyncio.Task[None]] = {}
-        self._rotation: Rotation[int] = Rotation()
         self._behind: set[int] = set()
         """The partitions that had records after the offsets that were found in them."""
-        self._positions: dict[int, int] = {}
-        """By partition, without the progress in ``_current`` and ``_unfinished``."""
         self._ends: dict[int, int] = {}
-        self._paused: frozenset[int] = frozenset()
-        self._unfinished: dict[int, BatchCursor[V]] = {}
-        """The batches that were put back. They come before those of the readers."""
         self._stream_starts: dict[int, int] = {}
         """The positions at which the last Arrow stream began."""
         self._wakeup = wakeup or Wakeup()
+        self._rotation: Rotation[V] = Rotation(self._wakeup.head_start)
+        self._lost_outputs = 0
+        """The outputs that the client had lost when this consumer was opened, or committed."""
         self._partition_count = 0
         self._is_count_confirmed = False
         """Whether a node has reported the number of partitions since the last check."""
@@ -194,7 +191,7 @@ class Consumer(RecordSource[V]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        await self.close()
+        await (self.close() if kind is None else self._close())
 
     async def open(self) -> None:
         """Find the first offset of every partition and begin to read. Can be called again.
@@ -234,6 +231,7 @@ class Consumer(RecordSource[V]):
         finally:
             self._opening = None
         self._opened = True
+        self._lost_outputs = self._services.outputs.lost_count
         return None
 
     async def _begin_all(self) -> None:
@@ -276,7 +274,7 @@ class Consumer(RecordSource[V]):
         """Each run of a program that continues the one before begins with another partition."""
         ranks = {each: self._services.rng.random() for each in self._readers}
         for partition in sorted(ranks, key=ranks.__getitem__):
-            self._rotation.move_to_end(partition)
+            self._rotation.move_to_end(self._readers[partition])
         for partition in self._behind.intersection(ranks):
             self._wakeup.head_start.offer(self._readers[partition], ranks[partition])
 
@@ -372,24 +370,23 @@ class Consumer(RecordSource[V]):
     def position(self, partition: int) -> int:
         """Return the offset from which this consumer continues in ``partition``: that of the next
         record, or of a removed one before it."""
-        return self._position_with(self._current, partition)
+        return self._reader_of(partition).next_offset
 
-    def _position_with(self, current: BatchCursor[V] | None, partition: int) -> int:
-        """Like :meth:`position`, for a caller that iterates over the batch ``current`` itself. Any
-        thread may call this."""
-        if partition not in self._positions:
+    def _position_with(self, current: object, partition: int) -> int:
+        """For programs of earlier releases."""
+        return self.position(partition)
+
+    def _reader_of(self, partition: int) -> PartitionReader[V]:
+        if partition not in self._readers:
             raise InvalidArgument(f"this consumer does not read partition {partition}")
-        # In the order in which the event loop passes the position on, so no thread misses it.
-        position = 0
-        if (
-            current is not None
-            and not current.is_discarded
-            and current.is_of(self.topic, partition)
-        ):
-            position = current.next_offset
-        if (unfinished := self._unfinished.get(partition)) is not None:
-            position = max(position, unfinished.next_offset)
-        return self._readers[partition].skip_removed(max(position, self._positions[partition]))
+        return self._readers[partition]
+
+    def _positions(self, *, processed: bool = False) -> dict[int, int]:
+        """Any thread may call this."""
+        return {
+            partition: reader.processed_offset if processed else reader.next_offset
+            for partition, reader in self._readers.copy().items()
+        }
 
     async def seek(self, partition: int, start: Start) -> None:
         """Continue from ``start`` in this partition.
@@ -408,18 +405,15 @@ class Consumer(RecordSource[V]):
             self._stream = None
 
     def _move(self, partition: int, offset: int) -> None:
-        self._unfinished.pop(partition, None)
-        reading = self._reading.pop(partition)
-        reading.cancel()
+        self._reading.pop(partition).cancel()
         self._wakeup.head_start.end()
-        if self._current is not None and self._current.batch.partition == partition:
-            self._current = None
+        self._cursor.clear()
         self._begin(partition, offset)
 
     def _rewind(self) -> None:
-        if self._paused:
+        if self.paused:
             raise InvalidArgument(
-                f"partition {min(self._paused)} of {self.topic!r} is paused, so an Arrow stream "
+                f"partition {self.paused[0]} of {self.topic!r} is paused, so an Arrow stream "
                 "would not end: call `resume` first"
             )
         for partition in self._readers:
@@ -434,48 +428,28 @@ class Consumer(RecordSource[V]):
         kept, up to ``prefetch_bytes``. The consumer does not end while a paused partition has
         records.
         """
-        self._paused |= self._chosen(partition)
-        self._put_back_current(if_paused=True)
+        for reader in self._chosen(partition):
+            reader.is_paused = True
+        self._cursor.clear()
         self._wakeup.head_start.end()
         self._wakeup.notify()
 
     def resume(self, partition: int | None = None) -> None:
         """Continue at the position in a paused partition. None: in all."""
-        self._paused -= self._chosen(partition)
+        for reader in self._chosen(partition):
+            reader.is_paused = False
         self._wakeup.notify()
 
     @property
     def paused(self) -> tuple[int, ...]:
         """The partitions that are paused, sorted."""
-        return tuple(sorted(self._paused))
+        return tuple(each for each in self.partitions if self._readers[each].is_paused)
 
-    def _chosen(self, partition: int | None) -> set[int]:
+    def _chosen(self, partition: int | None) -> Iterable[PartitionReader[V]]:
         self._check_open()
         if not self._opened:
             raise InvalidArgument("this consumer has no partitions yet: call `open` first")
-        if partition is None:
-            return set(self._readers)
-        self.position(partition)  # raises for a partition that this consumer does not read
-        return {partition}
-
-    def _is_paused(self, batch: ConsumedBatch[V]) -> bool:
-        return batch.partition in self._paused
-
-    def _put_back(self, cursor: BatchCursor[V]) -> None:
-        # The cursor itself is kept, because another thread may be taking one more record from it.
-        self._unfinished[cursor.batch.partition] = cursor
-        cursor.is_discarded = True
-
-    def _unfinished_batch(self) -> ConsumedBatch[V] | None:
-        """Return the rest of a batch that was put back, if its partition is not paused."""
-        for partition, cursor in list(self._unfinished.items()):
-            start = self._positions[partition] = cursor.next_offset
-            if start >= cursor.batch.next_offset:
-                del self._unfinished[partition]
-            elif partition not in self._paused:
-                del self._unfinished[partition]
-                return replace(cursor.batch, start=start)
-        return None
+        return self._readers.values() if partition is None else [self._reader_of(partition)]
 
     async def seek_to_beginning(self) -> None:
         """Continue from the first record of every partition."""
@@ -515,6 +489,7 @@ class Consumer(RecordSource[V]):
         """Set the checkpoint to the position of this consumer, after the last record that it
         returned.
 
+        It first waits for the records that the client's producers have accepted.
         The checkpoint is replicated and durable when this returns. The next consumer with this
         checkpoint begins there. Returns the new offsets of the partitions where it changed. It
         moves back only with ``rewind``. A ``RuntimeWarning`` says once if another consumer commits
@@ -529,8 +504,11 @@ class Consumer(RecordSource[V]):
             Unavailable, OutcomeUnknown: as ``AsyncClient.commit_checkpoint``.
         """
         await self.open()
-        positions = {partition: self.position(partition) for partition in self._positions}
-        return await self._commit_positions(positions, rewind)
+        return await self._commit_positions(self._positions(), rewind)
+
+    async def _commit_processed(self, *, has_finished: bool) -> None:
+        if self._opened and not self._closed:
+            await self._commit_positions(self._positions(processed=not has_finished))
 
     async def _commit_positions(
         self, positions: Mapping[int, int], rewind: bool = False
@@ -543,6 +521,11 @@ class Consumer(RecordSource[V]):
                 "this consumer has no checkpoint: pass `checkpoint` to `consumer`"
             )
         self._check_no_stream()
+        outputs = self._services.outputs
+        await outputs.settled()
+        known_count, self._lost_outputs = self._lost_outputs, outputs.lost_count
+        if self._lost_outputs > known_count and outputs.last_error is not None:
+            raise outputs.last_error
         moved = {
             partition: position
             for partition, position in positions.items()
@@ -556,74 +539,48 @@ class Consumer(RecordSource[V]):
         self._stream_starts.clear()
         return committed
 
-    def _confirm(self, batch: ConsumedBatch[V]) -> None:
-        # A batch can be confirmed again after the position has passed removed offsets behind it.
-        if batch.next_offset > self._positions[batch.partition]:
-            self._positions[batch.partition] = batch.next_offset
-
-    async def close(self) -> None:
-        """Stop reading. Can be called again."""
+    async def _close(self) -> None:
         if self._services.nodes.affinity.is_unusable:
             # Its tasks belong to another process, or to a closed event loop.
             return
         self._services.nodes.affinity.check_loop(asyncio.get_running_loop())
         self._closed = True
+        self._cursor.clear()
         self._wakeup.head_start.end()
         self._wakeup.notify()
         await self._tasks.close()
         self._on_closed(self)
 
-    async def _take_batch(self) -> ConsumedBatch[V] | None:
+    async def _next_pages(self) -> list[RecordPage[V]]:
         await self.open()
-        while (batch := self._ready_batch()) is None and not self._has_ended:
+        while not (pages := self._ready_pages()) and not self._has_ended:
             await self._wakeup.wait()
-        return batch
+        return pages
 
-    def _ready_batch(self) -> ConsumedBatch[V] | None:
-        """Return a batch that has already arrived, or None, without moving the position.
-
-        The consumer must be open. Raises as iterating does.
-        """
+    def _ready_pages(self) -> list[RecordPage[V]]:
+        """Return the next pages that have arrived. Raises as iterating does."""
         if self._closed:
             raise Closed("this consumer is closed")
-        if self._unfinished and (unfinished := self._unfinished_batch()) is not None:
-            return unfinished
-        for partition in self._rotation.ready:
-            reader = self._readers[partition]
-            if reader.has_batch:
-                if partition in self._paused or not self._wakeup.head_start.admits(reader):
-                    continue
-                batch, start = reader.take()
-                self._rotation.set_ready(partition, reader.is_ready)
-                self._rotation.move_to_end(partition)
-                # Earlier batches are confirmed, so only removed offsets can be before this one.
-                self._positions[partition] = start
-                end = self._ends.get(partition)
-                taken = ConsumedBatch(self.topic, partition, start, batch, end, self._options.codec)
-                with hooks.tracer.receive(self.topic, partition) as span:
-                    span.received([taken])
-                return taken
-            if reader.error is not None and partition not in self._paused:
-                self._add_location(reader.error, partition)
-                hooks.tracer.receive(self.topic, partition).end(reader.error)
-                raise reader.error
+        pages = self._rotation.next_pages(FILL_RECORDS, self._options.max_bytes)
+        if pages:
+            return pages
+        if (failed := self._rotation.failed_reader()) is not None:
+            failed.raise_error()
         if self._error is not None:
             hooks.tracer.receive(self.topic, None).end(self._error)
             raise self._error
-        return None
+        return []
+
+    def _ready_batch(self) -> ConsumedBatch[V] | None:
+        """For programs of earlier releases: like :meth:`_take_batch`, without waiting."""
+        self._confirm(self._unconfirmed)
+        self._cursor.fill(self._ready_pages())
+        return self._peek_batch()
 
     @property
     def _has_ended(self) -> bool:
-        """Whether there is no batch after the last one that :meth:`_ready_batch` returned."""
-        if self._unfinished:
-            return False
-        return all(reader.ended and not reader.has_batch for reader in self._readers.values())
-
-    def _add_location(self, error: QuorumlogError, partition: int) -> None:
-        """Add the topic and partition to an ``OffsetOutOfRange``, so that the program can
-        ``seek``."""
-        if isinstance(error, OffsetOutOfRange):
-            error.topic, error.partition = self.topic, partition
+        """Whether no record is left to return."""
+        return all(reader.is_finished for reader in self._readers.values())
 
     def _begin(self, partition: int, offset: int) -> None:
         reader = PartitionReader(
@@ -639,22 +596,22 @@ class Consumer(RecordSource[V]):
                 self._options.retry_timeout_s,
                 self._ends.get(partition),
                 self._options.read_filter,
+                self._options.codec,
             ),
-            partial(self._note_ready, partition),
+            self._note_ready,
             self._update_partition_count,
         )
-        if partition not in self._readers:
-            self._rotation.move_to_end(partition)
-        self._rotation.set_ready(partition, False)
+        if partition in self._readers:
+            self._rotation.replace(self._readers[partition], reader)
+        else:
+            self._rotation.move_to_end(reader)
         self._readers[partition] = reader
-        self._positions[partition] = offset
         self._reading[partition] = self._tasks.start(
             reader.run(), f"consume-{self.topic}-{partition}"
         )
 
-    def _note_ready(self, partition: int) -> None:
-        """A reader has news. It may be one that a ``seek`` has replaced."""
-        self._rotation.set_ready(partition, self._readers[partition].is_ready)
+    def _note_ready(self, reader: PartitionReader[V]) -> None:
+        self._rotation.update(reader)
         self._wakeup.notify()
 
     async def _find_ends(self, partitions: Iterable[int]) -> dict[int, int]:

@@ -5,7 +5,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog.client.arguments import count_of, names_offset, start_message
-from quorumlog.client.consuming.consumed import ConsumedBatch, batches_from, has_records
+from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.models import OffsetRange
 from quorumlog.client.routing.leader_calls import LeaderCalls
@@ -40,14 +40,17 @@ class Page(NamedTuple):
         request: pb.FetchRequest, response: pb.FetchResponse, metrics: Recorder | None
     ) -> "Page":
         """Raises ProtocolError if a batch is damaged, or offsets are missing."""
+        # Every client imports this module, and many only write.
+        from quorumlog.client.consuming.record_pages import pages_from
+
         topic, partition, offset = request.topic, request.partition, request.start.offset
         batches: list[ConsumedBatch] = []
         wanted = ReadFilter.in_request(request)
         data = filtered_response(response.batches, response.is_filtered, wanted)
-        for batch in batches_from(data, offset, topic, partition):
-            if has_records(batch, offset):
-                batches.append(ConsumedBatch(topic, partition, offset, batch))
-            offset = batch.header.next_offset
+        for page in pages_from(data, offset, topic, partition):
+            for number, batch in enumerate(page.batches()):
+                batches.append(ConsumedBatch(topic, partition, page.offset_of(number), batch))
+            offset = page.next_offset
         if metrics is not None and batches:
             records = sum(each.record_count for each in batches)
             metrics.consumed(topic, records, sum(each.batch.size_bytes for each in batches))

@@ -5,47 +5,47 @@ run. A program that takes a few records and ends would never get to the others.
 
 A consumer that starts offers partitions that probably have records. A consumer without a group
 ranks them at random, and a member of a group prefers the partition that has waited longest. Before
-the consumer takes a batch from any reader, it asks :meth:`HeadStart.admits`.
+the consumer takes a page from any reader, it asks :meth:`HeadStart.admits`.
 """
 
 import asyncio
 from collections.abc import Callable
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 from quorumlog.client.consuming.reader import PartitionReader
 
 HEAD_START_S: Final = 0.2
-"""The other partitions wait at most this long for the first batch of the chosen one."""
+"""The other partitions wait at most this long for the first page of the chosen one."""
 
 
 class HeadStart:
-    """A short time in which the consumer takes only the batch of one chosen reader.
+    """A short time in which the consumer takes only the page of one chosen reader.
 
-    It ends when the consumer takes its first batch, and does not begin again.
+    It ends when the consumer takes its first page, and does not begin again.
     """
 
     def __init__(self, on_timeout: Callable[[], None]) -> None:
         """``on_timeout`` wakes the consumer, so that it looks at the other readers again."""
         self._on_timeout = on_timeout
-        self._chosen: PartitionReader | None = None
+        self._chosen: PartitionReader[Any] | None = None
         self._rank = inf
         self._timer: asyncio.TimerHandle | None = None
 
-    def offer(self, reader: PartitionReader, rank: float) -> None:
+    def offer(self, reader: PartitionReader[Any], rank: float) -> None:
         """Propose ``reader`` for the first turn. The reader with the lowest rank is chosen."""
         if rank < self._rank:
             self._stop_waiting()
             self._chosen, self._rank = reader, rank
             self._timer = asyncio.get_running_loop().call_later(HEAD_START_S, self._time_out)
 
-    def admits(self, reader: PartitionReader) -> bool:
-        """Whether the consumer may take the batch of ``reader``. If so, it has to, because this
+    def admits(self, reader: PartitionReader[Any]) -> bool:
+        """Whether the consumer may take the page of ``reader``. If so, it has to, because this
         call has ended the head start."""
         chosen = self._chosen
         if chosen is not None and chosen is not reader:
             is_coming = self._timer is not None and not chosen.ended and chosen.error is None
-            if chosen.has_batch or is_coming:
+            if chosen.pages or is_coming:
                 return False
         self.end()
         return True

@@ -5,10 +5,7 @@ or selected by a prefix such as ``orders.*``. For prefixes, a ``TopicFinder`` se
 so topics are added and dropped while the program reads. ``finder.matches`` tells that only a prefix
 selects a topic, and ``finder.drops`` that an error ends only the reading of such a topic.
 
-The base class ``RecordSource`` has the iteration. It calls ``_take_batch``, which does not move the
-position, and later ``_confirm``, which does. ``_current`` is the batch whose records it is
-returning one by one. ``SyncMultiTopicConsumer`` has a ``_current`` of its own, and passes that to
-``_position_with`` and ``_commit_with``.
+The base class ``RecordSource`` has the iteration. The cursors of the single consumers stay empty.
 """
 
 import asyncio
@@ -17,8 +14,8 @@ from types import TracebackType
 from typing import Self
 
 from quorumlog.client.arguments import checks_arguments
-from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch
 from quorumlog.client.consuming.consumer import Consumer, ConsumerOptions
+from quorumlog.client.consuming.record_pages import RecordPage
 from quorumlog.client.consuming.record_source import RecordSource, Wakeup
 from quorumlog.client.consuming.topic_finder import TopicFinder
 from quorumlog.client.routing.retry import can_retry
@@ -34,7 +31,7 @@ from quorumlog.types import Start, V
 class MultiTopicConsumer(RecordSource[V]):
     """A consumer of several topics. ``AsyncClient.multi_topic_consumer`` creates it.
 
-    Iterate over it for single records, or over :meth:`batches`, which is faster. Topics take turns,
+    Iterate over it for single records, or over :meth:`batches`. Topics take turns,
     and so do their partitions. Records of different topics or partitions are in no particular
     order. The errors are those of ``Consumer``. The iteration ends if one of the topics cannot be
     read any more. A topic that only a prefix selects is dropped instead, if it is deleted or the
@@ -54,7 +51,9 @@ class MultiTopicConsumer(RecordSource[V]):
         on_closed: "Callable[[MultiTopicConsumer[V]], None]",
     ) -> None:
         """Use ``client.multi_topic_consumer``."""
-        super().__init__(is_bounded=options.is_bounded)
+        super().__init__(
+            is_bounded=options.is_bounded, has_checkpoint=options.checkpoint is not None
+        )
         self._finder = finder
         self._start = start
         self._affinity = affinity
@@ -83,7 +82,7 @@ class MultiTopicConsumer(RecordSource[V]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        await self.close()
+        await (self.close() if kind is None else self._close())
 
     @property
     def partitions(self) -> dict[str, tuple[int, ...]]:
@@ -177,10 +176,7 @@ class MultiTopicConsumer(RecordSource[V]):
 
     def _drop_or_raise(self, consumer: Consumer[V], error: QuorumlogError) -> None:
         """Stop reading the topic of ``consumer`` if ``error`` only ends that topic. Otherwise raise
-        it.
-
-        All batches of ``consumer`` must be confirmed, because another topic may get its name.
-        """
+        it."""
         if not self._finder.drops(consumer.topic, error):
             raise error
         self._rotation = [each for each in self._rotation if each is not consumer]
@@ -193,12 +189,12 @@ class MultiTopicConsumer(RecordSource[V]):
         self._error = error
         self._wakeup.notify()
 
-    async def close(self) -> None:
-        """Stop reading. Can be called again."""
+    async def _close(self) -> None:
         if self._affinity.is_unusable:
             return
         self._affinity.check_loop(asyncio.get_running_loop())
         self._is_closed = True
+        self._cursor.clear()
         self._wakeup.notify()
         await self._tasks.clean_up()
         await self._tasks.close()
@@ -209,11 +205,17 @@ class MultiTopicConsumer(RecordSource[V]):
     def position(self, topic: str, partition: int) -> int:
         """Return the offset from which this consumer continues in a partition, as
         ``Consumer.position`` does."""
-        return self._position_with(self._current, topic, partition)
+        return self._of(topic).position(partition)
 
-    def _position_with(self, current: BatchCursor[V] | None, topic: str, partition: int) -> int:
-        """Like :meth:`position`, for a reader that is within the batch ``current``."""
-        return self._of(topic)._position_with(current, partition)
+    def _position_with(self, current: object, topic: str, partition: int) -> int:
+        """For programs of earlier releases."""
+        return self.position(topic, partition)
+
+    def _positions(self, *, processed: bool = False) -> dict[str, dict[int, int]]:
+        """Any thread may call this."""
+        return {
+            topic: each._positions(processed=processed) for topic, each in self._consumers.items()
+        }
 
     async def seek(self, topic: str, partition: int, start: Start) -> None:
         """Continue from ``start`` in this partition, as ``Consumer.seek`` does."""
@@ -223,14 +225,13 @@ class MultiTopicConsumer(RecordSource[V]):
         # An unfinished Arrow stream prevents commits, until the program has sought each partition.
         if not any(each._stream_starts for each in self._rotation):
             self._stream = None
-        if self._current is not None and self._current.is_of(topic, partition):
-            self._current = None
+        self._cursor.clear()
 
     def pause(self, topic: str | None = None, partition: int | None = None) -> None:
         """Pause a partition, all of a topic, or all present ones, as ``Consumer.pause`` does."""
         for consumer in self._chosen(topic, partition):
             consumer.pause(partition)
-        self._put_back_current(if_paused=True)
+        self._cursor.clear()
 
     def resume(self, topic: str | None = None, partition: int | None = None) -> None:
         """Continue at the position in a paused partition, in all of a topic, or in all."""
@@ -251,13 +252,8 @@ class MultiTopicConsumer(RecordSource[V]):
             return []  # it may have been dropped at any time
         return list(self._consumers.values()) if topic is None else [self._of(topic)]
 
-    def _is_paused(self, batch: ConsumedBatch[V]) -> bool:
-        return self._consumers[batch.topic]._is_paused(batch)
-
-    def _put_back(self, cursor: BatchCursor[V]) -> None:
-        self._consumers[cursor.batch.topic]._put_back(cursor)
-
     def _rewind(self) -> None:
+        self._cursor.clear()
         for consumer in self._consumers.values():
             consumer._rewind()
 
@@ -269,16 +265,11 @@ class MultiTopicConsumer(RecordSource[V]):
         raised.
         """
         await self.open()
-        return await self._commit_with(self._current, rewind)
+        return await self._commit_positions(self._positions(), rewind)
 
-    async def _commit_with(
-        self, current: BatchCursor[V] | None, rewind: bool
-    ) -> dict[str, dict[int, int]]:
-        positions = {
-            topic: {each: self._position_with(current, topic, each) for each in partitions}
-            for topic, partitions in self.partitions.items()
-        }
-        return await self._commit_positions(positions, rewind)
+    async def _commit_processed(self, *, has_finished: bool) -> None:
+        if self._is_open and not self._is_closed:
+            await self._commit_positions(self._positions(processed=not has_finished))
 
     async def _commit_positions(
         self, positions: Mapping[str, Mapping[int, int]], rewind: bool = False
@@ -300,32 +291,29 @@ class MultiTopicConsumer(RecordSource[V]):
                     raise
         return committed
 
-    async def _take_batch(self) -> ConsumedBatch[V] | None:
+    async def _next_pages(self) -> list[RecordPage[V]]:
         while True:
             await self.open()
             if self._error is not None:
                 raise self._error
-            if (batch := self._ready_batch()) is not None:
-                return batch
+            if pages := self._ready_pages():
+                return pages
             if self._is_bounded and all(consumer._has_ended for consumer in self._rotation):
-                return None
+                return []
             await self._wakeup.wait()
 
-    def _ready_batch(self) -> ConsumedBatch[V] | None:
+    def _ready_pages(self) -> list[RecordPage[V]]:
         for consumer in self._rotation:
             try:
-                batch = consumer._ready_batch()
+                pages = consumer._ready_pages()
             except QuorumlogError as error:
                 self._drop_or_raise(consumer, error)
                 continue
-            if batch is not None:
+            if pages:
                 after = self._rotation.index(consumer) + 1
                 self._rotation = self._rotation[after:] + self._rotation[:after]
-                return batch
-        return None
-
-    def _confirm(self, batch: ConsumedBatch[V]) -> None:
-        self._consumers[batch.topic]._confirm(batch)
+                return pages
+        return []
 
     def _of(self, topic: str) -> Consumer[V]:
         consumer = self._consumers.get(topic)

@@ -1,7 +1,7 @@
 """Reads one partition from an offset on, and continues after broken streams and leader changes.
 
 The reader checks the CRC-32C checksums of the header and the body, which the producer computed. It
-skips records that were delivered before, and keeps the others in a small buffer for the consumer.
+skips records that were delivered before, and keeps the others as pages for the consumer.
 Of offsets that compaction or a filter has removed it keeps only the range, so that the position can
 pass them.
 """
@@ -11,11 +11,11 @@ import random
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, Generic
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.consuming import tail
-from quorumlog.client.consuming.consumed import batches_from, has_records
+from quorumlog.client.consuming.record_pages import RecordPage, pages_from
 from quorumlog.client.consuming.tail import TailLinks
 from quorumlog.client.output_barrier import OutputBarrier
 from quorumlog.client.routing.leader_calls import LeaderCalls
@@ -23,7 +23,9 @@ from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.routing.retry import BACKOFF_S, can_retry, unserved
 from quorumlog.client.routing.routes import Routes
 from quorumlog.client.transport import LOG_SERVICE
+from quorumlog.codec import Codec
 from quorumlog.errors import (
+    Closed,
     NotLeader,
     OffsetOutOfRange,
     OutcomeUnknown,
@@ -33,15 +35,16 @@ from quorumlog.errors import (
 )
 from quorumlog.log.filtering.matching import filtered_response
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.format.batch import Batch
 from quorumlog.log.format.compression import readable_methods
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.backoff import Backoff
+from quorumlog.runtime.cursor import Position
 from quorumlog.runtime.heap import keep_freed_memory
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
-from quorumlog.types import MAX_PACKED_BYTES
+from quorumlog.tracing import hooks
+from quorumlog.types import MAX_PACKED_BYTES, V
 
 _log = get_logger(__name__)
 
@@ -74,9 +77,9 @@ class ReaderServices:
 
 
 @dataclass(frozen=True, slots=True)
-class ReaderOptions:
+class ReaderOptions(Generic[V]):
     """The options of one partition; ``AsyncClient.consumer`` describes them. ``end`` is the first
-    offset that is not read."""
+    offset that is not read, and ``group`` is for spans."""
 
     follow: bool
     max_bytes: int
@@ -84,15 +87,19 @@ class ReaderOptions:
     retry_timeout_s: float
     end: int | None = None
     read_filter: ReadFilter | None = None
+    codec: Codec[V] | None = None
+    group: str | None = None
 
 
-class PartitionReader:
-    """The reader of one partition for one consumer, with its buffer of batches.
+class PartitionReader(Generic[V]):
+    """The reader of one partition for one consumer. One task calls :meth:`run`.
 
-    One task calls :meth:`run`. The consumer takes batches with :meth:`take`.
-
-    ``on_ready`` is called when there is a new batch, an error, or the end. ``on_partitions`` is
+    ``on_ready`` is called when there is a new page, an error, or the end. ``on_partitions`` is
     called with each reported number of partitions of the topic.
+
+    Attributes:
+        position: only the consumer's cursor moves it. A ``seek`` replaces the reader.
+        pages: each stays here until the position has passed it.
     """
 
     def __init__(
@@ -102,27 +109,29 @@ class PartitionReader:
         partition: int,
         offset: int,
         services: ReaderServices,
-        options: ReaderOptions,
-        on_ready: Callable[[], None],
+        options: ReaderOptions[V],
+        on_ready: "Callable[[PartitionReader[V]], None]",
         on_partitions: Callable[[int], None],
     ) -> None:
         self.partition = partition
         self.ended = options.end is not None and offset >= options.end
         self.error: QuorumlogError | None = None
         self.high_watermark = 0
-        self._topic = topic
+        self.position = Position(offset)
+        self.pages: deque[RecordPage[V]] = deque()
+        self.is_paused = False
+        self.topic = topic
         self._topic_id = topic_id
         self._fetched_offset = offset
         self._services = services
         self._options = options
         self._on_ready = on_ready
         self._on_partitions = on_partitions
-        self._ready: deque[tuple[Batch, int]] = deque()
         self._ready_bytes = 0
-        self._taken_offset = offset
+        """The size of the pages that no cursor has had."""
+        self._released_offset = offset
         self._removed: dict[int, int] = {}
-        """The end of each range of removed offsets around the batches in ``_ready``, by its
-        start."""
+        """The end of each range of removed offsets around the pages, by its start."""
         self._space_freed: asyncio.Future[None] | None = None
         self._clock = services.nodes.clock
         self._metrics = services.nodes.metrics
@@ -135,32 +144,60 @@ class PartitionReader:
         self._warnings = RateLimit(_WARNING_INTERVAL_S)
 
     @property
-    def has_batch(self) -> bool:
-        return bool(self._ready)
+    def is_ready(self) -> bool:
+        """Whether it has a page or an error for the consumer."""
+        return bool(self.pages) or self.error is not None
 
     @property
-    def is_ready(self) -> bool:
-        """Whether it has a batch or an error for the consumer."""
-        return bool(self._ready) or self.error is not None
+    def is_finished(self) -> bool:
+        """Whether the program has got all records up to the reader's end."""
+        return self.ended and (not self.pages or self.pages[-1].is_finished)
+
+    @property
+    def next_offset(self) -> int:
+        """Where the program continues. Any thread may read this."""
+        return self.skip_removed(self.position.returned)
+
+    @property
+    def processed_offset(self) -> int:
+        """The program has finished the records before this offset."""
+        return self.skip_removed(self.position.processed)
 
     @property
     def lag(self) -> int:
-        """The offsets after the batches that were taken. Any thread may read this."""
-        return max(self.high_watermark - self.skip_removed(self._taken_offset), 0)
+        """The offsets after the position. Any thread may read this."""
+        return max(self.high_watermark - self.next_offset, 0)
 
-    def take(self) -> tuple[Batch, int]:
-        """Return the next batch, and the first offset in it that was not delivered before."""
-        batch, start = self._ready.popleft()
-        self._ready_bytes -= batch.size_bytes
-        self._removed.pop(self._taken_offset, None)
-        self._taken_offset = batch.header.next_offset
+    def note_delivered(self, page: RecordPage[V]) -> None:
+        """A cursor gets ``page``. The first time, this counts it and makes room for the next."""
+        if page.is_delivered:
+            return
+        page.is_delivered = True
+        self._ready_bytes -= page.size_bytes
         if self._metrics is not None:
-            self._metrics.consumed(self._topic, self._taken_offset - start, batch.size_bytes)
+            self._metrics.consumed(self.topic, page.remaining_count, page.size_bytes)
+        if hooks.tracer is not hooks.NO_TRACER:
+            for batch in page.batches():
+                with hooks.tracer.receive(self.topic, self.partition, self._options.group) as span:
+                    span.received([batch])
         if self._space_freed is not None and self._ready_bytes < self._options.prefetch_bytes:
             if not self._space_freed.done():
                 self._space_freed.set_result(None)
             self._space_freed = None
-        return batch, start
+
+    def release(self, page: RecordPage[V]) -> None:
+        """Drop ``page``, the first one, whose records are processed."""
+        self.pages.popleft()
+        self._removed.pop(self._released_offset, None)
+        self._released_offset = page.end
+
+    def raise_error(self) -> None:
+        """Raise the error that has ended the reader, if there is one."""
+        if self.error is not None:
+            if isinstance(self.error, OffsetOutOfRange):  # so that the program can `seek`
+                self.error.topic, self.error.partition = self.topic, self.partition
+            hooks.tracer.receive(self.topic, self.partition, self._options.group).end(self.error)
+            raise self.error
 
     def skip_removed(self, offset: int) -> int:
         """Return ``offset``, or the end of the removed offsets that are known to begin there. Any
@@ -170,16 +207,20 @@ class PartitionReader:
     async def run(self) -> None:
         """Read until the end, a final error or cancellation. With ``follow``, there is no end."""
         if self._metrics is not None:
-            self._metrics.reader_began(self, self._topic)
+            self._metrics.reader_began(self, self.topic)
         try:
             with self._clock:
                 await self._read()
         except QuorumlogError as error:
             self.error = error
+        except asyncio.CancelledError:
+            # A program that reads on after it has cancelled all tasks must not wait for ever.
+            self.error = Closed("the tasks of this consumer were cancelled: create a new one")
+            raise
         finally:
             if self._metrics is not None:
                 self._metrics.reader_ended(self)
-            self._on_ready()
+            self._on_ready(self)
 
     async def _read(self) -> None:
         backoff = Backoff(*BACKOFF_S, self._services.rng)
@@ -190,7 +231,7 @@ class PartitionReader:
             address = ""
             try:
                 address = await self._services.routes.leader(
-                    self._topic, self.partition, avoid, self._topic_id
+                    self.topic, self.partition, avoid, self._topic_id
                 )
                 await self._stream_from(address)
                 continue
@@ -212,7 +253,7 @@ class PartitionReader:
         """Raise ``error`` if it is final. Otherwise the next attempt may use another node."""
         limit_s = self._options.retry_timeout_s
         if until_s - self._progress_s >= limit_s:
-            unanswered = unserved(self._topic, self.partition, error)
+            unanswered = unserved(self.topic, self.partition, error)
             raise self._services.nodes.exhausted(unanswered, limit_s)
         if isinstance(error, ProtocolError):
             self._damaged += 1
@@ -224,17 +265,17 @@ class PartitionReader:
         if isinstance(error, OffsetOutOfRange) and error.offset > error.end and self._has_read:
             # If it has lost them instead, it may pass the position again with other records.
             if self._warnings.allows(self._clock.time()):
-                where = f"{self._topic}/{self.partition}"
+                where = f"{self.topic}/{self.partition}"
                 _log.warning(
                     "position_beyond_end", partition=where, position=error.offset, end=error.end
                 )
             # Or it runs release 0.1 and has another topic of this name, so the next attempt asks
             # the cluster.
-            self._services.routes.forget(self._topic)
+            self._services.routes.forget(self.topic)
             return
         if address:
             await self._services.leader_calls.note_failure(
-                self._topic, self.partition, address, error, self._topic_id
+                self.topic, self.partition, address, error, self._topic_id
             )
         elif not can_retry(error):
             raise error
@@ -317,7 +358,7 @@ class PartitionReader:
     def _request(self) -> pb.ConsumeRequest:
         wanted = self._options.read_filter
         return pb.ConsumeRequest(
-            topic=self._topic,
+            topic=self.topic,
             partition=self.partition,
             start=pb.Start(offset=self._fetched_offset),
             max_bytes=self._options.max_bytes,
@@ -350,31 +391,25 @@ class PartitionReader:
         if len(data) > MAX_PACKED_BYTES:
             keep_freed_memory()
         try:
-            self._add_batches(data)
-        finally:  # the consumer looks only at readers that have told it of a batch
-            if self._ready:
-                self._on_ready()
+            self._add_pages(data)
+        finally:  # the consumer looks only at readers that have told it of a page
+            if self.pages:
+                self._on_ready(self)
         self._damaged = 0
 
-    def _add_batches(self, data: bytes) -> None:
-        end = self._options.end
-        for batch in batches_from(data, self._fetched_offset, self._topic, self.partition):
-            start, next_offset = self._fetched_offset, batch.header.next_offset
-            if has_records(batch, start, end):
-                self._ready.append((batch, start))
-                self._ready_bytes += batch.size_bytes
-            else:
-                self._note_removed(next_offset if end is None else min(next_offset, end))
-            self._fetched_offset = next_offset
-            self._has_read = True
-            if end is not None and next_offset >= end:
-                self.ended = True
-                break
-
-    def _note_removed(self, end: int) -> None:
-        """Note that there is no record between the last batch with records and ``end``."""
-        start = self._ready[-1][0].header.next_offset if self._ready else self._taken_offset
-        self._removed[start] = end
+    def _add_pages(self, data: bytes) -> None:
+        topic, partition, end = self.topic, self.partition, self._options.end
+        for page in pages_from(data, self._fetched_offset, topic, partition, end):
+            if page.start > self._fetched_offset:
+                previous_end = self.pages[-1].end if self.pages else self._released_offset
+                self._removed[previous_end] = page.start
+            if page.heads:
+                added = RecordPage(topic, partition, page, self.position, self._options.codec)
+                self.pages.append(added)
+                self._ready_bytes += added.size_bytes
+            self._has_read |= page.next_offset > self._fetched_offset
+            self._fetched_offset = page.next_offset
+            self.ended = page.next_offset == end
 
     async def _wait_for_space(self) -> None:
         while self._ready_bytes >= self._options.prefetch_bytes:

@@ -1,24 +1,23 @@
-"""The base class of consumers without a group: turns their batches into what programs ask for.
+"""The base class of consumers without a group: turns their pages into what programs ask for.
 
-That can be single records, batches or Arrow record batches. A subclass provides the batches in two
-steps: *taking* a batch does not move the consumer's position, and *confirming* it does. So a call
-that is cancelled between the two loses no record.
-
-The subclasses are ``Consumer`` and ``MultiTopicConsumer``. A blocking consumer wraps one of them,
-and creates its own :class:`ArrowStream`. While a program iterates over single records, the batch is
-taken but not confirmed, and the cursor ``_current`` has the position within it.
+That can be single records, batches or Arrow record batches. They all come from one cursor
+(``runtime/cursor.py``), which a subclass fills when it is empty. The subclasses are ``Consumer``
+and ``MultiTopicConsumer``. A synchronous consumer wraps one of them, and reads the same cursor from
+the program's thread.
 """
 
 import asyncio
 from abc import abstractmethod
-from collections.abc import AsyncIterator, Callable
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self
 
 from quorumlog.client.arguments import checks_arguments
-from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch
+from quorumlog.client.consuming.consumed import ConsumedBatch
+from quorumlog.client.consuming.handling import Handling, WatchedRecords
 from quorumlog.client.consuming.head_start import HeadStart
+from quorumlog.client.consuming.record_pages import RecordCursor, RecordPage
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.errors import InvalidArgument, TimedOut, UndecodableValue, WrongContext
+from quorumlog.errors import InvalidArgument, TimedOut, WrongContext
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.types import V
 
@@ -32,16 +31,19 @@ _TAKE_BATCHES: Final = 1000
 
 @checks_arguments
 class RecordSource(KeepsFormerNames, Generic[V]):
-    """A source of records. Iterate over it for single records, or over :meth:`batches`, which is
-    faster. Both can be mixed.
+    """A source of records. Iterate over it for single records, or over :meth:`batches` for the
+    batches as they were written. Both can be mixed.
     """
 
     _former_names: ClassVar[tuple[str, ...]] = ("confirm", "take_batch")
     _places: ClassVar[tuple[str, ...]]
     """The Arrow columns that say where a record is from."""
 
-    def __init__(self, *, is_bounded: bool) -> None:
-        self._current: BatchCursor[V] | None = None
+    def __init__(self, *, is_bounded: bool, has_checkpoint: bool) -> None:
+        self._cursor: RecordCursor[V] = RecordCursor()
+        self._handling = Handling()
+        self._has_checkpoint = has_checkpoint
+        self._unconfirmed: ConsumedBatch[V] | None = None
         self._is_bounded = is_bounded
         self._stream: object = None
         """The Arrow stream that has begun, until the program has got all its records."""
@@ -56,92 +58,124 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         """Return to the positions at which the last Arrow stream began, and begin another one."""
 
     @abstractmethod
-    def _is_paused(self, batch: ConsumedBatch[V]) -> bool:
-        """Whether the partition of ``batch`` is paused."""
+    async def _next_pages(self) -> list[RecordPage[V]]:
+        """Wait for the pages at the positions. The list is empty at the end."""
 
     @abstractmethod
-    def _put_back(self, cursor: BatchCursor[V]) -> None:
-        """Return the remaining records of an unconfirmed batch again, in its partition's turn."""
+    async def _commit_processed(self, *, has_finished: bool) -> None:
+        """Commit the processed records. With ``has_finished``, that is all that were returned."""
 
-    def _put_back_current(self, *, if_paused: bool = False) -> None:
-        current = self._current
-        if current is not None and (not if_paused or self._is_paused(current.batch)):
-            self._current = None
-            self._put_back(current)
+    @abstractmethod
+    async def _close(self) -> None:
+        """Stop reading, without a commit."""
+
+    def stop(self) -> None:
+        """End the iteration after the current record, also while it waits.
+
+        If the ``with`` block then ends without an exception, a consumer with a checkpoint waits
+        for the records of the client's producers, and commits.
+
+        This returns at once, and is safe in a signal handler and in any thread.
+        """
+        self._cursor.stop()
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether :meth:`stop` was called. A loop around ``getmany`` checks it."""
+        return self._cursor.is_stopped
+
+    async def close(self) -> None:
+        """Stop reading. After :meth:`stop`, commit the checkpoint first. Can be called again."""
+        await self._end(self._commits_at_close(), self._handling.is_reader(asyncio.current_task()))
+
+    def _commits_at_close(self) -> bool:
+        """Call this in the thread or task that closes the consumer."""
+        is_due = self._cursor.is_stopped and self._has_checkpoint and self._stream is None
+        return is_due and not self._handling.is_interrupted()
+
+    async def _end(self, commits: bool, is_reader: bool) -> None:
+        try:
+            if commits:
+                await self._commit_processed(has_finished=is_reader)
+        finally:
+            await self._close()
 
     def _check_no_stream(self) -> None:
-        """Refuse a ``commit`` during an Arrow stream, which confirms batches before it returns
-        their records."""
+        """Refuse a ``commit`` during an Arrow stream, which moves the position before it returns
+        the records."""
         if self._stream is not None:
             raise InvalidArgument(
                 "the position is ahead of the records that the Arrow stream has returned: read a "
                 "stream to its end before `commit`"
             )
 
-    @abstractmethod
-    async def _take_batch(self) -> ConsumedBatch[V] | None:
-        """Like :meth:`next_batch`, but without moving the position."""
+    async def _fill(self, timeout_s: float | None) -> bool | None:
+        """Wait until the cursor has pages. Returns False at the end, and None at the timeout."""
+        pages = await self._cursor.wait(self._next_pages, timeout_s)
+        if self._cursor.is_stopped:
+            return False
+        if pages is None:
+            return None
+        self._cursor.fill(pages)
+        return bool(pages)
 
-    @abstractmethod
-    def _confirm(self, batch: ConsumedBatch[V]) -> None:
-        """Move the position to the end of ``batch``, which :meth:`_take_batch` returned."""
+    def _wait(self, timeout_s: float | None) -> Awaitable[bool | None]:
+        self._handling.note_read(asyncio.current_task())
+        return self._fill(timeout_s)
+
+    def _new_list(self) -> list[ConsumedRecord[V]]:
+        """An empty result of ``getmany``."""
+        return WatchedRecords.of(self._handling) if self._has_checkpoint else []
 
     def __aiter__(self) -> AsyncIterator[ConsumedRecord[V]]:
-        return self
+        return self._handling.watched(self, self.__anext__) if self._has_checkpoint else self
 
     async def __anext__(self) -> ConsumedRecord[V]:
-        while True:
-            current = self._current
-            if current is not None:
-                rest = current.rest
-                if rest is None:
-                    rest = current.rest = iter(current.batch)
-                try:
-                    for record in rest:
-                        current.position = record.offset + 1
-                        return record
-                except UndecodableValue as error:
-                    current.position = error.record.offset + 1
-                    raise
-                self._current = None
-                self._confirm(current.batch)
-            batch = await self._take_batch()
-            if batch is None:
+        while (record := self._cursor.take()) is None:
+            if not await self._wait(None):
                 raise StopAsyncIteration
-            self._current = BatchCursor(batch)
+        return record
 
-    async def batches(self) -> AsyncIterator[ConsumedBatch[V]]:
+    def batches(self) -> AsyncIterator[ConsumedBatch[V]]:
         """Iterate over the records batch by batch. The position moves when a batch is returned."""
-        while (batch := await self.next_batch()) is not None:
-            yield batch
+        return AsyncBatches(self.next_batch, self._handling)
 
     async def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
-        """Return the next batch, or None at the end. A cancelled call loses no records.
+        """Return the next batch, or None at the end. An interrupted call loses no records.
 
         Raises:
             TimedOut: no batch arrived within ``timeout_s``. The next call continues to wait.
         """
-        current, self._current = self._current, None
-        if current is not None:
-            self._confirm(current.batch)
-            if not current.is_finished:
-                return current.take_rest()
-        try:
-            async with asyncio.timeout(timeout_s):
-                batch = await self._take_batch()
-        except TimeoutError:
-            raise TimedOut(f"no record arrived within {timeout_s} s") from None
-        if batch is not None:
-            self._confirm(batch)
+        while (batch := self._cursor.take_batch()) is None:
+            if not in_time(await self._wait(timeout_s), timeout_s):
+                return None
         return batch
 
     async def getmany(self, timeout_s: float = 0.0) -> list[ConsumedRecord[V]]:
-        """Return the records of the next batch; an empty list if there is none in time."""
-        try:
-            batch = await self.next_batch(timeout_s)
-        except TimeoutError:
-            return []
-        return [] if batch is None else batch.records()
+        """Return records of one partition that have arrived; an empty list if there is none in
+        time. The list ends before an undecodable record, for which the next call raises."""
+        records = self._new_list()
+        while not self._cursor.take_many(records, max_pages=1):
+            if not await self._wait(timeout_s):
+                break
+        return records
+
+    async def _take_batch(self) -> ConsumedBatch[V] | None:
+        """For programs of earlier releases: like :meth:`next_batch`, but the position moves only
+        with :meth:`_confirm`, or with the next call."""
+        self._confirm(self._unconfirmed)
+        await self._wait(None)
+        return self._peek_batch()
+
+    def _peek_batch(self) -> ConsumedBatch[V] | None:
+        page = self._cursor.first_page()
+        self._unconfirmed = None if page is None else next(page.batches())
+        return self._unconfirmed
+
+    def _confirm(self, batch: ConsumedBatch[V] | None) -> None:
+        if batch is not None and batch == self._peek_batch():
+            self._cursor.take_batch()
+        self._unconfirmed = None
 
     def to_arrow(
         self, *, json: bool = False, schema: Any = None
@@ -165,7 +199,37 @@ class RecordSource(KeepsFormerNames, Generic[V]):
             InvalidArgument: the read has no end, or a partition is paused.
             UndecodableValue: a value is no JSON object, or does not fit the columns.
         """
-        return ArrowStream(self, json, schema, self._put_back_current).record_batches()
+        return ArrowStream(self, json, schema).record_batches()
+
+
+def in_time(has_records: bool | None, timeout_s: float | None) -> bool:
+    """Return the result of a wait. Raises TimedOut for None."""
+    if has_records is None:
+        raise TimedOut(f"no record arrived within {timeout_s} s")
+    return has_records
+
+
+class AsyncBatches(Generic[V]):
+    """The result of ``batches``. A generator would end silently after its first exception."""
+
+    def __init__(
+        self, next_batch: Callable[[], Awaitable[ConsumedBatch[V] | None]], handling: Handling
+    ) -> None:
+        self._next_batch = next_batch
+        self._handling = handling
+        self._is_closed = False
+
+    def __aiter__(self) -> Self:
+        return self._handling.watched(self, self.__anext__)
+
+    async def __anext__(self) -> ConsumedBatch[V]:
+        batch = None if self._is_closed else await self._next_batch()
+        if batch is None:
+            raise StopAsyncIteration
+        return batch
+
+    async def aclose(self) -> None:
+        self._is_closed = True
 
 
 class ArrowStream:
@@ -175,10 +239,7 @@ class ArrowStream:
     it and returns to the positions at which that one began.
     """
 
-    def __init__(
-        self, source: RecordSource[Any], json: bool, schema: Any, on_begin: Callable[[], None]
-    ) -> None:
-        """``on_begin`` gives the batches back that the program has not finished."""
+    def __init__(self, source: RecordSource[Any], json: bool, schema: Any) -> None:
         from quorumlog.arrow.frames import Frames
 
         if not source._is_bounded:
@@ -188,7 +249,6 @@ class ArrowStream:
             )
         self.frames = Frames(source._places, json, schema)
         self._source = source
-        self._on_begin = on_begin
         self._has_begun = False
 
     async def take(self) -> list[ConsumedBatch[Any]]:
@@ -197,8 +257,6 @@ class ArrowStream:
         async with source._streaming:
             if not self._has_begun:
                 await source.open()
-                self._on_begin()
-                await asyncio.sleep(0)  # a wait for a batch that was cancelled has to end first
                 source._rewind()
                 source._stream = self
                 self._has_begun = True
@@ -209,11 +267,11 @@ class ArrowStream:
             batches: list[ConsumedBatch[Any]] = []
             size_bytes = 0
             while size_bytes < _TAKE_BYTES and len(batches) < _TAKE_BATCHES:
-                if (batch := await source._take_batch()) is None:
+                if (batch := source._cursor.take_batch()) is not None:
+                    batches.append(batch)
+                    size_bytes += batch.batch.size_bytes
+                elif not await source._fill(None):
                     break
-                source._confirm(batch)
-                batches.append(batch)
-                size_bytes += batch.batch.size_bytes
             return batches
 
     def finish(self) -> None:
@@ -232,7 +290,7 @@ class ArrowStream:
 
 
 class Wakeup:
-    """Lets one task wait until a reader has a batch, an error or its end.
+    """Lets one task wait until a reader has a page, an error or its end.
 
     Attributes:
         head_start: decides which partition gets the first turn, among all readers that this task
@@ -244,16 +302,18 @@ class Wakeup:
         self._waiting: asyncio.Future[None] | None = None
 
     async def wait(self) -> None:
-        if self._waiting is not None:
+        # The task of a cancelled wait may not have run yet.
+        if self._waiting is not None and not self._waiting.cancelled():
             raise WrongContext(
                 "another task waits for the next record of this consumer: iterate a consumer in "
                 "one task, and pass records on to other tasks through an asyncio.Queue"
             )
-        self._waiting = asyncio.get_running_loop().create_future()
+        waiting = self._waiting = asyncio.get_running_loop().create_future()
         try:
-            await self._waiting
+            await waiting
         finally:
-            self._waiting = None
+            if self._waiting is waiting:
+                self._waiting = None
 
     def notify(self) -> None:
         if self._waiting is not None and not self._waiting.done():

@@ -1,45 +1,122 @@
-"""The order in which the partitions of a consumer get their turns.
+"""The order in which the partitions of a consumer hand their pages to its cursor.
 
-The partition whose last turn is the oldest comes first. A consumer of 1,000 partitions has a batch
+The partition whose last turn is the oldest comes first. A consumer of 1,000 partitions has records
 in only a few of them at a time, so only these are kept in order, and looked at.
 """
 
 from bisect import insort
+from collections.abc import Iterator
 from itertools import count
-from typing import Generic, TypeVar
+from typing import Final, Generic
 
-P = TypeVar("P")
+from quorumlog.client.consuming.head_start import HeadStart
+from quorumlog.client.consuming.reader import PartitionReader
+from quorumlog.client.consuming.record_pages import RecordPage
+from quorumlog.types import V
+
+FILL_RECORDS: Final = 1000
+"""An iteration gets pages until they have this many records. A partition whose first record arrives
+later waits for those."""
 
 
-class Rotation(Generic[P]):
-    """The turns of the partitions of one consumer.
+class Rotation(Generic[V]):
+    """The turns of the readers of one consumer. A turn is one page.
 
     Attributes:
-        ready: the partitions that have a batch or an error, in the order of their turns.
+        ready: the readers that have a page or an error, in the order of their turns.
     """
 
-    def __init__(self) -> None:
-        self.ready: list[P] = []
-        self._is_ready: set[P] = set()
-        self._ranks: dict[P, int] = {}
+    def __init__(self, head_start: HeadStart) -> None:
+        self.ready: list[PartitionReader[V]] = []
+        self._head_start = head_start
+        self._is_ready: set[PartitionReader[V]] = set()
+        self._ranks: dict[PartitionReader[V], int] = {}
         """A lower rank has its turn earlier."""
         self._next_ranks = count()
+        self._turns: list[tuple[PartitionReader[V], RecordPage[V]]] = []
+        """What :meth:`next_pages` has returned last."""
 
-    def move_to_end(self, partition: P) -> None:
-        """Give a partition the last turn. It may be a new one."""
-        self._ranks[partition] = next(self._next_ranks)
-        if partition in self._is_ready:
-            self.ready.remove(partition)
-            self.ready.append(partition)
+    def move_to_end(self, reader: PartitionReader[V]) -> None:
+        """Give a reader the last turn. It may be a new one."""
+        self._ranks[reader] = next(self._next_ranks)
+        if reader in self._is_ready:
+            self.ready.remove(reader)
+            self.ready.append(reader)
 
-    def remove(self, partition: P) -> None:
-        self.set_ready(partition, False)
-        del self._ranks[partition]
+    def replace(self, old: PartitionReader[V], new: PartitionReader[V]) -> None:
+        self._ranks[new] = self._ranks[old]
+        new.is_paused = old.is_paused
+        self.remove(old)
 
-    def set_ready(self, partition: P, is_ready: bool) -> None:
-        if is_ready and partition not in self._is_ready:
-            self._is_ready.add(partition)
-            insort(self.ready, partition, key=self._ranks.__getitem__)
-        elif not is_ready and partition in self._is_ready:
-            self._is_ready.remove(partition)
-            self.ready.remove(partition)
+    def remove(self, reader: PartitionReader[V]) -> None:
+        del self._ranks[reader]
+        self.update(reader)
+
+    def update(self, reader: PartitionReader[V]) -> None:
+        """Note whether ``reader`` is ready. It may be one that was removed."""
+        is_ready = reader.is_ready and reader in self._ranks
+        if is_ready and reader not in self._is_ready:
+            self._is_ready.add(reader)
+            insort(self.ready, reader, key=self._ranks.__getitem__)
+        elif not is_ready and reader in self._is_ready:
+            self._is_ready.remove(reader)
+            self.ready.remove(reader)
+
+    def mark_processed(self) -> None:
+        """Count all records that were returned as processed."""
+        for _, page in self._turns:
+            page.position.processed = page.position.returned
+
+    @property
+    def is_processing(self) -> bool:
+        """Whether the program has got records since it last asked for more."""
+        return any(page.position.processed != page.position.returned for _, page in self._turns)
+
+    def next_pages(self, max_records: int, max_bytes: int) -> list[RecordPage[V]]:
+        """Return the next pages up to about these limits. The program must be asking for more.
+
+        A page stays with its reader until the position has passed it, so the result may be dropped.
+        It is empty if nothing has arrived, or if it is the turn of :meth:`failed_reader`.
+        """
+        self.mark_processed()
+        for reader, page in self._turns:
+            if page.is_finished and reader in self._ranks:
+                reader.release(page)
+                self.update(reader)
+                self.move_to_end(reader)
+        begun = [reader for reader, page in self._turns if page.is_begun and reader in self._ranks]
+        self._turns = []
+        for reader, page in self._coming(begun):
+            self._turns.append((reader, page))
+            reader.note_delivered(page)
+            max_records -= page.remaining_count
+            max_bytes -= page.size_bytes
+            if max_records <= 0 or max_bytes <= 0:
+                break
+        return [page for _, page in self._turns]
+
+    def failed_reader(self) -> PartitionReader[V] | None:
+        """The first reader that has only an error left for the program."""
+        return next((each for each in self.ready if not (each.pages or each.is_paused)), None)
+
+    def _coming(
+        self, begun: list[PartitionReader[V]]
+    ) -> Iterator[tuple[PartitionReader[V], RecordPage[V]]]:
+        """The first page of each reader, then the second of each, and so on."""
+        readers = (
+            begun + [each for each in self.ready if each not in begun] if begun else self.ready
+        )
+        for depth in count():
+            with_more = []
+            for reader in readers:
+                if reader.is_paused:
+                    continue
+                if not reader.pages:
+                    return  # its error is next
+                if self._head_start.admits(reader):
+                    yield reader, reader.pages[depth]
+                    if len(reader.pages) > depth + 1:
+                        with_more.append(reader)
+            if not with_more:
+                return
+            readers = with_more

@@ -308,6 +308,10 @@ class TopicReader:
     def wait_only_for(self, selectors: Collection[Selector]) -> None:
         self._selectors = self._selectors or selectors
 
+    def rewind(self, offset: int) -> None:
+        if self._place.offset > offset:
+            self._place = _Place(offset)
+
     def release(self) -> None:
         """Leave the feed. During a read, this takes effect at its end."""
         self._is_released = self._is_reading

@@ -6,15 +6,20 @@ callbacks for each *rebalance*: a change of the partitions that are assigned to 
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from math import inf
 from typing import Final, Generic, NamedTuple, Self
 
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import ConsumedBatch
+from quorumlog.client.consuming.handling import Handling, WatchedRecords
+from quorumlog.client.consuming.record_source import AsyncBatches, in_time
+from quorumlog.client.consuming.rotation import FILL_RECORDS
 from quorumlog.client.groups.member import Member, Rebalance
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.outputs import Outputs
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.errors import TimedOut, UndecodableValue
+from quorumlog.errors import Closed, QuorumlogError, TimedOut
 from quorumlog.runtime import callables, checks
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.types import Start, V
@@ -83,8 +88,8 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         self.group = member.group
         self._member = member
         self._callbacks = callbacks
-        self._task: object = None
-        """The task that has iterated last."""
+        self._cursor = member.cursor
+        self._handling = Handling()
         self._closing = asyncio.Lock()
         self._closer: object = None
         for name, callback in callbacks._asdict().items():
@@ -99,7 +104,8 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         if kind is None:
             await self.close()
         else:
-            await self._member.close()
+            with suppress(QuorumlogError):  # the program keeps its own exception
+                await self._member.close()
 
     async def open(self) -> None:
         """Join the group. Partitions are assigned while the program iterates. Can be called again.
@@ -111,26 +117,28 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
 
     async def close(self) -> None:
         """Call ``on_revoked``, commit if commits are automatic, and leave the group. Can be called
-        again. The last record that was returned counts as processed.
+        again.
 
-        If another task has got that record, and has not asked for the next one, the
-        record does not count, and no callback is called.
+        The last records that were returned count as processed, unless that is in doubt: in a
+        signal handler, while an exception is raised or handled, after one has ended a ``for`` loop
+        over the records, or in another task than the one that iterates. Then no callback is called,
+        and the group gets these records again.
         """
         member = self._member
         task = asyncio.current_task()
         if self._closer is task:
             return  # from its own callback
-        is_reader = self._task is task
+        has_finished = self._handling.is_reader(task) and not self._handling.is_interrupted()
         async with self._closing:
             self._closer = task
             try:
-                if is_reader or not member.is_processing:
+                if has_finished or not member.is_processing:
                     last = member.last_rebalance()
                     if last is not None:
                         await self._call(last)
             finally:
                 self._closer = None
-                await member.close(has_finished=is_reader)
+                await member.close(has_finished=has_finished)
 
     @property
     def assignment(self) -> list[TopicPartition]:
@@ -138,67 +146,78 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         return self._member.assignment
 
     def __aiter__(self) -> AsyncIterator[ConsumedRecord[V]]:
-        return self
+        self._member.step_at_s = -inf  # the step forgets how an earlier loop has ended
+        return self._handling.watched(self, self.__anext__)
 
     async def __anext__(self) -> ConsumedRecord[V]:
         member = self._member
         now_s = member.now_s  # Python 3.11 calls an attribute faster from a variable
-        if now_s() >= member.step_at_s:
-            await self._step(None)
-        while True:
-            if (current := member.current) is not None:
-                rest = current.rest
-                if rest is None:
-                    rest = current.rest = iter(current.batch)
-                try:
-                    for record in rest:
-                        current.position = record.offset + 1
-                        return record
-                except UndecodableValue as error:
-                    current.position = error.record.offset + 1
-                    raise
-            await self._step(None)
+        record = self._cursor.take() if now_s() < member.step_at_s else None
+        while record is None:
+            if not await self._step(None):
+                raise StopAsyncIteration
+            record = self._cursor.take()
+        return record
 
-    async def batches(self) -> AsyncIterator[ConsumedBatch[V]]:
+    def batches(self) -> AsyncIterator[ConsumedBatch[V]]:
         """Iterate over the records batch by batch. The position moves when a batch is returned."""
-        while True:
-            yield await self.next_batch()
+        return AsyncBatches(self._next_batch, self._handling)
 
     async def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V]:
-        """Return the next batch. A cancelled call loses no records.
+        """Return the next batch. An interrupted call loses no records.
 
         Raises:
-            TimedOut: no batch arrived within ``timeout_s``.
+            TimedOut: no batch arrived within ``timeout_s``, or :meth:`stop` was called.
+            Closed: a consumer without ``follow`` has reached its end.
         """
-        while True:
-            if not await self._step(timeout_s):
-                raise TimedOut(f"no record arrived within {timeout_s} s")
-            if (current := self._member.current) is not None:
-                return current.take_rest()
+        batch = await self._next_batch(timeout_s)
+        if batch is None:
+            raise no_batch(self.is_stopped)
+        return batch
+
+    async def _next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
+        member = self._member
+        batch = self._cursor.take_batch() if member.now_s() < member.step_at_s else None
+        while batch is None:
+            if not in_time(await self._step(timeout_s), timeout_s):
+                return None
+            batch = self._cursor.take_batch()
+        return batch
 
     async def getmany(
         self, timeout_s: float = 0.0, max_records: int = DEFAULT_MAX_RECORDS
     ) -> list[ConsumedRecord[V]]:
         """Return the records that have arrived from all partitions, up to about ``max_bytes``. The
-        list is empty if there is none within ``timeout_s``."""
-        checks.number("max_records", max_records)
-        if not await self._step(timeout_s):
+        list is empty if there is none within ``timeout_s``. It ends before an undecodable record,
+        for which the next call raises."""
+        max_records = checks.number("max_records", max_records)
+        if not await self._step(timeout_s, max_records):
             return []
-        return self._member.take_many(max_records)
+        return self._cursor.take_many(WatchedRecords.of(self._handling), max_records)
 
-    async def _step(self, timeout_s: float | None) -> bool:
-        """Return whether a record has arrived in time. A time-out in a callback is raised."""
+    def stop(self) -> None:
+        """End the iteration after the current record, also while it waits.
+
+        The end of the ``with`` block then waits for the records of the client's producers,
+        commits if commits are automatic, and leaves the group.
+
+        This returns at once, and is safe in a signal handler and in any thread.
+        """
+        self._cursor.stop()
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether :meth:`stop` was called. A loop around ``getmany`` checks it."""
+        return self._cursor.is_stopped
+
+    async def _step(self, timeout_s: float | None, max_records: int = FILL_RECORDS) -> bool | None:
+        """Wait until the cursor has records. Returns False at the end, and None at the timeout."""
         member = self._member
-        self._task = asyncio.current_task()
-        while True:
-            try:
-                rebalance = await member.step(timeout_s)
-            except TimedOut:
-                return False
-            if rebalance is None:
-                return True
-            await self._call(rebalance)
-            await member.finish(rebalance)
+        self._handling.note_read(asyncio.current_task())
+        while isinstance(ready := await member.step(timeout_s, max_records), Rebalance):
+            await self._call(ready)
+            await member.finish(ready)
+        return ready
 
     async def _call(self, rebalance: Rebalance) -> None:
         await callables.completed(f"on_{rebalance.kind}", self._callbacks.call(rebalance))
@@ -244,3 +263,10 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         """Begin outputs that are committed together with the positions. Needs
         ``auto_commit_s=None``."""
         return GroupTransaction(self._member)
+
+
+def no_batch(is_stopped: bool) -> QuorumlogError:
+    """The error of ``next_batch`` at the end. A polling loop expects TimedOut."""
+    if is_stopped:
+        return TimedOut("this consumer was stopped")
+    return Closed("this consumer has reached its end: iterate over `batches()`, which ends there")

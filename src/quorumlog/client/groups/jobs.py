@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, Generic, TypeVar, cast
 
-from quorumlog.client.consuming.consumed import Decoded, DecodedRecords, RecordCodec
+from quorumlog.client.consuming.consumed import decoded_value
 from quorumlog.client.groups.session import ACCEPTED, Outcome, Session, Settlements
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
@@ -123,10 +123,7 @@ class Delivery(KeepsFormerNames, Generic[V]):
         if self._codec is None:
             job = self._message
             return cast(V, job.value or (b"" if job.HasField("value") else None))
-        if isinstance(self._codec, RecordCodec):
-            versions = {self.offset: _version_of(self._message)}
-            return cast(V, next(DecodedRecords([self.record], self._codec, versions)).value)
-        return next(Decoded([self.record], self._codec)).value
+        return decoded_value(self._codec, self.record, _version_of(self._message))
 
     @property
     def key(self) -> bytes | None:

@@ -14,8 +14,8 @@ when the lease ends or a commit fails. The member then joins again.
 A commit is a transaction on the condition that the lease and each assignment still exist. So a
 member that was paused cannot overwrite the positions of its successor.
 
-The consumers for asyncio and for threads are thin layers on this. They call :meth:`Member.step`
-between two records, and only then does the program see an assignment change.
+The consumers for asyncio and for threads are thin layers on this. They read its cursor,
+and call :meth:`Member.step` between two records. Only then does the program see a rebalance.
 
 The member keeps three positions for each partition. Here the program is working on record 14::
 
@@ -25,7 +25,8 @@ The member keeps three positions for each partition. Here the program is working
                      committed = 12
 
 An automatic commit stores ``processed``, so a crash repeats record 14 and does not lose it. A call
-of ``commit`` stores ``position``, because the program thereby says that it has finished.
+of ``commit`` stores ``position``, because the program thereby says that it has finished. Each
+commit first waits for the *outputs*: the records that the producers of the client have accepted.
 
 Background tasks do the rest: ``_follow`` watches the seat and makes the automatic commits, each
 owned partition has a reader, and each commit runs in ``_try``. They wake a waiting ``step``.
@@ -36,17 +37,18 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from itertools import islice
 from math import inf
 from typing import Any, Final, Generic, Literal, NamedTuple
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch, prepare_codec
+from quorumlog.client.consuming.consumed import prepare_codec
 from quorumlog.client.consuming.reader import PartitionReader, ReaderOptions
+from quorumlog.client.consuming.record_pages import RecordCursor
 from quorumlog.client.consuming.record_source import Wakeup
-from quorumlog.client.consuming.rotation import Rotation
+from quorumlog.client.consuming.rotation import FILL_RECORDS, Rotation
 from quorumlog.client.consuming.topic_finder import TopicFinder
 from quorumlog.client.groups import joining, missing_positions
+from quorumlog.client.groups.ends import GroupEnds
 from quorumlog.client.groups.joining import (
     PARTITIONS_PER_WRITE,
     RETRY_S,
@@ -55,10 +57,8 @@ from quorumlog.client.groups.joining import (
 )
 from quorumlog.client.groups.missing_positions import Entries, MissingPositions
 from quorumlog.client.groups.models import TopicPartition
-from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.routing.routes import TopicLayout
-from quorumlog.codec import Codec
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.models import Change
 from quorumlog.coordination.table import AsyncTable
@@ -70,18 +70,14 @@ from quorumlog.errors import (
     ComparisonFailed,
     InvalidArgument,
     LeaseEnded,
-    OffsetOutOfRange,
     QuorumlogError,
-    TimedOut,
     TopicRecreated,
-    UndecodableValue,
 )
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import GIVES, OWNS, Owner, Source
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
 from quorumlog.protocol.topic_id import first_group_of, text_of
 from quorumlog.runtime.tasks import Tasks
-from quorumlog.tracing import hooks
 from quorumlog.types import Start, V
 
 _STEP_S: Final = 0.05
@@ -91,6 +87,7 @@ _RENEWAL_S: Final = 0.01
 """``step`` waits this long while a renewal is due, which needs several turns of the event loop."""
 _RENEWAL_DUE_SHARE: Final = 0.7
 """A renewal is due when less than this share of the lease's time is left."""
+_END_CHECK_S: Final = 0.2
 _IDLE_S: Final = 3600.0
 _NOT_RENEWED: Final = "no renewal of its lease was confirmed"
 
@@ -104,8 +101,8 @@ class MemberOptions(Generic[V]):
     ttl_s: float
     instance: str | None
     rejoin_ms: int
-    reader: ReaderOptions
-    codec: Codec[V] | None
+    reader: ReaderOptions[V]
+    follow: bool
 
     def __post_init__(self) -> None:
         if self.auto_commit_s is not None and not 0.01 <= self.auto_commit_s <= _IDLE_S:
@@ -123,7 +120,7 @@ class Rebalance(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class _Owned:
-    """A partition that is assigned to this member, with its three positions.
+    """A partition that is assigned to this member.
 
     Attributes:
         source: the partition as the table names it, with a number that tells its topic from an
@@ -131,9 +128,7 @@ class _Owned:
         key: the key that assigns the partition. ``epoch`` is its revision.
         served: the revision at which the group's position has last moved.
         committed: the position that the group has, or the first offset if it has none.
-        position: after the last record that was returned, without the present batch.
-        processed: ``position`` when the program last asked for more, and so had finished.
-        unfinished: the batch that ``pause`` has interrupted. It comes before those of the reader.
+        reader: has the other two positions. It runs once the program knows of the partition.
         is_deleted: its topic was deleted, so the group's leader may have deleted ``key``.
     """
 
@@ -143,38 +138,27 @@ class _Owned:
     epoch: int
     served: int
     committed: int
-    position: int
-    processed: int
-    reader: PartitionReader | None = None
+    reader: PartitionReader[Any]
     reading: "asyncio.Task[None] | None" = None
-    is_paused: bool = False
-    unfinished: BatchCursor[Any] | None = None
     is_deleted: bool = False
 
     @property
-    def is_ready(self) -> bool:
-        """Whether it has records or an error for the program."""
-        return self.unfinished is not None or (self.reader is not None and self.reader.is_ready)
-
-    def skip_removed(self, offset: int) -> int:
-        """Return ``offset``, or a later one if the reader knows that compaction left no record
-        there.
-        """
-        return offset if self.reader is None else self.reader.skip_removed(offset)
+    def is_uncommitted(self) -> bool:
+        return self.reader.next_offset != self.reader.skip_removed(self.committed)
 
 
 class Member(Generic[V]):
     """The state of one member of a consumer group.
 
-    It runs in the event loop. A thread may iterate over ``current`` until ``step_at_s``.
+    It runs in the event loop. A thread may take records from ``cursor`` until ``step_at_s``.
 
     Attributes:
-        current: the batch whose records are being returned.
         step_at_s: from this time of ``now_s`` on, no record may be returned before a ``step``.
             Consumers compare it for each record: a timer would be late after a pause.
         generation: grows when records that the program has got can no longer be committed.
         known_generation: ``generation`` at the end of the last commit or abort. The program has no
             outputs for records from before that.
+        has_open_transaction: a transaction was begun, and its commit or abort has not arrived.
     """
 
     def __init__(
@@ -184,7 +168,8 @@ class Member(Generic[V]):
         self.options = options
         self.table: AsyncTable[bytes] = AsyncTable(services.port(GROUP_TABLE + group), None)
         self.now_s = services.tables.clock.monotonic_s
-        self.current: BatchCursor[V] | None = None
+        self.cursor: RecordCursor[V] = RecordCursor()
+        self.has_open_transaction = False
         self.step_at_s = -inf
         self.generation = self.known_generation = 0
         self._services = services
@@ -202,16 +187,18 @@ class Member(Generic[V]):
         self._offered: dict[TopicPartition, _Owned] = {}
         """Assigned, and not shown to the program yet."""
         self._owned: dict[TopicPartition, _Owned] = {}
-        self._rotation: Rotation[_Owned] = Rotation()
         self._recalled: dict[TopicPartition, None] = {}
         """Those of ``_owned`` that have to be revoked."""
         self._lost: list[TopicPartition] = []
         """Given up without a commit, and the program has not been told yet."""
-        self._unprocessed: dict[_Owned, None] = {}
-        """The partitions whose ``processed`` may be behind their ``position``."""
         self._rebalance: Rebalance | None = None
         self._error: QuorumlogError | None = None
         self._wakeup = Wakeup()
+        self._rotation: Rotation[V] = Rotation(self._wakeup.head_start)
+        self._ends: GroupEnds | None = None
+        """Only without ``follow``."""
+        self._lost_outputs = 0
+        """The outputs that the client had lost when this member joined."""
         self._tasks = Tasks()
         self._following: asyncio.Task[None] | None = None
         self._opening = asyncio.Lock()
@@ -233,12 +220,16 @@ class Member(Generic[V]):
                     await joining.check_kind(
                         services, self.group, GROUP_TABLE, QUEUE_TABLE, "a queue"
                     )
-                    await prepare_codec(self.options.codec)
+                    await prepare_codec(self.options.reader.codec)
                     self._layouts = await self._finder.find()
                     for topic in self._finder.names:
                         self._layouts[topic] = await services.layout(topic)
+                    if not self.options.follow:
+                        self._ends = await GroupEnds.find(services, self.table, self._layouts)
                     await self._join()
-                    if self._finder.prefixes:
+                    if self._ends is not None:
+                        self._tasks.start(self._watch_ends(self._ends), self.group)
+                    elif self._finder.prefixes:
                         self._tasks.start(self._finder.watch(self._update, self._fail), self.group)
                     self._is_open = True
                     services.members[self] = None
@@ -261,6 +252,7 @@ class Member(Generic[V]):
             self._finder,
         )
         self._lease = lease
+        self._lost_outputs = self._services.readers.outputs.lost_count
         self._announced = layouts
         self._following = self._tasks.start(self._follow(lease, seat, revision), self.group)
         lease.on_loss(lambda: self.leave(_NOT_RENEWED, lease))
@@ -288,7 +280,7 @@ class Member(Generic[V]):
             self._following.cancel()
         self._lease, self._rebalance = None, None
         self._lost += self._owned
-        if self.current is not None and not self.current.is_finished:
+        if not self.cursor.is_empty:
             self.generation += 1  # a thread may be taking its next record
         self._drop(list(self._owned))
         self._offered.clear()
@@ -380,7 +372,13 @@ class Member(Generic[V]):
         stored = entries.get(position_key(source))
         served = 0 if stored is None else stored.revision
         self._offered[place] = _Owned(
-            place, source, change.key, change.revision, served, position, position, position
+            place,
+            source,
+            change.key,
+            change.revision,
+            served,
+            position,
+            self._reader(place, position),
         )
 
     def _fail(self, error: QuorumlogError) -> None:
@@ -416,6 +414,7 @@ class Member(Generic[V]):
         if self._services.readers.nodes.affinity.is_unusable:
             return
         self._is_closed = True
+        self.cursor.clear()
         self._wakeup.head_start.end()
         self._notify()
         if has_finished:
@@ -426,11 +425,11 @@ class Member(Generic[V]):
                 with suppress(AssignmentLost):
                     await self._store(self._automatic(self._owned.values()))
             finally:
-                lease, self._lease, self.current = self._lease, None, None
+                lease, self._lease = self._lease, None
                 revoking = None if lease is None else lease._abandon()
                 self._services.members.pop(self, None)
                 self._owned.clear()
-                self._rotation = Rotation()
+                self._rotation = Rotation(self._wakeup.head_start)
                 await self._tasks.close()
                 if revoking is not None:
                     await asyncio.wait([revoking])
@@ -495,12 +494,21 @@ class Member(Generic[V]):
     def assignment(self) -> list[TopicPartition]:
         return sorted(self._owned)
 
-    async def step(self, timeout_s: float | None) -> Rebalance | None:
-        """Return the next change of the assignment, or None when ``current`` has a record.
+    async def step(
+        self, timeout_s: float | None, max_records: int = FILL_RECORDS
+    ) -> Rebalance | bool | None:
+        """Return the next change of the assignment, or True when ``cursor`` has records. Returns
+        False after a stop or at the end, and None at the timeout.
 
-        Call this only when the program has finished all records that it got. Raises TimedOut.
+        Call this only when the program has finished all records that it got.
         """
         self.mark_processed()
+        self.cursor.clear()
+        ready = await self.cursor.wait(partial(self._wait, timeout_s, max_records))
+        # The partitions of a rebalance may be in the assignment already, so the program is told.
+        return False if self.cursor.is_stopped and not isinstance(ready, Rebalance) else ready
+
+    async def _wait(self, timeout_s: float | None, max_records: int) -> Rebalance | bool | None:
         await self.open()
         if self.now_s() >= self.step_at_s:
             lease = self._lease
@@ -508,16 +516,14 @@ class Member(Generic[V]):
             await asyncio.sleep(_RENEWAL_S if is_due else 0)
             # A valid lease has at least a quarter of its time left.
             self.step_at_s = self.now_s() + min(_STEP_S, self.options.ttl_s / 10)
-        if (ready := self._ready()) is None:
-            try:
+        if (ready := self._ready(max_records)) is None:
+            with suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
-                    while (ready := self._ready()) is None:
+                    while (ready := self._ready(max_records)) is None:
                         await self._wakeup.wait()
-            except TimeoutError:
-                raise TimedOut("no record arrived in time") from None
-        return ready if isinstance(ready, Rebalance) else None
+        return ready
 
-    def _ready(self) -> Rebalance | BatchCursor[V] | None:
+    def _ready(self, max_records: int) -> Rebalance | bool | None:
         """Return what the program gets next, or None if it has to wait. Rebalances come first."""
         if self._is_closed:
             raise Closed("this consumer is closed")
@@ -528,9 +534,42 @@ class Member(Generic[V]):
         if self._rebalance is not None:
             self.step_at_s = -inf
             return self._rebalance
-        cursor = self._next_cursor()
-        # The search for a batch may have found a deleted topic, whose partitions are now revoked.
-        return self._ready() if cursor is None and self._recalled else cursor
+        if pages := self._rotation.next_pages(max_records, self.options.reader.max_bytes):
+            self.cursor.fill(pages)
+            return True
+        failed = self._rotation.failed_reader()
+        if failed is not None and failed.error is not None:
+            if not self._finder.drops(failed.topic, failed.error):
+                failed.raise_error()
+            self._unsubscribe(failed.topic)
+            return self._ready(max_records)
+        return False if self._has_reached_end() else None
+
+    def _has_reached_end(self) -> bool:
+        owned = self._owned.values()
+        if self._ends is None or not all(each.reader.is_finished for each in owned):
+            return False
+        # Two members that commit only after their loops must not wait for each other.
+        commits_later = self.options.auto_commit_s is None and any(
+            each.is_uncommitted for each in owned
+        )
+        remaining = self._ends.without_other_owner if commits_later else self._ends.unfinished
+        return all(each in self._owned or each.topic in self._unsubscribed for each in remaining)
+
+    async def _watch_ends(self, ends: GroupEnds) -> None:
+        """While this member has nothing to read, let it and the others see how far they are."""
+        while True:
+            await asyncio.sleep(_END_CHECK_S)
+            lease, owned = self._lease, self._owned.values()
+            if lease is None or not all(each.reader.is_finished for each in owned):
+                continue
+            try:
+                await self._store(self._automatic(owned))
+                await ends.update(lease.id)
+            except QuorumlogError as error:
+                if not joining.can_join_again(error):
+                    return self._fail(error)
+            self._wakeup.notify()
 
     def _next_rebalance(self) -> Rebalance | None:
         if self._lost:
@@ -544,10 +583,10 @@ class Member(Generic[V]):
         turns = sorted(offered.values(), key=lambda each: each.served)
         for owned in turns:
             self._owned[owned.place] = owned
-            self._rotation.move_to_end(owned)
+            self._rotation.move_to_end(owned.reader)
             self._read(owned)
         # Otherwise the partition whose first fetch returns first would win, whatever the order.
-        if turns[0].served < turns[-1].served and turns[0].reader is not None:
+        if turns[0].served < turns[-1].served:
             self._wakeup.head_start.offer(turns[0].reader, turns[0].served)
         return Rebalance("assigned", sorted(offered))
 
@@ -564,123 +603,50 @@ class Member(Generic[V]):
             with suppress(QuorumlogError):  # the member has left, which releases them too
                 await self._store(self._automatic(released), released)
 
-    def _read(self, owned: _Owned) -> None:
-        """Start a reader at the position of ``owned``."""
-        topic, partition = owned.place
-        owned.reader = PartitionReader(
-            topic,
-            self._layouts[topic].id,
-            partition,
-            owned.position,
+    def _reader(self, place: TopicPartition, offset: int) -> PartitionReader[V]:
+        options = self.options.reader
+        return PartitionReader(
+            place.topic,
+            self._layouts[place.topic].id,
+            place.partition,
+            offset,
             self._services.readers,
-            self.options.reader,
-            partial(self._note_ready, owned),
+            options if self._ends is None else replace(options, end=self._ends.of(place)),
+            self._note_ready,
             lambda count: None,
         )
-        self._rotation.set_ready(owned, False)
+
+    def _read(self, owned: _Owned) -> None:
+        topic, partition = owned.place
         owned.reading = self._tasks.start(owned.reader.run(), f"consume-{topic}-{partition}")
 
-    def _note_ready(self, owned: _Owned) -> None:
-        """A reader has news. It may be one that was stopped a moment ago."""
-        if self._owned.get(owned.place) is owned:
-            self._rotation.set_ready(owned, owned.is_ready)
-            self._wakeup.notify()
+    def _note_ready(self, reader: PartitionReader[V]) -> None:
+        self._rotation.update(reader)
+        self._wakeup.notify()
 
     def _drop(self, places: Iterable[TopicPartition]) -> list[_Owned]:
         """Stop reading these partitions, remove them from the assignment, and return them."""
-        self._note_position()
         dropped = [self._owned.pop(place) for place in places]
-        # The next owner reads the uncommitted records again, so their outputs must not be committed
-        # here.
-        self.generation += any(map(_is_uncommitted, dropped))
         for owned in dropped:
             self._stop_reading(owned)
-            self._rotation.remove(owned)
+            self._rotation.remove(owned.reader)
             self._recalled.pop(owned.place, None)
-            self._unprocessed.pop(owned, None)
+        # The next owner reads the uncommitted records again, so their outputs must not be committed
+        # here.
+        self.generation += any(each.is_uncommitted for each in dropped)
         return dropped
 
     def _stop_reading(self, owned: _Owned) -> None:
-        owned.unfinished = None
+        self.cursor.clear()
         if owned.reading is not None:
             owned.reading.cancel()
             self._wakeup.head_start.end()
-        if self.current is not None and self.current.is_of(*owned.place):
-            self.current = None
-
-    def _next_cursor(self) -> BatchCursor[V] | None:
-        """Make ``current`` a batch that has records left, and return it. None: there is none."""
-        current = self.current
-        if current is not None and not current.is_finished:
-            owned = self._owned[TopicPartition(current.batch.topic, current.batch.partition)]
-            if not owned.is_paused:
-                return current
-            owned.unfinished = current
-            self._rotation.set_ready(owned, True)
-        self._note_position()
-        self.current = None
-        for owned in self._rotation.ready:
-            place = owned.place
-            if owned.is_paused:
-                continue
-            if owned.unfinished is not None:
-                self.current, owned.unfinished = owned.unfinished, None
-                self._rotation.set_ready(owned, owned.is_ready)
-                return self.current
-            reader = owned.reader
-            if reader is not None and reader.has_batch:
-                if not self._wakeup.head_start.admits(reader):
-                    continue
-                batch, start = reader.take()
-                self._rotation.set_ready(owned, reader.is_ready)
-                self._rotation.move_to_end(owned)
-                taken = ConsumedBatch(*place, start, batch, None, self.options.codec)
-                self.current = BatchCursor(taken)
-                with hooks.tracer.receive(*place, self.group) as span:
-                    span.received([taken])
-                return self.current
-            if reader is not None and reader.error is not None:
-                if self._finder.drops(place.topic, reader.error):
-                    self._unsubscribe(place.topic)
-                    return None
-                if isinstance(reader.error, OffsetOutOfRange):
-                    reader.error.topic, reader.error.partition = place
-                hooks.tracer.receive(*place, self.group).end(reader.error)
-                raise reader.error
-        return None
-
-    def take_many(self, max_records: int) -> list[ConsumedRecord[V]]:
-        """Return the records that have arrived. Call this directly after ``step``."""
-        records: list[ConsumedRecord[V]] = []
-        size_bytes = 0
-        while len(records) < max_records and size_bytes < self.options.reader.max_bytes:
-            try:
-                cursor = self._next_cursor()
-            except QuorumlogError:
-                break  # the next step raises it
-            if cursor is None:
-                break
-            rest = cursor.rest = cursor.rest or iter(cursor.batch)
-            before = len(records)
-            try:
-                records.extend(islice(rest, max_records - before))
-            except UndecodableValue as error:
-                if not records:
-                    cursor.position = error.record.offset + 1
-                    raise
-                # The next call raises it. Until then, the position must not pass that record.
-                self.current = BatchCursor(replace(cursor.batch, start=error.record.offset))
-                break
-            if len(records) > before:
-                cursor.position = records[-1].offset + 1
-            header = cursor.batch.batch.header
-            # An estimate: the share of these records in their batch.
-            size_bytes += header.body_length * (len(records) - before) // header.record_count
-        return records
 
     @property
     def paused(self) -> list[TopicPartition]:
-        return sorted(place for place, owned in self._owned.copy().items() if owned.is_paused)
+        return sorted(
+            place for place, owned in self._owned.copy().items() if owned.reader.is_paused
+        )
 
     def set_paused(self, topic: str | None, partition: int | None, is_paused: bool) -> None:
         """Partitions that are not assigned are ignored, because they can be lost at any time."""
@@ -691,39 +657,27 @@ class Member(Generic[V]):
             raise InvalidArgument(f"this consumer does not read topic {topic!r}")
         for place, owned in self._owned.items():
             if topic in (None, place.topic) and partition in (None, place.partition):
-                owned.is_paused = is_paused
+                owned.reader.is_paused = is_paused
         self._wakeup.head_start.end()
-        self._notify()  # the next step puts `current` aside, when no thread iterates over it
+        self._notify()
 
     # -- positions -----------------------------------------------------------------------------
-
-    def _note_position(self) -> None:
-        """Copy the progress of ``current`` to its partition. Returning a record does not
-        do that."""
-        if (current := self.current) is not None:
-            owned = self._owned[TopicPartition(current.batch.topic, current.batch.partition)]
-            owned.position = current.next_offset
-            self._unprocessed[owned] = None
 
     def mark_processed(self) -> None:
         """Count all records that were returned as processed, so that automatic commits
         cover them."""
-        self._note_position()
-        for owned in self._unprocessed:
-            owned.processed = owned.position
-        self._unprocessed.clear()
+        self._rotation.mark_processed()
 
     @property
     def is_processing(self) -> bool:
         """Whether the program has got records since it last asked for more."""
-        self._note_position()
-        return any(each.processed != each.position for each in self._unprocessed)
+        return self._rotation.is_processing
 
     def _automatic(self, partitions: Iterable[_Owned]) -> dict[_Owned, int]:
         """The positions of an automatic commit."""
         if self.options.auto_commit_s is None:
             return {}
-        return {each: each.skip_removed(each.processed) for each in partitions}
+        return {each: each.reader.processed_offset for each in partitions}
 
     def _of(self, place: TopicPartition) -> _Owned:
         if place not in self._owned:
@@ -733,9 +687,7 @@ class Member(Generic[V]):
         return self._owned[place]
 
     def position(self, place: TopicPartition) -> int:
-        self._note_position()
-        owned = self._of(place)
-        return owned.skip_removed(owned.position)
+        return self._of(place).reader.next_offset
 
     async def seek(self, place: TopicPartition, start: Start) -> None:
         owned = self._of(place)
@@ -746,17 +698,17 @@ class Member(Generic[V]):
 
     def _move(self, owned: _Owned, offset: int) -> None:
         self._stop_reading(owned)
-        owned.position = owned.processed = offset
+        old, owned.reader = owned.reader, self._reader(owned.place, offset)
+        self._rotation.replace(old, owned.reader)
         self._read(owned)
         self._notify()
 
     def rewind(self) -> None:
         """Continue at the positions that the group has."""
-        self._note_position()
         if self._storing is not None and not self._storing.done():
             self.leave("a transaction was aborted while a commit was on its way")
         elif not self._is_closed:
-            for owned in filter(_is_uncommitted, self._owned.values()):
+            for owned in [each for each in self._owned.values() if each.is_uncommitted]:
                 self._move(owned, owned.committed)
                 self.generation += 1
         self.known_generation = self.generation
@@ -770,7 +722,7 @@ class Member(Generic[V]):
             if self._lost or self._lease is None:
                 raise AssignmentLost(self.group)
             self.mark_processed()
-            positions = {each: each.skip_removed(each.position) for each in self._owned.values()}
+            positions = {each: each.reader.next_offset for each in self._owned.values()}
             return await self._store(positions, (), outputs)
         finally:
             self.known_generation = self.generation
@@ -825,6 +777,8 @@ class Member(Generic[V]):
             leaving = dict.fromkeys(released)
             touched = [each for each in {**moved, **leaving} if not each.is_deleted]
             try:
+                if moved:
+                    await self._wait_for_outputs()
                 # Outputs must be atomic with all positions, so they need a single transaction.
                 for chunk in [touched] if outputs else _chunks(touched):
                     transaction = (outputs or self.table.transaction()).if_held(lease)
@@ -844,9 +798,12 @@ class Member(Generic[V]):
                 owned.committed = position
             return {owned.place: position for owned, position in moved.items()}
 
-
-def _is_uncommitted(owned: _Owned) -> bool:
-    return owned.skip_removed(owned.position) != owned.skip_removed(owned.committed)
+    async def _wait_for_outputs(self) -> None:
+        """Raises the error of an output that was lost, whose input must be delivered again."""
+        outputs = self._services.readers.outputs
+        await outputs.settled()
+        if outputs.lost_count > self._lost_outputs and outputs.last_error is not None:
+            raise outputs.last_error
 
 
 async def _poll(watch: AsyncWatch[bytes], timeout_s: float) -> list[Change[bytes]]:

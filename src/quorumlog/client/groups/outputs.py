@@ -24,7 +24,11 @@ class Outputs:
                 "would skip records whose outputs are not written"
             )
         self._member = member
-        self._generation = member.known_generation
+        self._generation: int | None = member.known_generation
+        if member.has_open_transaction:
+            # An exception has kept the last transaction from ending. This one would commit its
+            # inputs without their outputs, so it must fail.
+            self._generation = None
         self._transaction = member.table.transaction()._untraced()
         self._outgoing = hooks.tracer.outgoing()
         self._is_done = False
@@ -66,6 +70,7 @@ class Outputs:
         if self._is_done:
             raise InvalidArgument("this transaction has ended: begin a new one")
         self._is_done, member = True, self._member
+        member.has_open_transaction = False
         with self._outgoing.send():
             if self._generation != member.generation:
                 # Some outputs may be those of records that will be delivered again.
@@ -77,6 +82,7 @@ class Outputs:
 
     async def _abort(self) -> None:
         if not self._is_done:
+            self._member.has_open_transaction = False
             self._is_done = True
             self._member.rewind()
 

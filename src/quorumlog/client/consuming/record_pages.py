@@ -1,0 +1,105 @@
+"""The pages of partitions, as the cursor of a consumer reads them (``runtime/cursor.py``)."""
+
+from collections.abc import Iterator
+from functools import partial
+from itertools import chain
+from typing import Any
+
+from quorumlog.client.consuming.consumed import (
+    ConsumedBatch,
+    LazyRecords,
+    decoded_or_error,
+    versions_for,
+)
+from quorumlog.client.models import ConsumedRecord
+from quorumlog.codec import Codec
+from quorumlog.errors import InvalidBatch, ProtocolError
+from quorumlog.log.format.page import Page, pages_of
+from quorumlog.log.format.record_columns import RecordColumns
+from quorumlog.runtime.cursor import NO_ITEMS, Cursor, CursorPage, Items, Position
+from quorumlog.types import V
+
+
+class RecordPage(CursorPage[ConsumedRecord[V]]):
+    """A page of one partition that has records, for the cursor of a consumer.
+
+    Attributes:
+        is_delivered: a cursor has had it.
+    """
+
+    __slots__ = ("_codec", "_count", "is_delivered", "page", "partition", "size_bytes", "topic")
+
+    def __init__(
+        self, topic: str, partition: int, page: Page, position: Position, codec: Codec[V] | None
+    ) -> None:
+        super().__init__(position, page.next_offset, may_fail=codec is not None)
+        self.topic = topic
+        self.partition = partition
+        self.page = page
+        self.size_bytes = page.size_bytes
+        self.is_delivered = False
+        self._codec = codec
+        self._count = page.offset_count
+
+    @property
+    def is_begun(self) -> bool:
+        return self.page.start < self.position.returned < self.end
+
+    @property
+    def remaining_count(self) -> int:
+        """An upper bound of the records that were not returned."""
+        return min(self._count, self.end - self.position.returned)
+
+    def decode(self, start: int) -> Items[ConsumedRecord[V]]:
+        page, codec = self.page, self._codec
+        columns = RecordColumns.of_page(page, max(start, page.start))
+        records: Iterator[Any] = LazyRecords.of(columns, self.topic, self.partition)
+        if codec is not None:
+            numbers = range(page.number_at(start), page.number_at(columns.end - 1) + 1)
+            versions = versions_for(codec, map(page.batch, numbers))
+            records = map(partial(decoded_or_error, codec, versions), records)
+        if not columns.offsets:
+            raise InvalidBatch(f"the batch at offset {start} has a body, but no record")
+        # The position after a record is the offset of the next one, so it passes removed offsets.
+        return zip(chain(columns.offsets[1:], [columns.end]), records, strict=False)
+
+    def batch_at(self, offset: int) -> tuple[ConsumedBatch[V], int]:
+        """The records from ``offset`` to the end of their batch, and the position after them."""
+        page = self.page
+        number = page.number_at(offset)
+        batch, start = page.batch(number), max(offset, page.start)
+        end = self.end if self.end < batch.header.next_offset else None
+        consumed = ConsumedBatch(self.topic, self.partition, start, batch, end, self._codec)
+        return consumed, page.offset_of(number + 1)
+
+    def batches(self) -> Iterator[ConsumedBatch[V]]:
+        """The batches from the position on, which does not move."""
+        offset = self.position.returned
+        while offset < self.end:
+            batch, offset = self.batch_at(offset)
+            yield batch
+
+
+class RecordCursor(Cursor[ConsumedRecord[V], RecordPage[V]]):
+    """The cursor of a consumer, which also returns whole batches."""
+
+    __slots__ = ()
+
+    def take_batch(self) -> ConsumedBatch[V] | None:
+        """Return the remaining records of the next batch, or None if there is none."""
+        page = self.first_page()
+        if page is None:
+            return None
+        page.rest, page.held = NO_ITEMS, None
+        batch, page.position.returned = page.batch_at(page.position.returned)
+        return batch
+
+
+def pages_from(
+    data: bytes, offset: int, topic: str, partition: int, end: int | None = None
+) -> Iterator[Page]:
+    """As ``pages_of``, for a response. A ProtocolError names the partition."""
+    try:
+        yield from pages_of(data, offset, end)
+    except ProtocolError as error:
+        raise ProtocolError(f"partition {partition} of {topic!r}: {error}") from error

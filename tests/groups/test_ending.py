@@ -1,0 +1,223 @@
+"""What a member commits when its program fails, is stopped, or reads to the end."""
+
+import asyncio
+import pickle
+import signal
+import sys
+import threading
+from contextlib import closing, suppress
+from itertools import islice
+
+import pytest
+
+import quorumlog
+from quorumlog import QuorumlogError
+from quorumlog.client.consuming.handling import Handling
+from sim.mutant import Mutant
+from support.waiting import wait_for
+
+
+@pytest.fixture
+def client():
+    with quorumlog.connect("memory:ending") as client:
+        client.create_topic("in")
+        with client.producer("in") as producer:
+            producer.send_many([b"order"] * 10)
+        yield client
+
+
+def committed(client):
+    return sum(each.position for each in client.group("g").describe().partitions)
+
+
+def handle(record):
+    if record.offset == 3:
+        raise ConnectionError
+
+
+def fails(consumer):
+    with closing(consumer):
+        while True:
+            handle(next(consumer))
+
+
+def catches(consumer):
+    with closing(consumer), suppress(ConnectionError):
+        for _, record in enumerate(consumer):
+            handle(record)
+
+
+def catches_while_polling(consumer):
+    with consumer, suppress(ConnectionError):
+        for record in consumer.getmany(10):
+            handle(record)
+
+
+def catches_in_a_batch(consumer):
+    with consumer, suppress(ConnectionError):
+        for batch in consumer.batches():
+            for record in batch:
+                handle(record)
+
+
+def closes_in_a_signal_handler(consumer):
+    previous = signal.signal(signal.SIGUSR2, lambda *_: (consumer.close(), sys.exit(0)))
+    try:
+        list(islice(consumer, 4))
+        signal.raise_signal(signal.SIGUSR2)
+    finally:
+        signal.signal(signal.SIGUSR2, previous)
+
+
+def breaks(consumer):
+    for record in consumer:
+        if record.offset == 3:
+            break
+    consumer.close()
+
+
+def returns(consumer):
+    with closing(consumer):
+        for record in consumer:
+            if record.offset == 3:
+                return record
+    return None
+
+
+def slices(consumer):
+    with closing(consumer):
+        for record in islice(consumer, 3):
+            handle(record)
+        next(record for record in consumer)
+
+
+def polls(consumer):
+    with closing(consumer):
+        records = consumer.getmany(10, 4)
+        assert [record.offset for record in records] == [0, 1, 2, 3]
+        assert pickle.loads(pickle.dumps(records)) == records
+
+
+def runs_in_an_except_block(consumer):
+    try:
+        raise LookupError
+    except LookupError:
+        breaks(consumer)
+
+
+def stops(consumer):
+    with consumer:
+        for record in consumer:
+            if record.offset == 3:
+                consumer.stop()
+
+
+FINISHED = {
+    **dict.fromkeys([fails, catches, closes_in_a_signal_handler], 3),
+    **dict.fromkeys([catches_while_polling, catches_in_a_batch], 0),
+    **dict.fromkeys([breaks, returns, slices, polls, runs_in_an_except_block, stops], 4),
+}
+
+
+@pytest.mark.parametrize("program", FINISHED)
+def test_a_close_commits_exactly_what_is_known_to_be_finished(client, program):
+    with suppress(ConnectionError, SystemExit):
+        program(client.consumer("in", group="g"))
+    assert committed(client) == FINISHED[program]
+    assert not client.group("g").describe().members
+
+
+@pytest.mark.mutants
+def test_a_close_that_commits_the_unfinished_record_is_found(client):
+    mutant = Mutant("close has no doubt", Handling, "is_interrupted", lambda _: lambda _: False, 1)
+    with mutant.applied(), pytest.raises(AssertionError, match="4 == 3"):
+        test_a_close_commits_exactly_what_is_known_to_be_finished(client, fails)
+
+
+@pytest.mark.parametrize(("error", "count"), [(None, 4), (ConnectionError, 3), (LookupError, 3)])
+async def test_an_async_close_commits_what_is_finished(client, error, count):
+    async with quorumlog.connect_async("memory:ending") as async_client:
+        consumer = async_client.consumer("in", group="g")
+        with suppress(LookupError):
+            try:
+                async for record in consumer:
+                    await asyncio.sleep(0)
+                    if record.offset == 3:
+                        if error:
+                            raise error
+                        break
+            except ConnectionError:
+                pass
+            finally:
+                await consumer.close()
+    assert committed(client) == count
+
+
+def test_a_callback_does_not_commit_the_unfinished_record(client):
+    consumer = client.group_consumer(
+        "in", "g", auto_commit_s=None, on_revoked=lambda _: consumer.commit()
+    )
+    catches(consumer)
+    assert committed(client) == 0
+
+
+@pytest.mark.parametrize("options", [{"group": "g"}, {"checkpoint": "c"}])
+def test_another_thread_stops_a_consumer_that_waits(client, options):
+    def serve():
+        with consumer:
+            seen.extend(consumer)
+
+    seen, consumer = [], client.consumer("in", **options)
+    thread = threading.Thread(target=serve)
+    thread.start()
+    wait_for("all records", lambda: len(seen) == 10)
+    consumer.stop()
+    thread.join()
+    consumer.stop()
+    with client.consumer("in", follow=False, **options) as successor:
+        assert list(successor) == []
+
+
+@pytest.mark.parametrize("options", [{"group": "g"}, {"checkpoint": "c"}])
+def test_the_input_of_a_lost_output_is_not_committed(client, options):
+    client.create_topic("out")
+    producer = client.producer("out")
+    producer.send(b"first")
+    client.delete_topic("out")
+    consumer = client.consumer("in", **options)
+    producer.produce(next(consumer).value)
+    consumer.stop()
+    with pytest.raises(QuorumlogError, match="out"):
+        consumer.close()
+    producer.abort()
+    with client.consumer("in", **options) as successor:
+        assert next(successor).offset == 0
+
+
+def test_a_group_reads_to_the_end_that_it_had_when_it_was_opened(client):
+    with client.producer("in") as producer:
+        for first, options in ((0, {"follow": False}), (10, {"end": "latest"})):
+            with client.consumer("in", group="g", **options) as consumer:
+                copies = [producer.send(record.value).offset for record in consumer]
+            assert copies == list(range(first + 10, first + 20))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("auto_commit_s", [3600, None])
+async def test_members_without_follow_share_the_records_and_all_end(client, auto_commit_s):
+    async def read():
+        consumer = async_client.group_consumer(
+            "many", "g", follow=False, auto_commit_s=auto_commit_s
+        )
+        async with consumer:
+            await joined.wait()
+            seen.update([record.value async for record in consumer])
+            await consumer.commit()
+
+    client.create_topic("many", partitions=2)
+    with client.producer("many") as producer:
+        producer.send_many((b"%d" % number, b"%d" % number) for number in range(20))
+    seen, joined = set(), asyncio.Barrier(3)
+    async with quorumlog.connect_async("memory:ending") as async_client:
+        await asyncio.gather(read(), read(), read())
+    assert len(seen) == committed(client) == 20
