@@ -144,9 +144,7 @@ async def no_key_is_taken_for_lost(store, point):
     assert [event.data for event in await take(store.read("kept"), [])] == [_EVENT]
 
 
-@pytest.fixture(
-    scope="module", params=["async-memory", "async-file", "sync-embedded", "async-embedded"]
-)
+@pytest.fixture(scope="module", params=[*CLIENTS, "sync-embedded", "async-embedded"])
 def opened(request, tmp_path_factory):
     """A program, and a function that opens the store of a name in it."""
     kind, path = request.param, tmp_path_factory.mktemp("stores")

@@ -12,7 +12,6 @@ handler can interrupt the calling thread anywhere, which a node in this process 
 
 import asyncio
 import atexit
-import concurrent.futures
 import contextlib
 import threading
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
@@ -209,16 +208,15 @@ class BackgroundLoop:
             if error is not None:
                 raise error
 
-    def start(self, coroutine: Coroutine[Any, Any, T]) -> "concurrent.futures.Future[T]":
+    def start(self, coroutine: Coroutine[Any, Any, None]) -> None:
         """Start ``coroutine`` without waiting for it. Raises Closed, WrongContext."""
         try:
             self._affinity.check_process()
+            call = _Call(coroutine, None)
             with self._lock:
                 running = self._running_thread()
-                started = asyncio.run_coroutine_threadsafe(coroutine, running.loop)
-                running.adopt(started)
-                return started
-        except (Closed, RuntimeError):
+                running.loop.call_soon_threadsafe(call.start, running)
+        except Closed:
             coroutine.close()
             raise
 

@@ -84,7 +84,7 @@ class LoopThread:
         self.thread = threading.Thread(target=self._run, name=name, daemon=True)
         self.thread.start()
 
-    def adopt(self, work: "asyncio.Task[Any] | concurrent.futures.Future[Any]") -> None:
+    def adopt(self, work: "asyncio.Task[Any]") -> None:
         """Note ``work`` as something that :meth:`end` cancels. Only :class:`BorrowedThread` needs
         that: the end of a whole thread cancels all its tasks."""
 
@@ -180,13 +180,9 @@ class BorrowedThread(LoopThread):
     def __init__(self, owner: LoopThread) -> None:
         self.loop, self.thread = owner.loop, owner.thread
         self._tasks: WeakSet[asyncio.Task[Any]] = WeakSet()
-        self._futures: WeakSet[concurrent.futures.Future[Any]] = WeakSet()
 
-    def adopt(self, work: "asyncio.Task[Any] | concurrent.futures.Future[Any]") -> None:
-        if isinstance(work, concurrent.futures.Future):
-            self._futures.add(work)
-        else:
-            self._tasks.add(work)
+    def adopt(self, work: "asyncio.Task[Any]") -> None:
+        self._tasks.add(work)
 
     def _stop(self) -> None:
         pass
@@ -195,8 +191,6 @@ class BorrowedThread(LoopThread):
         pass
 
     async def _cancel_others(self) -> None:
-        for future in list(self._futures):
-            future.cancel()
         await _cancel(set(self._tasks))
 
 
