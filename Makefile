@@ -155,8 +155,8 @@ deployment: setup ## Check the files in deploy/, and run their commands in names
 	$(PYTEST) -q -rs tests/deploy
 
 .PHONY: chaos
-chaos: setup ## Kill, pause, cut off real nodes while records flow: SECONDS=60 for each kind
-	CHAOS_SECONDS=$(SECONDS) $(PYTEST) -q tests/cluster/test_chaos.py tests/cluster/test_coordination_chaos.py tests/cluster/test_group_chaos.py tests/local/test_chaos.py --timeout 0
+chaos: setup ## Kill, pause, cut off real nodes while records flow: SECONDS=60 for each kind, PIPELINE_ROUNDS=100
+	CHAOS_SECONDS=$(SECONDS) PIPELINE_ROUNDS=$(or $(PIPELINE_ROUNDS),100) $(PYTEST) -q tests/cluster/test_pipeline.py tests/cluster/test_chaos.py tests/cluster/test_coordination_chaos.py tests/cluster/test_group_chaos.py tests/local/test_chaos.py --timeout 0
 
 .PHONY: sim
 sim: setup ## Simulate whole clusters: SEEDS=1000 START=0 JOBS=2 MINUTES=inf
