@@ -136,13 +136,22 @@ def _joined(page: "Page", first: int, start: int) -> RecordColumns:
     offsets: Sequence[int] = bases
     timestamps_ms = page.timestamps_ms[first:]
     total = sum(counts)
+    data = b"".join(page.bodies[first:])
+    _check_count(total, data)
     if total > len(counts):
         timestamps_ms = list(chain.from_iterable(map(repeat, timestamps_ms, counts)))
         offsets = range(bases[0], bases[-1] + counts[-1])
         if len(offsets) > total:  # there are gaps between the batches
             offsets = list(chain.from_iterable(map(range, bases, map(add, bases, counts))))
-    data = b"".join(page.bodies[first:])
     return RecordColumns(data, offsets, timestamps_ms, start, page.next_offset)
+
+
+def _check_count(record_count: int, data: Buffer) -> None:
+    """Refuse an impossible count before lists of that length are built."""
+    if record_count > len(data):
+        raise InvalidBatch(
+            f"the batch header says {record_count} records, but the body has {len(data)} bytes"
+        )
 
 
 def _unpacked(page: "Page", first: int, start: int) -> RecordColumns:
@@ -176,6 +185,7 @@ class _Run:
             self._add_kafka(header, body)
         else:
             deltas, data = plain_body(header, body)
+            _check_count(len(deltas), data)
             self._bodies.append(data)
             self.size_bytes += len(data)
         if isinstance(deltas, range):

@@ -2,6 +2,7 @@
 
 import struct
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import fields, replace
 from functools import cache
 from random import Random
@@ -18,7 +19,7 @@ from fuzz.repair import (
     repair_state,
 )
 from fuzz.target import Target, expect
-from quorumlog.errors import Corrupt, InvalidBatch, ProtocolError, RecordTooLarge
+from quorumlog.errors import Corrupt, InvalidBatch, ProtocolError, QuorumlogError, RecordTooLarge
 from quorumlog.log._pb.record_pb2 import RecordBatch
 from quorumlog.log.filtering.matching import matching
 from quorumlog.log.filtering.read_filter import ReadFilter
@@ -34,6 +35,8 @@ from quorumlog.log.format.batch import (
     iterate_batches,
     join_batches,
 )
+from quorumlog.log.format.page import pages_of
+from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import check_records, decode_records, encode_body
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log
@@ -94,7 +97,19 @@ def _check_header(data: bytes) -> None:
     expect(header.next_index > header.index, "a batch has at least one index")
 
 
+def _check_pages(data: bytes) -> None:
+    """Pages have only batches that the plain decoder accepts, and decode or raise a typed error."""
+    intact = []
+    with suppress(ProtocolError):
+        intact.extend(iterate_batches(data))
+    with suppress(QuorumlogError):
+        for page in filter(None, pages_of(data, intact[0].header.base_offset if intact else 0)):
+            expect(all(each in intact for each in page.batches()), "a page has only intact batches")
+            RecordColumns.of_page(page, page.start).fields()
+
+
 def _check_batches(data: bytes) -> None:
+    _check_pages(data)
     batches = list(iterate_batches(data))
     expect(join_batches(batches) == data, "decoded batches encode to the same bytes")
 

@@ -140,19 +140,18 @@ class Cursor(Stoppable, Generic[T, P]):
         """Return the next item, or None if there is none. Raises UndecodableValue in its place."""
         while (pages := self._pages) and not self.is_stopped:
             page = pages[0]
-            position, rest = page.position, page.rest
+            position = page.position
             position.processed = position.returned
-            item: Any = None
             try:
-                for position.returned, item in rest:  # noqa: B007  # `next` would be a call
-                    break
+                for after, item in page.rest:  # `next` would be a call
+                    if page.may_fail and item.__class__ is UndecodableValue:
+                        page.held = item, after, page.rest
+                        break
+                    position.returned = after
+                    return item  # type: ignore[return-value]  # `cast` would be a call
             except BaseException:
                 page.rest = NO_ITEMS  # a codec was interrupted, and `rest` has lost its record
                 raise
-            if item is not None:
-                if page.may_fail and item.__class__ is UndecodableValue:
-                    raise item
-                return item  # type: ignore[no-any-return]  # `cast` would be a call
             if page.held is not None:
                 (error, position.returned, page.rest), page.held = page.held, None
                 raise error

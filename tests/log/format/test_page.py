@@ -1,0 +1,80 @@
+"""Pages return the records of their batches, as the decoder of single batches does."""
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from quorumlog.broker.limits import Limits
+from quorumlog.errors import InvalidBatch, ProtocolError
+from quorumlog.kafka.batches import incoming
+from quorumlog.log.format.batch import SPARSE, Draft, Kind, gap_batch, join_batches
+from quorumlog.log.format.page import pages_of
+from quorumlog.log.format.record_columns import RecordColumns
+from quorumlog.log.format.records import decode_records, encode_record, encode_sparse_body
+from quorumlog.types import RecordData
+from support.kafka_batches import Sent, built, finished
+
+
+def random_batch(rng, kind, offset):
+    count = rng.choice([1, 1, 1, 4])
+    if kind == "gap":
+        return gap_batch(1, 1, offset, count, 1, offset)
+    records = [
+        encode_record(RecordData(rng.randbytes(3), rng.choice([None, b"key"])))
+        for _ in range(count)
+    ]
+    draft = Draft.of(b"".join(records), count)
+    if kind == "sparse":
+        kept = [each for each in enumerate(records) if rng.random() < 0.5]
+        draft = replace(Draft.of(encode_sparse_body(kept), count), flags=SPARSE)
+    elif kind == "kafka":
+        data = built([Sent(value=each) for each in records])
+        draft = finished(incoming.draft_of(data, Limits(), incoming.AS_SENT))
+    return draft.stamp(1, 1, offset, offset)
+
+
+def read(data, start=0, end=None):
+    for page in pages_of(data, start, end):
+        offset = page.start
+        while offset < page.next_offset:
+            columns = RecordColumns.of_page(page, offset)
+            assert columns.offsets
+            yield from zip(
+                columns.offsets, *columns.fields()[:3], columns.timestamps_ms, strict=True
+            )
+            offset = columns.end
+
+
+def test_any_range_of_mixed_batches_has_the_records_of_each_batch(monkeypatch):
+    monkeypatch.setattr("quorumlog.log.format.page.PAGE_RECORDS", 20)
+    for seed in range(100):
+        rng, batches, expected, offset = random.Random(seed), [], [], 0
+        kinds = ["plain", *rng.sample(["gap", "sparse", "kafka"], rng.randrange(4))]
+        for kind in rng.choices(kinds, k=25):
+            batches.append(batch := random_batch(rng, kind, offset))
+            offset = batch.header.next_offset
+            if batch.header.kind is Kind.RECORDS:
+                expected += map(tuple, decode_records(batch.header, batch.body))
+        start, end = sorted(rng.sample(range(offset + 1), 2))
+        wanted = [each for each in expected if start <= each[0] < end]
+        assert list(read(join_batches(batches), start, end)) == wanted, seed
+
+
+def test_a_corrupt_or_truncated_batch_is_refused_after_the_intact_ones():
+    draft = Draft.of(encode_record(RecordData(b"value")), 1)
+    first, second = (join_batches([draft.stamp(1, 1, offset, 0)]) for offset in (0, 1))
+    for at, byte in enumerate(second):
+        for rest in (second[:at] + bytes([byte ^ 1]) + second[at + 1 :], second[: at or 1]):
+            records = read(first + rest)
+            assert next(records)[0] == 0
+            with pytest.raises(ProtocolError):
+                next(records)
+
+
+def test_a_wrong_record_count_costs_no_earlier_batch():
+    body = encode_record(RecordData(b"value"))
+    records = read(join_batches([Draft.of(body, at + 1).stamp(1, 1, at, 0) for at in (0, 1)]))
+    assert next(records)[0] == 0
+    with pytest.raises(InvalidBatch, match="says 2 records"):
+        next(records)
