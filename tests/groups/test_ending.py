@@ -194,6 +194,28 @@ def test_the_input_of_a_lost_output_is_not_committed(client, options):
         assert next(successor).offset == 0
 
 
+def test_a_commit_sends_what_send_many_has_read_from_the_consumer(client):
+    def copies():
+        for record in consumer:
+            yield record.value
+            if record.offset == 4:
+                consumer.commit()
+                assert client.offset("out", 0, "latest") == 5
+
+    client.create_topic("out")
+    with client.consumer("in", group="g", follow=False) as consumer, client.producer("out") as out:
+        assert out.send_many(copies()).record_count == 10
+    assert committed(client) == client.offset("out", 0, "latest") == 10
+
+
+def test_the_inputs_of_a_failed_send_many_are_not_committed(client):
+    client.create_topic("out")
+    consumer, producer = client.consumer("in", group="g"), client.producer("out")
+    with pytest.raises(ConnectionError), consumer, producer:
+        producer.send_many(handle(record) or record.value for record in consumer)
+    assert committed(client) == client.offset("out", 0, "latest") == 0
+
+
 def test_a_group_reads_to_the_end_that_it_had_when_it_was_opened(client):
     with client.producer("in") as producer:
         for first, options in ((0, {"follow": False}), (10, {"end": "latest"})):

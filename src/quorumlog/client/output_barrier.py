@@ -8,6 +8,7 @@ So a commit takes its offsets, awaits :meth:`OutputBarrier.settled`, and then ch
 import asyncio
 from collections import deque
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import cached_property
 from typing import Any, Final, Protocol
 from weakref import WeakSet
@@ -31,6 +32,19 @@ class OpenProducer(Protocol):
     def _refuse(self) -> None: ...
 
     def _give_up(self, moment: str) -> None: ...
+
+
+class Feed(Protocol):
+    """A ``send_many`` that reads its records from an iterator, which may read a consumer."""
+
+    def note_input(self) -> None:
+        """The iterator reads a consumer, whose commits must wait for this call's records."""
+
+    async def settle(self) -> None:
+        """Send the records that were read, wait for them, and count a failure as a loss."""
+
+
+current_feed: Final[ContextVar[Feed | None]] = ContextVar("quorumlog_feed", default=None)
 
 
 class Failure:
@@ -119,6 +133,8 @@ class OutputBarrier(Losses):
         super().__init__(WeakSet())
         self.producers: dict[OpenProducer, None] = {}
         """Each stays here until its close has ended. Any thread may add one."""
+        self.feeds: dict[Feed, None] = {}
+        """Those that read a consumer. Any thread may add one."""
         self.reports: deque[str] = deque()
         """What closed producers have not delivered, until :meth:`warn_of_losses`."""
         self._close_deadline_s: float | None = None
@@ -129,6 +145,8 @@ class OutputBarrier(Losses):
         Later records do not prolong the wait. If nothing is pending, this does not suspend. It
         raises no error of a record, and leaves them for ``flush``.
         """
+        for feed in list(self.feeds):
+            await feed.settle()
         pending = [each for producer in list(self.producers) for each in producer._send_now()]
         if pending:
             await asyncio.wait(pending)  # which, if it is cancelled, leaves them to other callers

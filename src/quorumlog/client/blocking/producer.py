@@ -9,6 +9,7 @@ import concurrent.futures
 import contextlib
 import itertools
 import threading
+from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from types import TracebackType
@@ -17,11 +18,11 @@ from typing import Generic, Self, TypeVar
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.blocking.record_inbox import RecordInbox
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
-from quorumlog.client.output_barrier import OutputBarrier
+from quorumlog.client.output_barrier import OutputBarrier, current_feed
 from quorumlog.client.producing.callbacks import OnDelivery
 from quorumlog.client.producing.encoding import ValueItem, iterate
 from quorumlog.client.producing.producer import SUBMIT_RECORDS, BulkSend, Producer
-from quorumlog.errors import Closed, WrongContext
+from quorumlog.errors import Closed, OutcomeUnknown, WrongContext
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.runtime.checks import many_records
 from quorumlog.scalars import warn_of_seconds
@@ -186,11 +187,24 @@ class SyncProducer(Handle, Generic[V]):
         error, no further records are read, and the error is raised when every record that was sent
         is acknowledged or has failed.
         """
-        bulk = BulkSend(self._producer, partition)
         remaining = iterate(many_records(records, self._producer._options.codec))
-        while not bulk.failed and (some := list(itertools.islice(remaining, SUBMIT_RECORDS))):
-            self._background.run(bulk.add(some))
-        return self._background.run(bulk.finish())
+        feed, outer = _Feed(self._producer, partition), current_feed.get()
+        try:
+            current_feed.set(feed)
+            has_more = True
+            while has_more:
+                feed.unsent.extend(itertools.islice(remaining, SUBMIT_RECORDS))
+                has_more = self._background.run(feed.end_step())
+            return self._background.run(feed.finish())
+        except BaseException:
+            feed.has_raised = True
+            if feed in self._producer._services.outputs.feeds:
+                # Count the loss now, or it would fail the commit of a later consumer.
+                with contextlib.suppress(Closed):
+                    self._background.start(feed.settle())
+            raise
+        finally:
+            current_feed.set(outer)
 
     def abort(self) -> None:
         """Fail all unacknowledged records without waiting, and accept no further ones. Does nothing
@@ -218,6 +232,69 @@ class SyncProducer(Handle, Generic[V]):
         again. If the call is interrupted, the records are still being sent.
         """
         self._background.run(self._producer.close())
+
+
+class _Feed(Generic[V]):
+    """One ``send_many`` of a thread, with the records that it has read and not sent yet.
+
+    In ``send_many(f(record) for record in consumer)``, the consumer counts their inputs as
+    processed. So a commit sends them first, and fails if the call has failed.
+    """
+
+    def __init__(self, producer: Producer[V], partition: int | None) -> None:
+        self.unsent: deque[RecordLike | ValueItem[V]] = deque()
+        self.has_raised = False
+        self._topic = producer.topic
+        self._outputs = producer._services.outputs
+        self._bulk = BulkSend(producer, partition)
+        self._step_count = 0
+        self._sending = asyncio.Lock()
+        self._error: Exception | None = None
+        """What has failed during a commit, for the thread to raise."""
+
+    def note_input(self) -> None:
+        self._outputs.feeds[self] = None
+
+    async def end_step(self) -> bool:
+        """Send what the thread has read. Returns whether it should read more."""
+        async with self._sending:
+            await self._send()
+        count, self._step_count = self._step_count, 0
+        return count == SUBMIT_RECORDS and not self._bulk.failed
+
+    async def finish(self) -> SendSummary:
+        async with self._sending:
+            summary = await self._bulk.finish()
+        self._outputs.feeds.pop(self, None)
+        return summary
+
+    async def settle(self) -> None:
+        async with self._sending:
+            with contextlib.suppress(Exception):  # the thread raises it
+                if not self.has_raised:
+                    await self._send()
+                    await self._bulk.finish()
+                    return
+        # Unless the call reads on, this is the last commit that must not pass its records.
+        if self.has_raised:
+            self._outputs.feeds.pop(self, None)
+        self._outputs.note_lost(1, self._incomplete())
+
+    async def _send(self) -> None:
+        if self._error is not None:
+            raise self._error
+        if records := [self.unsent.popleft() for _ in range(len(self.unsent))]:
+            self._step_count += len(records)
+            try:
+                await self._bulk.add(records)
+            except BaseException as error:
+                self._error = error if isinstance(error, Exception) else self._incomplete()
+                raise
+
+    def _incomplete(self) -> OutcomeUnknown:
+        return OutcomeUnknown(
+            f"send_many to {self._topic!r} has not delivered all that it has read from a consumer"
+        )
 
 
 class _ThreadFuture(concurrent.futures.Future[T]):

@@ -16,6 +16,7 @@ from operator import attrgetter
 from types import CodeType, FrameType
 from typing import Any, Final, TypeVar, cast
 
+from quorumlog.client.output_barrier import current_feed
 from quorumlog.signal_handlers import has_interrupted
 
 T = TypeVar("T")
@@ -44,6 +45,8 @@ class Handling:
     def note_read(self, reader: object) -> None:
         """The task or thread ``reader`` asks for more records, so it has finished the others."""
         self._reader = reader
+        if (feed := current_feed.get()) is not None:
+            feed.note_input()
         self._outer_error = sys.exception()
         if self._loops:
             self._loops = [loop for loop in self._loops if not loop.exit]
