@@ -55,9 +55,17 @@ def catches_while_polling(consumer):
 
 def catches_in_a_batch(consumer):
     with consumer, suppress(ConnectionError):
-        for batch in consumer.batches():
-            for record in batch:
-                handle(record)
+        batch = consumer.next_batch()
+        assert pickle.loads(pickle.dumps(batch)) == batch
+        for record in batch:
+            handle(record)
+
+
+def stops_within_a_list(consumer):
+    with consumer:
+        for _ in consumer.getmany(10):
+            consumer.stop()
+            break
 
 
 def closes_in_a_signal_handler(consumer):
@@ -114,7 +122,7 @@ def stops(consumer):
 
 FINISHED = {
     **dict.fromkeys([fails, catches, closes_in_a_signal_handler], 3),
-    **dict.fromkeys([catches_while_polling, catches_in_a_batch], 0),
+    **dict.fromkeys([catches_while_polling, catches_in_a_batch, stops_within_a_list], 0),
     **dict.fromkeys([breaks, returns, slices, polls, runs_in_an_except_block, stops], 4),
 }
 
@@ -129,7 +137,7 @@ def test_a_close_commits_exactly_what_is_known_to_be_finished(client, program):
 
 @pytest.mark.mutants
 def test_a_close_that_commits_the_unfinished_record_is_found(client):
-    mutant = Mutant("close has no doubt", Handling, "is_interrupted", lambda _: lambda _: False, 1)
+    mutant = Mutant("close has no doubt", Handling, "is_interrupted", lambda _: lambda *_: False, 1)
     with mutant.applied(), pytest.raises(AssertionError, match="4 == 3"):
         test_a_close_commits_exactly_what_is_known_to_be_finished(client, fails)
 
@@ -221,6 +229,7 @@ def test_a_group_reads_to_the_end_that_it_had_when_it_was_opened(client):
         for first, options in ((0, {"follow": False}), (10, {"end": "latest"})):
             with client.consumer("in", group="g", **options) as consumer:
                 copies = [producer.send(record.value).offset for record in consumer]
+                assert consumer.is_stopped
             assert copies == list(range(first + 10, first + 20))
 
 
@@ -243,3 +252,12 @@ async def test_members_without_follow_share_the_records_and_all_end(client, auto
     async with quorumlog.connect_async("memory:ending") as async_client:
         await asyncio.gather(read(), read(), read())
     assert len(seen) == committed(client) == 20
+
+
+@pytest.mark.long
+def test_an_idle_member_without_follow_ends_when_its_topic_is_deleted(client):
+    with client.consumer("in", group="g") as owner:
+        next(owner)
+        with client.consumer("in", group="g", follow=False) as idle:
+            client.delete_topic("in")
+            assert list(idle) == []

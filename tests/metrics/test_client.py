@@ -54,7 +54,7 @@ async def test_producers_and_consumers_count_records_requests_and_errors(address
     assert found("client_request_errors_total", reason="UNKNOWN_TOPIC") == 1
     errors = found("client_request_errors_total", method=PRODUCE)
     assert found("client_request_duration_seconds_count", method=PRODUCE) == 3 + errors
-    assert found("client_consumed_records_total", topic="t") == 3
+    assert found("client_consumed_records_total", topic="t") == 3 + 2  # a page, and the fetch
     assert (found("client_buffered_bytes"), found("client_consumer_lag_records")) == (0, None)
 
 

@@ -53,7 +53,7 @@ _BUFFERED = CATALOG.gauge(
 )
 _CONSUMED_RECORDS = CATALOG.counter(
     "quorumlog_client_consumed_records_total",
-    "Offsets in the batches that consumers took, or that were fetched.",
+    "Offsets in the pages that consumers took, or that were fetched.",
     "topic",
 )
 _CONSUMED_BYTES = CATALOG.counter(
@@ -61,7 +61,7 @@ _CONSUMED_BYTES = CATALOG.counter(
 )
 _LAG = CATALOG.gauge(
     "quorumlog_client_consumer_lag_records",
-    "Offsets after the batches that consumers took, as of the last response of each leader.",
+    "Offsets after the positions of consumers, as of the last response of each leader.",
     "topic",
 )
 _GROUP_LEAVES = CATALOG.counter(

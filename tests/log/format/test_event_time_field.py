@@ -26,6 +26,9 @@ from quorumlog.types import (
     with_event_time,
 )
 
+# Some of the random times are in the weeks of 1970 that this warning is about.
+pytestmark = pytest.mark.filterwarnings("ignore:`timestamp` looks like seconds")
+
 FIRST_MS, LAST_MS, JULY_MS = -62_135_596_800_000, 253_402_300_799_999, 1_372_636_800_000
 JULY = datetime(2013, 7, 1, tzinfo=UTC)
 EDGES = [sign * (1 << bits) + step for sign in (1, -1) for bits in (0, 34, 41) for step in (-1, 0)]

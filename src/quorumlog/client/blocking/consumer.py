@@ -78,7 +78,10 @@ class SyncRecordSource(Generic[V]):
         self._close(commits=kind is None and self._source._commits_at_close())
 
     def __iter__(self) -> Iterator[ConsumedRecord[V]]:
-        return self._handling.watched(self, self.__next__) if self._source._has_checkpoint else self
+        if not self._source._has_checkpoint:
+            return self
+        self._handling.note_read(threading.get_ident())
+        return self._handling.watched(self, self.__next__)
 
     def __next__(self) -> ConsumedRecord[V]:
         while (record := self._cursor.take()) is None:
@@ -97,7 +100,7 @@ class SyncRecordSource(Generic[V]):
             TimedOut: no batch arrived within ``timeout_s``. The next call continues to wait.
         """
         timeout_s = _seconds(timeout_s)
-        while (batch := self._cursor.take_batch()) is None:
+        while (batch := self._cursor.take_batch(self._source._watcher)) is None:
             if not in_time(self._wait(timeout_s), timeout_s):
                 return None
         return batch
@@ -106,6 +109,7 @@ class SyncRecordSource(Generic[V]):
         """Return records of one partition that have arrived; an empty list if there is none in
         time. The list ends before an undecodable record, for which the next call raises."""
         wait_s = _seconds(timeout_s)
+        self._handling.note_read(threading.get_ident())
         records = self._source._new_list()
         while not self._cursor.take_many(records, max_pages=1):
             if not self._wait(wait_s):

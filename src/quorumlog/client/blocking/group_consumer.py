@@ -19,7 +19,6 @@ from typing import Any, Generic, Self
 from quorumlog.client.arguments import seconds
 from quorumlog.client.blocking.consumer import Batches
 from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.consuming.handling import WatchedRecords
 from quorumlog.client.consuming.record_source import in_time
 from quorumlog.client.consuming.rotation import FILL_RECORDS
 from quorumlog.client.groups.consumer import DEFAULT_MAX_RECORDS, GroupConsumer, no_batch
@@ -108,7 +107,7 @@ class SyncGroupConsumer(Generic[V]):
         called, and the group gets these records again.
         """
         is_reader = self._handling.is_reader(threading.get_ident())
-        has_finished = is_reader and not self._handling.is_interrupted()
+        has_finished = is_reader and not self._handling.is_interrupted(self._cursor.is_stopped)
         last = None
         try:
             if has_finished or (is_reader and not self._member.is_processing):
@@ -150,16 +149,18 @@ class SyncGroupConsumer(Generic[V]):
         """
         batch = self._next_batch(None if timeout_s is None else seconds("timeout_s", timeout_s))
         if batch is None:
-            raise no_batch(self.is_stopped)
+            raise no_batch(self._cursor.is_stopped)
         return batch
 
     def _next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
         member = self._member
-        batch = self._cursor.take_batch() if member.now_s() < member.step_at_s else None
+        batch = (
+            self._cursor.take_batch(self._handling) if member.now_s() < member.step_at_s else None
+        )
         while batch is None:
             if not in_time(self._step(timeout_s), timeout_s):
                 return None
-            batch = self._cursor.take_batch()
+            batch = self._cursor.take_batch(self._handling)
         return batch
 
     def getmany(
@@ -172,7 +173,7 @@ class SyncGroupConsumer(Generic[V]):
         max_records = checks.number("max_records", max_records)
         if not self._step(seconds("timeout_s", timeout_s), max_records):
             return []
-        return self._cursor.take_many(WatchedRecords.of(self._handling), max_records)
+        return self._cursor.take_many(self._handling.new_list(), max_records)
 
     def stop(self) -> None:
         """End the iteration after the current record, also while it waits.
@@ -186,8 +187,9 @@ class SyncGroupConsumer(Generic[V]):
 
     @property
     def is_stopped(self) -> bool:
-        """Whether :meth:`stop` was called. A loop around ``getmany`` checks it."""
-        return self._cursor.is_stopped
+        """Whether :meth:`stop` was called, or a consumer without ``follow`` has reached its end.
+        A loop around ``getmany`` checks it."""
+        return self._cursor.is_stopped or self._member.is_at_end
 
     def _step(self, timeout_s: float | None, max_records: int = FILL_RECORDS) -> bool | None:
         """Wait until the cursor has records. Returns False at the end, and None at the timeout."""

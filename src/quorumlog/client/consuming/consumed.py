@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import repeat, tee
 from operator import itemgetter, length_hint
-from typing import Any, Generic, NoReturn, cast
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, cast
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.models import ConsumedRecord
@@ -15,9 +15,28 @@ from quorumlog.log.key_index.reading import EncodedRecords
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import V, VersionedRecord, given_time_ms, timed_class, with_event_time
 
+if TYPE_CHECKING:
+    from quorumlog.client.consuming.handling import Handling
+
+
+class _Watchable:
+    """Gives a batch an attribute that is not one of its fields: the ``Handling`` of the consumer
+    that has returned it, if that commits."""
+
+    __slots__ = ("_handling",)
+
+    def _watcher(self) -> "Handling | None":
+        return getattr(self, "_handling", None)
+
+    def _list_of(self, items: Iterable[Any]) -> list[Any]:
+        handling = self._watcher()
+        result = [] if handling is None else handling.new_list()
+        result.extend(items)
+        return result
+
 
 @dataclass(frozen=True, slots=True)
-class ConsumedBatch(Generic[V]):
+class ConsumedBatch(_Watchable, Generic[V]):
     """The records ``[start, next_offset)`` of one partition, with verified checksums.
 
     Iterate over it for the records. :meth:`values` is faster.
@@ -57,8 +76,8 @@ class ConsumedBatch(Generic[V]):
             UndecodableValue: the consumer's codec cannot decode a value.
         """
         if self.codec is not None:
-            return [record.value for record in self]
-        return cast("list[V]", self._columns().values())
+            return self._list_of(record.value for record in self._records())
+        return self._list_of(self._columns().values())
 
     def headers(self) -> Sequence[Mapping[str, bytes]]:
         """Return the headers of each record, in order, without decoding values."""
@@ -66,11 +85,15 @@ class ConsumedBatch(Generic[V]):
 
     def records(self) -> list[ConsumedRecord[V]]:
         """Return the records with keys, headers and offsets. Raises as :meth:`values` does."""
-        return list(self)
+        return self._list_of(self._records())
 
     def __iter__(self) -> Iterator[ConsumedRecord[V]]:
         """Iterate over the records. After ``UndecodableValue``, the iterator can continue with the
         next record."""
+        records, handling = self._records(), self._watcher()
+        return records if handling is None else handling.watched(records, records.__next__)
+
+    def _records(self) -> Iterator[ConsumedRecord[V]]:
         records = LazyRecords.of(self._columns(), self.topic, self.partition)
         if self.codec is None:
             return cast("Iterator[ConsumedRecord[V]]", records)

@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from functools import partial
 from opcode import opname
-from operator import attrgetter
+from operator import attrgetter, length_hint
 from types import CodeType, FrameType
 from typing import Any, Final, TypeVar, cast
 
@@ -51,18 +51,25 @@ class Handling:
         if self._loops:
             self._loops = [loop for loop in self._loops if not loop.exit]
 
+    def new_list(self) -> list[Any]:
+        """An empty list that notes how loops over it end."""
+        records: _WatchedList[Any] = _WatchedList()
+        records.handling = self
+        return records
+
     def is_reader(self, caller: object) -> bool:
         return caller == self._reader
 
-    def is_interrupted(self) -> bool:
+    def is_interrupted(self, is_stopped: bool) -> bool:
         """Whether the caller runs because of an exception or a signal, or after one has ended a
-        loop over the records."""
+        loop over the records. After a stop, leaving a list or a batch early counts too."""
         error = sys.exception()
         is_crash = hasattr(sys, "last_value") and not threading.main_thread().is_alive()
         return (
             (error is not None and error is not self._outer_error)
             or is_crash
             or any(loop.has_failed for loop in self._loops)
+            or (is_stopped and any(length_hint(loop.rest) for loop in self._loops))
             or has_interrupted("")
         )
 
@@ -74,14 +81,13 @@ class Handling:
         if frame is None or loop_at is None:
             return iterator
         watched = _LoopIterator(next_item)
-        self._loops = [loop for loop in self._loops if not loop.exit or loop.has_failed][
-            -_MAX_LOOPS:
-        ]
-        self._loops.append(_Loop(watched, frame.f_code, loop_at))
+        rest = iterator if length_hint(iterator) else ()  # a consumer must not refer to itself
+        self._loops = [loop for loop in self._loops if not loop.is_complete][-_MAX_LOOPS:]
+        self._loops.append(_Loop(watched, rest, frame.f_code, loop_at))
         return cast(T, watched)
 
 
-class WatchedRecords(list[T]):
+class _WatchedList(list[T]):
     """The result of ``getmany``: a list that notes if an exception ends a loop over it."""
 
     __slots__ = ("handling",)
@@ -95,12 +101,6 @@ class WatchedRecords(list[T]):
 
     def __reduce__(self) -> tuple[Any, ...]:
         return list, (self[:],)
-
-    @classmethod
-    def of(cls, handling: Handling) -> list[T]:
-        records: WatchedRecords[T] = cls()
-        records.handling = handling
-        return records
 
 
 class _LoopIterator:
@@ -124,10 +124,12 @@ class _Loop:
     which the loop has dropped its iterator.
 
     Attributes:
+        rest: the records of its list or batch that the loop has not reached.
         exit: empty while the loop runs, then the code and the instruction that have ended it.
     """
 
-    def __init__(self, iterator: _LoopIterator, code: CodeType, loop_at: int) -> None:
+    def __init__(self, iterator: _LoopIterator, rest: object, code: CodeType, loop_at: int) -> None:
+        self.rest = rest
         self._code = code
         self._loop_at = loop_at
         self.exit: list[tuple[CodeType, int]] = []
@@ -135,6 +137,10 @@ class _Loop:
         # interpreter would swallow its exception.
         instruction = map(attrgetter("f_code", "f_lasti"), map(sys._getframe, [0]))
         self._reference = weakref.ref(iterator, partial(next, map(self.exit.append, instruction)))
+
+    @property
+    def is_complete(self) -> bool:
+        return bool(self.exit) and not self.has_failed and not length_hint(self.rest)
 
     @property
     def has_failed(self) -> bool:

@@ -11,6 +11,7 @@ from quorumlog.client.consuming.consumed import (
     decoded_or_error,
     versions_for,
 )
+from quorumlog.client.consuming.handling import Handling
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
 from quorumlog.errors import InvalidBatch, ProtocolError
@@ -85,13 +86,15 @@ class RecordCursor(Cursor[ConsumedRecord[V], RecordPage[V]]):
 
     __slots__ = ()
 
-    def take_batch(self) -> ConsumedBatch[V] | None:
+    def take_batch(self, handling: Handling | None = None) -> ConsumedBatch[V] | None:
         """Return the remaining records of the next batch, or None if there is none."""
         page = self.first_page()
         if page is None:
             return None
         page.rest, page.held = NO_ITEMS, None
-        batch, page.position.returned = page.batch_at(page.position.returned)
+        batch, after = page.batch_at(page.position.returned)
+        object.__setattr__(batch, "_handling", handling)
+        page.position.returned = after
         return batch
 
 

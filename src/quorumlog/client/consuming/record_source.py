@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self
 
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.consuming.handling import Handling, WatchedRecords
+from quorumlog.client.consuming.handling import Handling
 from quorumlog.client.consuming.head_start import HeadStart
 from quorumlog.client.consuming.record_pages import RecordCursor, RecordPage
 from quorumlog.client.models import ConsumedRecord
@@ -43,6 +43,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         self._cursor: RecordCursor[V] = RecordCursor()
         self._handling = Handling()
         self._has_checkpoint = has_checkpoint
+        self._watcher = self._handling if has_checkpoint else None
         self._unconfirmed: ConsumedBatch[V] | None = None
         self._is_bounded = is_bounded
         self._stream: object = None
@@ -91,7 +92,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
     def _commits_at_close(self) -> bool:
         """Call this in the thread or task that closes the consumer."""
         is_due = self._cursor.is_stopped and self._has_checkpoint and self._stream is None
-        return is_due and not self._handling.is_interrupted()
+        return is_due and not self._handling.is_interrupted(is_stopped=True)
 
     async def _end(self, commits: bool, is_reader: bool) -> None:
         try:
@@ -125,10 +126,13 @@ class RecordSource(KeepsFormerNames, Generic[V]):
 
     def _new_list(self) -> list[ConsumedRecord[V]]:
         """An empty result of ``getmany``."""
-        return WatchedRecords.of(self._handling) if self._has_checkpoint else []
+        return self._handling.new_list() if self._has_checkpoint else []
 
     def __aiter__(self) -> AsyncIterator[ConsumedRecord[V]]:
-        return self._handling.watched(self, self.__anext__) if self._has_checkpoint else self
+        if not self._has_checkpoint:
+            return self
+        self._cursor.clear()  # the next wait forgets how an earlier loop has ended
+        return self._handling.watched(self, self.__anext__)
 
     async def __anext__(self) -> ConsumedRecord[V]:
         while (record := self._cursor.take()) is None:
@@ -146,7 +150,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         Raises:
             TimedOut: no batch arrived within ``timeout_s``. The next call continues to wait.
         """
-        while (batch := self._cursor.take_batch()) is None:
+        while (batch := self._cursor.take_batch(self._watcher)) is None:
             if not in_time(await self._wait(timeout_s), timeout_s):
                 return None
         return batch
@@ -154,6 +158,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
     async def getmany(self, timeout_s: float = 0.0) -> list[ConsumedRecord[V]]:
         """Return records of one partition that have arrived; an empty list if there is none in
         time. The list ends before an undecodable record, for which the next call raises."""
+        self._handling.note_read(asyncio.current_task())
         records = self._new_list()
         while not self._cursor.take_many(records, max_pages=1):
             if not await self._wait(timeout_s):

@@ -12,7 +12,7 @@ from typing import Final, Generic, NamedTuple, Self
 
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.consuming.handling import Handling, WatchedRecords
+from quorumlog.client.consuming.handling import Handling
 from quorumlog.client.consuming.record_source import AsyncBatches, in_time
 from quorumlog.client.consuming.rotation import FILL_RECORDS
 from quorumlog.client.groups.member import Member, Rebalance
@@ -128,7 +128,9 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         task = asyncio.current_task()
         if self._closer is task:
             return  # from its own callback
-        has_finished = self._handling.is_reader(task) and not self._handling.is_interrupted()
+        has_finished = self._handling.is_reader(task) and not self._handling.is_interrupted(
+            self._cursor.is_stopped
+        )
         async with self._closing:
             self._closer = task
             try:
@@ -172,16 +174,18 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         """
         batch = await self._next_batch(timeout_s)
         if batch is None:
-            raise no_batch(self.is_stopped)
+            raise no_batch(self._cursor.is_stopped)
         return batch
 
     async def _next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
         member = self._member
-        batch = self._cursor.take_batch() if member.now_s() < member.step_at_s else None
+        batch = (
+            self._cursor.take_batch(self._handling) if member.now_s() < member.step_at_s else None
+        )
         while batch is None:
             if not in_time(await self._step(timeout_s), timeout_s):
                 return None
-            batch = self._cursor.take_batch()
+            batch = self._cursor.take_batch(self._handling)
         return batch
 
     async def getmany(
@@ -193,7 +197,7 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         max_records = checks.number("max_records", max_records)
         if not await self._step(timeout_s, max_records):
             return []
-        return self._cursor.take_many(WatchedRecords.of(self._handling), max_records)
+        return self._cursor.take_many(self._handling.new_list(), max_records)
 
     def stop(self) -> None:
         """End the iteration after the current record, also while it waits.
@@ -207,8 +211,9 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
 
     @property
     def is_stopped(self) -> bool:
-        """Whether :meth:`stop` was called. A loop around ``getmany`` checks it."""
-        return self._cursor.is_stopped
+        """Whether :meth:`stop` was called, or a consumer without ``follow`` has reached its end.
+        A loop around ``getmany`` checks it."""
+        return self._cursor.is_stopped or self._member.is_at_end
 
     async def _step(self, timeout_s: float | None, max_records: int = FILL_RECORDS) -> bool | None:
         """Wait until the cursor has records. Returns False at the end, and None at the timeout."""

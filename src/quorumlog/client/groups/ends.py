@@ -12,6 +12,7 @@ from quorumlog.client.groups.stored import StoredGroup
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.protocol.group_keys import Source
+from quorumlog.protocol.topic_id import first_group_of
 
 
 class GroupEnds:
@@ -47,15 +48,18 @@ class GroupEnds:
         """A partition that was added later had no records."""
         return self._ends.get(place, 0)
 
-    async def update(self, member_id: int) -> None:
-        """Read the committed offsets and the owners."""
+    async def update(self, services: GroupServices, member_id: int) -> None:
+        """Read the committed offsets and the owners. A deleted topic counts as finished."""
         if not self.unfinished:
             return
         stored = await StoredGroup.read(self._table)
+        topics = sorted({place.topic for place in self.unfinished})
+        layouts = [await services.find(topic) for topic in topics]
+        existing = {first_group_of(layout.id) for layout in layouts if layout is not None}
         self.unfinished = {
             place: source
             for place, source in self.unfinished.items()
-            if stored.positions.get(source, 0) < self._ends[place]
+            if source.number in existing and stored.positions.get(source, 0) < self._ends[place]
         }
         self.without_other_owner = [
             place

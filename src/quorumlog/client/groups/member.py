@@ -169,7 +169,7 @@ class Member(Generic[V]):
         self.table: AsyncTable[bytes] = AsyncTable(services.port(GROUP_TABLE + group), None)
         self.now_s = services.tables.clock.monotonic_s
         self.cursor: RecordCursor[V] = RecordCursor()
-        self.has_open_transaction = False
+        self.has_open_transaction = self.is_at_end = False
         self.step_at_s = -inf
         self.generation = self.known_generation = 0
         self._services = services
@@ -505,6 +505,7 @@ class Member(Generic[V]):
         self.mark_processed()
         self.cursor.clear()
         ready = await self.cursor.wait(partial(self._wait, timeout_s, max_records))
+        self.is_at_end = ready is False
         # The partitions of a rebalance may be in the assignment already, so the program is told.
         return False if self.cursor.is_stopped and not isinstance(ready, Rebalance) else ready
 
@@ -565,7 +566,7 @@ class Member(Generic[V]):
                 continue
             try:
                 await self._store(self._automatic(owned))
-                await ends.update(lease.id)
+                await ends.update(self._services, lease.id)
             except QuorumlogError as error:
                 if not joining.can_join_again(error):
                     return self._fail(error)
@@ -698,6 +699,7 @@ class Member(Generic[V]):
 
     def _move(self, owned: _Owned, offset: int) -> None:
         self._stop_reading(owned)
+        self.is_at_end = False
         old, owned.reader = owned.reader, self._reader(owned.place, offset)
         self._rotation.replace(old, owned.reader)
         self._read(owned)
