@@ -180,3 +180,13 @@ def test_an_argument_may_contain_itself(shop):
     items.append(items)
     shop.execute(lambda cart, items: cart.add(items[0]), items)
     assert shop.events() == ["a", "x"]
+
+
+def test_a_decision_with_random_values_that_writes_to_a_file_is_retried(shop, tmp_path):
+    def decide(cart):
+        print(cart.items, file=audit)
+        return cart.add(["x", uuid4().hex])
+
+    with open(tmp_path / "audit", "w") as audit:
+        shop.race()
+        assert shop.execute(decide).state.items[:3] == ["a", "b", "x"]

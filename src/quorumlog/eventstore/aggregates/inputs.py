@@ -13,6 +13,7 @@ a second call, and a wrong answer has a different price for each:
 Neither looks into classes and modules.
 """
 
+import io
 import itertools
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -87,7 +88,7 @@ class Inputs:
     def consumable(self) -> type | None:
         """Return the class of an input that a decision may have consumed, or None."""
         for each, size in self._sizes:
-            if _is_stream(type(each)) or _size_of(each) < size:
+            if _is_stream(each) or _size_of(each) < size:
                 return type(each)
         return None
 
@@ -237,6 +238,9 @@ def _size_of(value: Any) -> int:
     return value.qsize() if is_queue else 0
 
 
-def _is_stream(cls: type) -> bool:
+def _is_stream(value: Any) -> bool:
+    cls = type(value.buffer if type(value) is io.TextIOWrapper else value)
+    if cls is io.BufferedWriter:  # an output, such as a log file
+        return False
     is_file = hasattr(cls, "read") and (hasattr(cls, "seek") or hasattr(cls, "readline"))
     return is_file or (hasattr(cls, "__next__") and cls not in _ENDLESS)
