@@ -67,3 +67,14 @@ def test_handlers_for_files_stay_as_they_are(tmp_path, caplog):
     handlers = logging.StreamHandler(), logging.FileHandler(tmp_path / "log", delay=True)
     log_relay.guard_handlers()
     assert [each.filters for each in (*handlers, caplog.handler)] == [[], [], []]
+
+
+def test_a_handler_whose_stream_is_not_available_gets_the_filter():
+    class PerRequest(logging.Handler):
+        @property
+        def stream(self):
+            raise RuntimeError("outside of a request")
+
+    handler = PerRequest()
+    log_relay.guard_handlers()
+    assert len(handler.filters) == 1

@@ -23,6 +23,7 @@ from typing import Final
 from weakref import ref
 
 from quorumlog.runtime.affinity import at_fork
+from quorumlog.signal_handlers import reraise_interruption
 
 MAX_RECORDS: Final = 10_000
 """While this number of records wait for their handlers, further ones are dropped and counted."""
@@ -68,8 +69,12 @@ def guard_handlers() -> None:
 
 
 def _needs_filter(handler: logging.Handler) -> bool:
-    stream = getattr(handler, "stream", None)
-    is_plain_stream = isinstance(stream, io.TextIOWrapper | io.StringIO | None)
+    try:
+        stream = getattr(handler, "stream", None)
+        is_plain_stream = isinstance(stream, io.TextIOWrapper | io.StringIO | None)
+    except Exception as error:  # of a property or a proxy, which must not fail the client's call
+        reraise_interruption(error)
+        is_plain_stream = False
     methods = handler.emit, handler.handle
     if is_plain_stream and all(getattr(m, "__module__", "") in _PLAIN_MODULES for m in methods):
         return False
