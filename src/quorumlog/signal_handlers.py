@@ -89,7 +89,7 @@ def _is_handler(frame: FrameType, caller: FrameType) -> bool:
     count = code.co_argcount
     # `del signum, frame` is a common way to mark the arguments of a handler as unused.
     if count >= 2 and code.co_varnames[count - 1] == "frame" and "frame" not in values:
-        return True
+        return isinstance(values.get(code.co_varnames[count - 2], 0), int)
     arguments = [values.get(name) for name in code.co_varnames[:count]]
     if code.co_flags & _HAS_VARARGS:
         rest = values.get(code.co_varnames[count + code.co_kwonlyargcount])

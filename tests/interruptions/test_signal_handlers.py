@@ -41,3 +41,14 @@ def test_the_exception_of_a_handler_passes_through_a_codec(handler):
 def test_the_same_exception_of_the_codec_itself_refuses_the_value():
     with pytest.raises(InvalidArgument, match="cannot encode"):
         _append(lambda value: _plain(0, None))
+
+
+def test_a_method_that_deletes_its_data_frame_is_no_handler():
+    class Frames:
+        def encode(self, frame):
+            del frame
+            raise ValueError
+
+    codec = quorumlog.Codec(Frames().encode, bytes)
+    with quorumlog.open(None, codec=codec) as log, pytest.raises(quorumlog.InvalidArgument):
+        log.append([1])
