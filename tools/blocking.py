@@ -118,7 +118,7 @@ DOCSTRINGS_ONLY: Final = (
 
 TRANSLATIONS: Final = {
     r"\[(\w+) async for \1 in (.*)\]": r"list(\2)",
-    r"to_thread\(\s*([\w.]+),?\s*": r"\1(",
+    r"(?:asyncio\.)?to_thread\(\s*([\w.]+),?\s*": r"\1(",
     r"\b(async|await) ": "",
     r"__a(enter|exit)__": r"__\1__",
     r"\bAsync(?=[A-Z])": "",

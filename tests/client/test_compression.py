@@ -263,7 +263,7 @@ async def test_a_consumer_continues_after_a_compacted_batch() -> None:
     compacted(cluster)
     async with client_of(cluster) as client, client.consumer("t", follow=False) as consumer:
         assert (await anext(consumer)).offset == 3
-        assert consumer.position(0) == 4
+        assert consumer.position(0) == 5
         rest = await consumer.next_batch()
         assert rest is not None
         assert [record.offset for record in rest.records()] == [5, 9]

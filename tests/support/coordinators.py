@@ -118,7 +118,7 @@ async def queue_length(client: Any, lock: str) -> int:
     table = client.table(LOCKS_TABLE)
     reading = table.port.read_lock(pb.ReadLockRequest(lock=lock))
     if isinstance(client, _Awaiting):
-        reading = asyncio.wrap_future(client._background.start(reading))
+        reading = asyncio.to_thread(client._background.run, reading)
     response = await reading
     return len(response.holders) + response.waiting
 

@@ -57,8 +57,11 @@ def test_each_command_in_the_error_repairs_the_topic(quorumlog_client, quorumlog
     for topic, use in USES.items():
         with pytest.raises(InvalidArgument) as caught:
             use(client)
-        command = re.findall(r"`quorumlog ([^`]+)`", str(caught.value))[choice]
+        command = re.findall(r"`((?:quorumlog |client\.)[^`]+)`", str(caught.value))[choice]
         assert topic in command
-        assert run([*shlex.split(command), "--server", quorumlog_server]) == 0
+        if command.startswith("client."):
+            eval(command, {"client": client})
+        else:
+            assert run([*shlex.split(command)[1:], "--server", quorumlog_server]) == 0
         use(client)
     assert [record.value for record in client.read_key("keyed", b"k")] == [b"1", b"2"]
