@@ -152,6 +152,14 @@ def test_a_conflict_is_raised_if_the_input_is_consumed(shop, name):
     assert shop.events() == ["a", "b"]
 
 
+def test_a_decision_that_draws_ids_from_a_generator_is_retried_with_a_warning(shop):
+    ids = (str(number) for number in itertools.count())
+    shop.race()
+    with pytest.warns(RuntimeWarning, match="skips what its decision has taken"):
+        shop.execute(lambda cart: cart.add(next(ids)))
+    assert shop.events() == ["a", "b", "2"]
+
+
 def test_a_decision_with_random_values_and_counters_is_retried(shop):
     def decide(cart, items):
         calls.append(next(service.numbers))

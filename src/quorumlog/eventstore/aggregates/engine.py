@@ -280,18 +280,29 @@ class Engine(Generic[S]):
         """Raise ``conflict`` if ``decision`` has consumed an input that a retry would need.
 
         An iterator does not tell whether it was used. But then the same state gives other events.
+        If they are complete, the input may be a generator of ids, and the retry only warns.
         """
         consumable = inputs.consumable()
         if consumable is None:
             return
         again = self._decide(command, inputs.arguments(), decision.base)
-        if [each.value for each in again.records] != [each.value for each in decision.records]:
+        before, after = ([each.value or b"" for each in it.records] for it in (decision, again))
+        if after == before:
+            return
+        remedy = "read the input into a list before `execute`, and do not change it in the decision"
+        is_finite = hasattr(consumable, "__len__") or hasattr(consumable, "__length_hint__")
+        if is_finite or len(after) < len(before) or sum(map(len, after)) < sum(map(len, before)):
             conflict.args = (
                 f"{conflict}. The command is not retried, because its decision has consumed an "
-                f"input ({consumable.__name__}): read the input into a list before `execute`, and "
-                "do not change it in the decision",
+                f"input ({consumable.__name__}): {remedy}",
             )
             raise conflict from again.error
+        from quorumlog.program_warnings import warn_of_argument
+
+        warn_of_argument(
+            f"a command is retried after a conflict, and skips what its decision has taken from an "
+            f"input ({consumable.__name__}). If each item counts, {remedy}"
+        )
 
     def _decide(
         self, command: Command, arguments: tuple[object, ...], base: Snapshot | None
