@@ -154,11 +154,11 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
     async def __anext__(self) -> ConsumedRecord[V]:
         member = self._member
         now_s = member.now_s  # Python 3.11 calls an attribute faster from a variable
-        record = self._cursor.take() if now_s() < member.step_at_s else None
-        while record is None:
+        if now_s() >= member.step_at_s:
+            self._cursor.clear()
+        while (record := self._cursor.take()) is None:
             if not await self._step(None):
                 raise StopAsyncIteration
-            record = self._cursor.take()
         return record
 
     def batches(self) -> AsyncIterator[ConsumedBatch[V]]:
@@ -178,14 +178,11 @@ class GroupConsumer(KeepsFormerNames, Generic[V]):
         return batch
 
     async def _next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V] | None:
-        member = self._member
-        batch = (
-            self._cursor.take_batch(self._handling) if member.now_s() < member.step_at_s else None
-        )
-        while batch is None:
+        if self._member.now_s() >= self._member.step_at_s:
+            self._cursor.clear()
+        while (batch := self._cursor.take_batch(self._handling)) is None:
             if not in_time(await self._step(timeout_s), timeout_s):
                 return None
-            batch = self._cursor.take_batch(self._handling)
         return batch
 
     async def getmany(
