@@ -69,8 +69,11 @@ def _topics(client: Any, name: str) -> None:
     with client.producer(name, fencing_token=7, compression="zstd") as producer:
         producer.send(b"b", partition=0, timestamp=PAST)
         producer.send_many([b"c"], partition=0)
-        producer.submit(b"d", partition=0, timestamp=-1)
+        future = producer.submit(b"d", partition=0, timestamp=-1)
+        if not asyncio.isfuture(future):
+            assert (future.exception(LONG_S), future.result(LONG_S).offset) == (None, 3)
         producer.submit_many([b"e"], partition=0)
+        producer.flush(timeout_s=LONG_S)
     assert [client.offset(name, 0, each) for each in (PAST, 2, FUTURE)] == [0, 2, 5]
     assert len(client.fetch(name, 0, 4, max_wait_s=SHORT_S)) == 1
     client.commit_checkpoint(name, "c", {0: 1}, fencing_token=7)

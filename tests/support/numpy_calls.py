@@ -78,7 +78,7 @@ class Sweep:
     def __call__(self, target: Any) -> Any:
         if inspect.isroutine(target) or inspect.isclass(target):
             return lambda *arguments, **named: self._call(target, arguments, named)
-        if type(target).__module__.startswith("quorumlog") and not isinstance(target, tuple):
+        if type(target).__module__.startswith("quorumlog") and not isinstance(target, tuple | list):
             self.classes.add(type(target))
             return _Swept(self, target)
         if isinstance(target, AsyncIterator):

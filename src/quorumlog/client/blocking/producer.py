@@ -337,7 +337,7 @@ class _ThreadFuture(concurrent.futures.Future[T]):
         waiter.acquire()
         self._sleepers.append(waiter)
         if not self._has_ended:
-            waiter.acquire(timeout=-1 if timeout_s is None else max(timeout_s, 0))
+            waiter.acquire(timeout=-1 if timeout_s is None else max(float(timeout_s), 0))
         self._sleepers.remove(waiter)
         # `done()` is True a moment before `_wake` runs.
         if not self._has_ended and not self._source.done():
