@@ -67,7 +67,11 @@ thorough: setup ## What `test` leaves out: the slowest tests, and more seeds and
 	THOROUGH=1 $(PYTEST) -n $(JOBS) --dist worksteal -q --timeout 600 -m slow $(ONE_SHARE) \
 		--ignore tests/kafka_comparison
 	THOROUGH=1 $(PYTEST) -n $(JOBS) --dist worksteal -q --timeout 600 -m "not slow" $(ONE_SHARE) \
-		$$(grep -rl --include='test_*.py' -e support.thorough -e support.interruptions tests)
+		$$(grep -rl --include='test_*.py' support.thorough tests)
+
+.PHONY: sweeps
+sweeps: setup ## Interrupt each call of the client at all its points, not only at a sample. A part of it: SHARE=1/4
+	THOROUGH=1 $(PYTEST) -n $(JOBS) --dist worksteal -q --timeout 0 $(ONE_SHARE) tests/interruptions
 
 .PHONY: quick
 quick: setup ## The tests of one area without those that start nodes: AREA=client

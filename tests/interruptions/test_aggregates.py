@@ -77,8 +77,6 @@ def test_after_an_interruption_a_command_appends_once(client, call, memory):
         check_cache(store)
 
 
-# A signal between `open` and its `with` block leaves the closing of that file to Python.
-@pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
 def test_an_embedded_store_continues_after_an_interrupted_command(tmp_path):
     with quorumlog.open_event_store(tmp_path) as store:
         carts = carts_of(store)
