@@ -13,6 +13,7 @@ from quorumlog.client.consuming.record_pages import RecordPage
 from quorumlog.eventstore import Event, NewEvent
 from sim.mutant import Mutant
 from support.interruptions import ERRORS, Alarm, Ledger, await_points, signal_points
+from support.swept_calls import check_read
 
 pytestmark = pytest.mark.long
 
@@ -199,6 +200,12 @@ async def test_a_consumer_continues_after_a_cancellation(async_client, kind):
             await read(batches, ledger)
             ledger.check()
             await rewind(consumer, kind)
+
+
+async def test_a_cancelled_arrow_stream_does_not_look_complete(async_client):
+    async with checkpoint(async_client) as consumer:
+        for point in await_points(sample=6):
+            await check_read(point, consumer.to_arrow, len, [COUNT])
 
 
 EVENT = {"data": {}, "type": "noted"}

@@ -18,6 +18,7 @@ from quorumlog.client.consuming.head_start import HeadStart
 from quorumlog.client.consuming.record_pages import RecordCursor, RecordPage
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import InvalidArgument, TimedOut, WrongContext
+from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.types import V
 
@@ -284,6 +285,7 @@ class ArrowStream:
         if self._source._stream is self:
             self._source._stream = None
 
+    @complete_read
     async def record_batches(self) -> "AsyncIterator[pyarrow.RecordBatch]":
         async for batch in self.frames.convert(self._lists()):
             yield batch
