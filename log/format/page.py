@@ -8,12 +8,14 @@ fills a list for each header field, and the bodies are joined and parsed in one 
 
 import struct
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Iterator, Sequence
+from itertools import chain, repeat
+from operator import add
+from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.errors import ProtocolError, QuorumlogError
+from quorumlog.errors import CodecUnavailable, InvalidBatch, ProtocolError, QuorumlogError
 from quorumlog.log.format.batch import (
     HEADER_SIZE,
     INTACT_CRC,
@@ -26,7 +28,7 @@ from quorumlog.log.format.batch import (
     iterate_batches,
     verified_header,
 )
-from quorumlog.log.format.records import parse_records
+from quorumlog.log.format.records import parse_records, plain_body
 from quorumlog.types import Buffer
 
 PAGE_RECORDS: Final = 500
@@ -39,6 +41,26 @@ codec, flags and index_count as one number."""
 _PLAIN: Final = 1 << 32
 """The shape of a RECORDS batch without a codec and without flags."""
 _CODEC_BITS: Final = 0xFF00
+
+MAX_DECODED_BYTES: Final = 4 * 1024 * 1024
+"""Compressed batches of a page are decoded together until their records have this size."""
+
+
+class Joined(NamedTuple):
+    """The records of consecutive batches as one plain body, which protobuf parses in one call.
+
+    Attributes:
+        body: it has no offset deltas. The versions of keys follow the records of each batch.
+        offsets, timestamps_ms: one entry for each record of ``body``.
+        wanted: the records that the reader has asked for. Only whole batches are joined.
+        end: the offset at which the reader continues.
+    """
+
+    body: bytes
+    offsets: Sequence[int]
+    timestamps_ms: Sequence[int]
+    wanted: slice
+    end: int
 
 
 class Page:
@@ -101,6 +123,66 @@ class Page:
         if number == len(self.heads):
             return self.next_offset
         return max(self.base_offsets[number], self.start)
+
+    def joined(self, start: int) -> Joined:
+        """The records from offset ``start`` on of as many batches as can be decoded together.
+
+        Raises:
+            InvalidBatch, CodecUnavailable: the first of these batches cannot be decompressed.
+        """
+        first = self.number_at(start)
+        if not self.is_plain:
+            return self._decompressed(first, start)
+        counts, bases = self.counts[first:], self.base_offsets[first:]
+        offsets: Sequence[int] = bases
+        timestamps_ms = self.timestamps_ms[first:]
+        total = sum(counts)
+        body = b"".join(self.bodies[first:])
+        check_count(total, body)
+        if total > len(counts):
+            timestamps_ms = list(chain.from_iterable(map(repeat, timestamps_ms, counts)))
+            offsets = range(bases[0], bases[-1] + counts[-1])
+            if len(offsets) > total:  # there are gaps between the batches
+                offsets = list(chain.from_iterable(map(range, bases, map(add, bases, counts))))
+        return _joined(body, offsets, timestamps_ms, start, self.next_offset)
+
+    def _decompressed(self, first: int, start: int) -> Joined:
+        bodies: list[Buffer] = []
+        offsets: list[int] = []
+        timestamps_ms: list[int] = []
+        number, size_bytes = first, 0
+        while number < len(self) and size_bytes < MAX_DECODED_BYTES:
+            batch = self.batch(number)
+            header = batch.header
+            try:
+                deltas, body = plain_body(header, batch.body)
+                check_count(len(deltas), body)
+            except (InvalidBatch, CodecUnavailable):
+                if number == first:
+                    raise
+                break
+            bodies.append(body)
+            size_bytes += len(body)
+            offsets += map(add, deltas, repeat(header.base_offset))
+            timestamps_ms += repeat(header.timestamp_ms, len(deltas))
+            number += 1
+        return _joined(b"".join(bodies), offsets, timestamps_ms, start, self.offset_of(number))
+
+
+def _joined(
+    body: bytes, offsets: Sequence[int], timestamps_ms: Sequence[int], start: int, end: int
+) -> Joined:
+    # After compaction some offsets are missing, so the records are found by a search.
+    wanted = slice(bisect_left(offsets, start), bisect_left(offsets, end))
+    return Joined(body, offsets, timestamps_ms, wanted, end)
+
+
+def check_count(record_count: int, body: Buffer) -> None:
+    """Refuse an impossible count before lists of that length are built."""
+    if record_count > len(body):
+        raise InvalidBatch(
+            f"the batch header says {record_count} records, but the body has {len(body)} bytes"
+        )
 
 
 def pages_of(data: bytes, offset: int, end: int | None = None) -> Iterator[Page]:

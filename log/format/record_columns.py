@@ -12,8 +12,6 @@ Kafka's bodies are decoded without protobuf (``kafka/columns.py``).
 
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
-from itertools import chain, repeat
-from operator import add
 from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import DecodeError
@@ -24,18 +22,15 @@ from quorumlog.log._pb.record_pb2 import Record, RecordBatch
 from quorumlog.log.format.batch import CODEC_KAFKA, BatchHeader
 from quorumlog.log.format.compression import inflate
 from quorumlog.log.format.kafka.work import Work, at_once
+from quorumlog.log.format.page import MAX_DECODED_BYTES, Page, check_count
 from quorumlog.log.format.records import parse_plain, plain_body, time_of
 from quorumlog.types import NO_HEADERS, Buffer
 
 if TYPE_CHECKING:
     from quorumlog.log.format.kafka.columns import KafkaColumns
-    from quorumlog.log.format.page import Page
 
 _MIN_MERGED: Final = 16
 """With fewer records, parsing the body again takes longer than it saves."""
-
-_MAX_DECODED_BYTES: Final = 4 * 1024 * 1024
-"""Compressed batches of a page are decoded together until their records have this size."""
 
 
 class RecordColumns:
@@ -76,12 +71,17 @@ class RecordColumns:
         return run.columns(start, end)
 
     @staticmethod
-    def of_page(page: "Page", start: int) -> "RecordColumns":
+    def of_page(page: Page, start: int) -> "RecordColumns":
         """The records from ``start`` on of as many batches as can be decoded together. An error
         concerns the first of them."""
         first = page.number_at(start)
         try:
-            return _joined(page, first, start) if page.is_plain else _unpacked(page, first, start)
+            if not page.is_plain:
+                return _unpacked(page, first, start)
+            joined = page.joined(start)
+            return RecordColumns(
+                joined.body, joined.offsets, joined.timestamps_ms, start, joined.end
+            )
         except (InvalidBatch, CodecUnavailable):
             batch, end = page.batch(first), page.offset_of(first + 1)
         return RecordColumns.of_batch(batch.header, batch.body, start, end)
@@ -130,34 +130,10 @@ class RecordColumns:
         )
 
 
-def _joined(page: "Page", first: int, start: int) -> RecordColumns:
-    """The records of the plain batches from number ``first`` on, without Python code for each."""
-    counts, bases = page.counts[first:], page.base_offsets[first:]
-    offsets: Sequence[int] = bases
-    timestamps_ms = page.timestamps_ms[first:]
-    total = sum(counts)
-    data = b"".join(page.bodies[first:])
-    _check_count(total, data)
-    if total > len(counts):
-        timestamps_ms = list(chain.from_iterable(map(repeat, timestamps_ms, counts)))
-        offsets = range(bases[0], bases[-1] + counts[-1])
-        if len(offsets) > total:  # there are gaps between the batches
-            offsets = list(chain.from_iterable(map(range, bases, map(add, bases, counts))))
-    return RecordColumns(data, offsets, timestamps_ms, start, page.next_offset)
-
-
-def _check_count(record_count: int, data: Buffer) -> None:
-    """Refuse an impossible count before lists of that length are built."""
-    if record_count > len(data):
-        raise InvalidBatch(
-            f"the batch header says {record_count} records, but the body has {len(data)} bytes"
-        )
-
-
-def _unpacked(page: "Page", first: int, start: int) -> RecordColumns:
+def _unpacked(page: Page, first: int, start: int) -> RecordColumns:
     """The records of the batches from number ``first`` on, of which some are not plain."""
     run, number = _Run(), first
-    while number < len(page) and run.size_bytes < _MAX_DECODED_BYTES:
+    while number < len(page) and run.size_bytes < MAX_DECODED_BYTES:
         batch = page.batch(number)
         if not run.accepts(batch.header):
             break
@@ -185,7 +161,7 @@ class _Run:
             self._add_kafka(header, body)
         else:
             deltas, data = plain_body(header, body)
-            _check_count(len(deltas), data)
+            check_count(len(deltas), data)
             self._bodies.append(data)
             self.size_bytes += len(data)
         if isinstance(deltas, range):
