@@ -27,16 +27,20 @@ from quorumlog.broker.limits import Limits
 from quorumlog.broker.partition.selections import Selections
 from quorumlog.broker.translation import NO_METHODS
 from quorumlog.errors import InvalidArgument, NotLeader
-from quorumlog.log.format.batch import iterate_batches, join_batches
-from quorumlog.log.format.compression import first_batches
+from quorumlog.log.format.batch import without_holes
+from quorumlog.log.format.page import pages_of
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.tasks import Wakeup
+from quorumlog.types import Buffer
 
 MAX_SELECTORS: Final = 100_000
 MAX_SELECTOR_BYTES: Final = 32 * 1024 * 1024
 """The limit for all selectors of one stream together."""
+_MAX_SEARCHES: Final = 16
+"""A response ends after this number of pages, or parts of compressed ones. So a question does not
+wait for the decompression of gigabytes."""
 
 
 class SelectionStream:
@@ -168,10 +172,11 @@ class SelectionStream:
         end = partition.offset
         while True:
             self._skip_to(partition.offset)
+            offset = self._offset
             fetched = await self._broker.fetch(
                 begin.topic,
                 begin.partition,
-                self._offset,
+                offset,
                 self._limits.fetch_bytes,
                 0.0,
                 begin.allow_follower,
@@ -182,22 +187,35 @@ class SelectionStream:
             # Checked after the fetch, whose error is better: it names the new leader.
             if self._is_interrupted:
                 raise NotLeader("this node's replica of the partition has changed")
-            rest = iterate_batches(fetched.data)
-            # Filtering decompresses the batches, so one round takes only a limited amount.
-            taken = first_batches(rest)
-            is_all = next(rest, None) is None
-            self._offset = fetched.next_offset if is_all else taken[-1].header.next_offset
-            batches = [*filter(self._selectors.owners_in, taken)]
+            data = bytes(without_holes(fetched.data, offset, fetched.next_offset))
+            batches, self._offset = await self._selected(data, offset)
             is_last = self._offset >= end
             if is_last:
                 self._answered = number
             yield pb.ConsumeSelectedResponse(
-                batches=join_batches(batches), next_offset=self._offset, number=self._answered
+                batches=batches, next_offset=self._offset, number=self._answered
             )
             # Let other tasks run: the read and the send may both have finished without waiting.
             await asyncio.sleep(0)
             if is_last:
                 return
+
+    async def _selected(self, data: bytes, offset: int) -> tuple[bytes, int]:
+        """The selected batches among the first ones of ``data``, and the offset after those."""
+        parts: list[Buffer] = []
+        searches = 0
+        for page in pages_of(data, offset):
+            while page.heads and offset < page.next_offset:
+                if searches == _MAX_SEARCHES:
+                    return b"".join(parts), offset
+                if searches:
+                    await asyncio.sleep(0)
+                searches += 1
+                numbers, offset = self._selectors.batches_in(page, offset)
+                for number in numbers:
+                    parts += page.heads[number], page.bodies[number]
+            offset = page.next_offset
+        return b"".join(parts), offset
 
     def _skip_to(self, offset: int) -> None:
         """Move on to ``offset``, unless a selected batch may still be unread."""

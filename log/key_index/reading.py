@@ -5,7 +5,7 @@ stores them as a list beside its records, with one number for each record that h
 without a stored version is read with the version -1. Clients, nodes and embedded logs use this
 module in two ways:
 
-- To read a log in order, :class:`EncodedRecords` takes whole batches.
+- To read a log in order, :class:`EncodedRecords` takes whole pages (``format/page.py``).
 - To read one key, :func:`read_entries` and :func:`read_page` take entries of the key index, and
   pick single records out of their batches.
 
@@ -18,14 +18,14 @@ is the batch of an append before the log has *stamped* it with its index, offset
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator, Sequence
-from itertools import chain, repeat, starmap
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, starmap
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from quorumlog.errors import InvalidBatch
+from quorumlog.errors import CodecUnavailable, InvalidBatch
 from quorumlog.log._pb.columns_pb2 import EncodedBatch
 from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader, Draft
 from quorumlog.log.format.compression import decompress
@@ -43,6 +43,8 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
+    from quorumlog.log.format.page import Joined, Page
+
     # Clients use this module too, and do not need the storage engine.
     from quorumlog.log.key_index.store import Entry
     from quorumlog.log.reading.readable import ReadableLog
@@ -54,11 +56,19 @@ _MAX_PARSED_BYTES: Final = 32 * 1024 * 1024
 """A page also ends when the batches of its records have this size. A thousand small records in as
 many large batches would take longer than a client waits."""
 
+_MAX_SPLIT_BYTES: Final = 16 * 1024 * 1024
+"""The limit of :func:`records_in`. One MiB of compressed batches can have gigabytes of records."""
 
 _NO_VERSION: Final = -1
 
-_Part = tuple[Sequence[bytes], Sequence[int], int, Sequence[int]]
-"""Of one batch: its records, their offsets, the time of the append, and their versions."""
+
+class _Part(NamedTuple):
+    """The fields of :data:`EncodedRecord`, as lists."""
+
+    records: Sequence[bytes]
+    offsets: Sequence[int]
+    timestamps_ms: Sequence[int]
+    versions: Sequence[int]
 
 
 class EncodedRecords(Sequence[VersionedRecord]):
@@ -66,48 +76,85 @@ class EncodedRecords(Sequence[VersionedRecord]):
     only some fields can take them from ``encoded``. It equals their list, which release 0.2
     returned."""
 
-    __slots__ = ("_list", "_parts")
+    __slots__ = ("_list", "_parts", "_size_bytes")
 
     def __init__(self) -> None:
         self._parts: list[_Part] = []
+        self._size_bytes = 0
         self._list: list[VersionedRecord] = []
         """The decoded records. It is filled only for access by index."""
 
     def add(self, header: BatchHeader, body: Buffer, start: int) -> None:
         """Add the records of a batch from offset ``start``. Errors as :func:`decode_versioned`."""
-        message = _split(decompress(body, header.codec))
-        records, versions = message.records[:], message.key_versions[:]
+        self._add_batch(header, body, start, header.next_offset)
+
+    def _add_pages(self, pages: Iterable["Page"], start: int) -> int:
+        offset = start
+        try:
+            for page in pages:
+                while page.heads and offset < page.next_offset:
+                    if self._size_bytes >= _MAX_SPLIT_BYTES:
+                        return offset
+                    offset = self._add_joined(page, offset)
+                offset = max(offset, page.next_offset)
+        except (InvalidBatch, CodecUnavailable):
+            if offset == start:
+                raise
+        return offset
+
+    def _add_joined(self, page: "Page", start: int) -> int:
+        """Add the records of at least one batch, and return the offset after them."""
+        joined = page.joined(start)
+        part = _part_of(joined)
+        if part is not None:
+            self._add_part(part, joined.wanted, len(joined.body))
+            return joined.end
+        first = page.number_at(start)
+        for number in range(first, page.number_at(joined.end - 1) + 1):
+            batch = page.batch(number)
+            try:
+                self._add_batch(batch.header, batch.body, start, joined.end)
+            except InvalidBatch:
+                if number == first:
+                    raise
+                return page.offset_of(number)
+        return joined.end
+
+    def _add_batch(self, header: BatchHeader, body: Buffer, start: int, end: int) -> None:
+        plain = decompress(body, header.codec)
+        message = _split(plain)
+        records = message.records[:]
         base_offset = header.base_offset
         offsets: Sequence[int] = range(base_offset, base_offset + len(records))
         if header.flags & SPARSE:
             offsets = [base_offset + delta for delta in message.offset_deltas[:]]
-        if not versions:
-            versions = [_NO_VERSION] * len(records)
-        elif len(versions) != len(records):
-            # Some records have no key. Only parsing shows to which ones the versions belong.
-            stored = iter(versions)
-            has_keys = (parse_record(record).HasField("key") for record in records)
-            versions = [
-                next(stored, _NO_VERSION) if has_key else _NO_VERSION for has_key in has_keys
-            ]
-        if start > base_offset:
-            first = bisect_left(offsets, start)
-            records, offsets, versions = records[first:], offsets[first:], versions[first:]
-        if records:
-            self._parts.append((records, offsets, header.timestamp_ms, versions))
+        versions, _ = _versions_of(records, message.key_versions[:])
+        part = _Part(records, offsets, [header.timestamp_ms] * len(records), versions)
+        wanted = slice(bisect_left(offsets, start), bisect_left(offsets, end))
+        self._add_part(part, wanted, len(plain))
+
+    def _add_part(self, part: _Part, wanted: slice, size_bytes: int) -> None:
+        if wanted.stop - wanted.start < len(part.records):
+            part = _Part._make(column[wanted] for column in part)
+        if part.records:
+            self._parts.append(part)
+        self._size_bytes += size_bytes
 
     @property
     def encoded(self) -> Iterator[EncodedRecord]:
-        return chain.from_iterable(
-            zip(records, offsets, repeat(timestamp_ms), versions)
-            for records, offsets, timestamp_ms, versions in self._parts
-        )
+        return chain.from_iterable(starmap(zip, self._parts))
+
+    @property
+    def versions(self) -> dict[int, int]:
+        """The version of each record, by its offset."""
+        pairs = (zip(part.offsets, part.versions, strict=True) for part in self._parts)
+        return dict(chain.from_iterable(pairs))
 
     def __bool__(self) -> bool:
         return bool(self._parts)
 
     def __len__(self) -> int:
-        return sum(len(records) for records, _, _, _ in self._parts)
+        return sum(len(part.records) for part in self._parts)
 
     def __iter__(self) -> Iterator[VersionedRecord]:
         return starmap(decoded, self.encoded)
@@ -119,6 +166,44 @@ class EncodedRecords(Sequence[VersionedRecord]):
 
     def __eq__(self, other: object) -> bool:
         return bool(self[:] == other)
+
+
+def records_in(pages: Iterable["Page"], start: int) -> tuple[EncodedRecords, int]:
+    """As many records of consecutive ``pages`` from offset ``start`` on as a reader can hold at
+    once, and the offset after them. They end before a batch that cannot be decoded.
+
+    Raises:
+        InvalidBatch, CodecUnavailable: that is the first batch.
+    """
+    records = EncodedRecords()
+    return records, records._add_pages(pages, start)
+
+
+def _part_of(joined: "Joined") -> _Part | None:
+    """Split the bodies of several batches in one call. None: each has to be split alone, because
+    one is invalid, or because only some have versions, as around the start of a key index."""
+    try:
+        message = _split(joined.body)
+        records = message.records[:]
+        versions, is_exact = _versions_of(records, message.key_versions[:])
+    except InvalidBatch:
+        return None
+    if not is_exact or len(records) != len(joined.offsets):
+        return None
+    return _Part(records, joined.offsets, joined.timestamps_ms, versions)
+
+
+def _versions_of(records: Sequence[bytes], stored: Sequence[int]) -> tuple[Sequence[int], bool]:
+    """A version for each record, and whether ``stored`` has one for each key, or none at all."""
+    if len(stored) == len(records):
+        return stored, True
+    if not stored:
+        return [_NO_VERSION] * len(records), True
+    # Some records have no key. Only parsing shows to which ones the versions belong.
+    has_keys = [parse_record(record).HasField("key") for record in records]
+    rest = iter(stored)
+    versions = [next(rest, _NO_VERSION) if has_key else _NO_VERSION for has_key in has_keys]
+    return versions, sum(has_keys) == len(stored)
 
 
 def decode_versioned(header: BatchHeader, body: Buffer, start: int = 0) -> list[VersionedRecord]:

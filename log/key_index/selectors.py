@@ -14,12 +14,16 @@ node has sent.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
 
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.format.compression import decompress
-from quorumlog.log.format.records import parse_body
+from quorumlog.log.format.records import parse_body, parse_plain
 from quorumlog.types import VersionedRecord
+
+if TYPE_CHECKING:
+    from quorumlog.log._pb.record_pb2 import RecordBatch
+    from quorumlog.log.format.page import Page
 
 T = TypeVar("T")
 
@@ -115,18 +119,32 @@ class SelectorIndex(Generic[T]):
     def owners_in(self, batch: Batch) -> dict[T, None]:
         """The owners of the selectors that select any record of ``batch``."""
         selecting: dict[T, None] = {}
-        if batch.header.kind is not Kind.RECORDS:
-            return selecting
-        owners = self._owners
+        if batch.header.kind is Kind.RECORDS:
+            body = parse_body(decompress(batch.body, batch.header.codec))
+            for _, owners in self._selections(body):
+                selecting |= owners
+        return selecting
+
+    def batches_in(self, page: "Page", start: int) -> tuple[list[int], int]:
+        """Search as many batches from offset ``start`` on as can be decoded together. Return the
+        numbers of those with a selected record, and the offset after all of them."""
+        joined = page.joined(start)
+        body = parse_plain(joined.body, len(joined.offsets))
+        numbers = {page.number_at(joined.offsets[at]) for at, _ in self._selections(body)}
+        return sorted(numbers), joined.end
+
+    def _selections(self, body: "RecordBatch") -> Iterator[tuple[int, dict[T, None]]]:
+        """The number and the owners of each selected record."""
         has_only_keys = not (self._prefix_lengths or self._header_selectors)
-        for record in parse_body(decompress(batch.body, batch.header.codec)).records[:]:
+        for number, record in enumerate(body.records[:]):
             key = record.key
             # The usual case, which is decided without a call.
-            if has_only_keys and (key, False, "") not in owners:
+            if has_only_keys and (key, False, "") not in self._owners:
                 continue
             headers = record.headers[:] if self._header_selectors else ()
-            selecting |= self.owners_of(
-                key if record.HasField("key") else None,
+            owners = self.owners_of(
+                key if key or record.HasField("key") else None,
                 [(header.key, header.value) for header in headers],
             )
-        return selecting
+            if owners:
+                yield number, owners

@@ -13,15 +13,15 @@ def test_a_subscription_continues_when_its_follower_and_the_leader_are_killed(
 ) -> None:
     cluster = quorumlog_cluster
     served: list[str] = []
-    page_from = FollowerReads._page_from
+    fetch_from = FollowerReads._fetch_from
 
     async def noting(reads: FollowerReads, address: str, request: object) -> object:
-        page = await page_from(reads, address, request)
+        page = await fetch_from(reads, address, request)
         if page is not None and page.batches:
             served.append(address)
         return page
 
-    monkeypatch.setattr(FollowerReads, "_page_from", noting)
+    monkeypatch.setattr(FollowerReads, "_fetch_from", noting)
     # A busy machine must not send the reader to the leader.
     monkeypatch.setattr(
         "quorumlog.client.consuming.follower_reads._CATCH_UP_DELAYS_S", (0.05,) * 400

@@ -333,8 +333,8 @@ async def test_a_wait_receives_no_records(api, client, topic, waiting, monkeypat
         batches.extend(page.batches)
         return page
 
-    batches, fetch = [], FetchCalls.page
-    monkeypatch.setattr(FetchCalls, "page", counted)
+    batches, fetch = [], FetchCalls.pages
+    monkeypatch.setattr(FetchCalls, "pages", counted)
     async with api.open(f"GET /topics/{topic}/follow") as stream:
         await until(lambda: waiting)
         await api(f"POST /topics/{topic}/records", b"a")

@@ -12,7 +12,7 @@ from typing import cast
 
 from quorumlog.client.admin.cluster import topic_messages
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.consuming.fetch_calls import Page as Page
+from quorumlog.client.consuming.fetch_calls import FetchedPages as FetchedPages
 from quorumlog.client.consuming.fetch_calls import fetch_request
 from quorumlog.client.routing.routes import TopicLayout as TopicLayout
 from quorumlog.client.tables import ClusterTable
@@ -70,13 +70,13 @@ class PagedCalls:
         max_bytes: int,
         topic_id: TopicId,
         wanted: ReadFilter | None = None,
-    ) -> Page:
+    ) -> FetchedPages:
         """Return the batches from ``offset`` on that exist now, without waiting for new ones."""
         request = fetch_request(topic, partition, offset, max_bytes, 0, wanted)
         # The caller runs in the event loop of a node. So the leader translates, which it does in
         # slices.
         request.ClearField("methods")
-        return await self._fetches.page(request, topic_id)
+        return await self._fetches.pages(request, topic_id)
 
     def bind(self, table: AsyncTable[bytes], topic_id: TopicId) -> None:
         """Let the calls of ``table`` fail unless its topic has this id."""

@@ -14,7 +14,7 @@ from itertools import chain
 from typing import Final, NamedTuple, Self
 
 from quorumlog.client.models import ConsumedRecord, in_partition
-from quorumlog.client.paged_calls import Page
+from quorumlog.client.paged_calls import FetchedPages
 from quorumlog.errors import InvalidArgument, OffsetOutOfRange
 from quorumlog.http.cursors import ReadCursor
 from quorumlog.http.limits import MAX_READ_PARTITIONS
@@ -213,7 +213,7 @@ class Reading:
         return await pages.wait_at(self._topic, partition, offset, wait_s, self.cursor.topic_id)
 
 
-def _memory_of(page: Page) -> int:
+def _memory_of(page: FetchedPages) -> int:
     """Estimate the memory for decoding a page. The plain size of a compressed batch is
     not known."""
     if any(batch.batch.header.codec != CODEC_NONE for batch in page.batches):

@@ -26,8 +26,9 @@ from quorumlog.broker.groups.queue_state import Lane
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError, Unavailable
 from quorumlog.log._pb.record_pb2 import Record
 from quorumlog.log.format.batch import Batch, Kind, iterate_batches
-from quorumlog.log.format.compression import first_batches
-from quorumlog.log.format.records import parse_message
+from quorumlog.log.format.page import pages_of
+from quorumlog.log.format.records import parse_message, parse_record
+from quorumlog.log.key_index.reading import records_in
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol.group_keys import Source, number_of
 from quorumlog.protocol.pending_jobs import IS_SCHEDULED, Content, Pending
@@ -46,7 +47,6 @@ _REREAD_BYTES: Final = 8 * 1024
 _WAIT_S: Final = 2.0
 _RETRY_S: Final = 0.2
 _WARNING_INTERVAL_S: Final = 10.0
-_NO_END: Final = 1 << 63
 _PREFIX: Final = b"quorumlog-del"
 """The beginning of the names of both headers that delay a record. Searching the bytes for it is
 faster than looking at the headers of each record."""
@@ -128,30 +128,27 @@ class LaneReader:
     async def _accept(self, data: Buffer) -> None:
         """Add the records of the fetched batches to the fresh ones."""
         lane = self._lane
-        end = _NO_END if self._end is None else self._end()
+        end = None if self._end is None else self._end()
+        records, next_offset = records_in(pages_of(bytes(data), self._offset, end), self._offset)
         added = size_bytes = 0
-        for batch in first_batches(iterate_batches(data)):
-            base_offset, timestamp_ms = batch.header.base_offset, batch.header.timestamp_ms
-            for delta, record, version in zip(*_records_of(batch), strict=True):
-                offset = base_offset + delta
-                if self._offset <= offset < end:
-                    encoded = record.SerializeToString()
-                    key = record.key
-                    # The lowest bit is set, so that 0 can mean a record without a key.
-                    key_hash = crc32c(key) | 1 if key or record.HasField("key") else 0
-                    pending = Pending(lane.source, offset, 0, 0, len(encoded), key_hash)
-                    pending.content = Content(encoded, timestamp_ms, version)
-                    # A dead letter that is redriven is not delayed again.
-                    if _PREFIX in encoded and self._end is None:
-                        pending.due_ms = _due_ms(record, timestamp_ms)
-                        pending.flags = IS_SCHEDULED if pending.due_ms else 0
-                    lane.fresh.append(pending)
-                    self._offset = offset + 1
-                    added += 1
-                    size_bytes += len(encoded)
-                    if added % _RECORDS_PER_TURN == 0:
-                        await asyncio.sleep(0)  # a batch can have 100,000 records
-            self._skip_to(min(batch.header.next_offset, end))
+        for encoded, offset, timestamp_ms, version in records.encoded:
+            record = parse_record(encoded)
+            key = record.key
+            # The lowest bit is set, so that 0 can mean a record without a key.
+            key_hash = crc32c(key) | 1 if key or record.HasField("key") else 0
+            pending = Pending(lane.source, offset, 0, 0, len(encoded), key_hash)
+            pending.content = Content(encoded, timestamp_ms, None if version < 0 else version)
+            # A dead letter that is redriven is not delayed again.
+            if _PREFIX in encoded and self._end is None:
+                pending.due_ms = _due_ms(record, timestamp_ms)
+                pending.flags = IS_SCHEDULED if pending.due_ms else 0
+            lane.fresh.append(pending)
+            self._offset = offset + 1
+            added += 1
+            size_bytes += len(encoded)
+            if added % _RECORDS_PER_TURN == 0:
+                await asyncio.sleep(0)  # a batch can have 100,000 records
+        self._skip_to(next_offset)
         if added:
             # The number of records of the average size that fit into ``_FETCH_BYTES``.
             self._ahead = min(_AHEAD_RECORDS, 1 + _FETCH_BYTES * added // (size_bytes + 1))

@@ -1,29 +1,34 @@
 """The batches that consumers return. Their records are decoded on demand."""
 
+from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import repeat, tee
 from operator import itemgetter, length_hint
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, cast
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
-from quorumlog.errors import UndecodableValue
+from quorumlog.errors import InvalidBatch, UndecodableValue
 from quorumlog.log.format.batch import Batch
+from quorumlog.log.format.page import Page
 from quorumlog.log.format.record_columns import RecordColumns
-from quorumlog.log.key_index.reading import EncodedRecords
+from quorumlog.log.key_index.reading import decode_versioned, records_in
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import V, VersionedRecord, given_time_ms, timed_class, with_event_time
 
 if TYPE_CHECKING:
     from quorumlog.client.consuming.handling import Handling
 
+_MAX_SHARED_RECORDS: Final = 16
+"""Batches that have more records on average are decoded faster alone."""
+
 
 class _Watchable:
-    """Gives a batch an attribute that is not one of its fields: the ``Handling`` of the consumer
-    that has returned it, if that commits."""
+    """Gives a batch attributes that are not among its fields: the ``Handling`` of the consumer
+    that has returned it, if that commits, and the ``SharedRecords`` of its page, if it has any."""
 
-    __slots__ = ("_handling",)
+    __slots__ = ("_handling", "_shared")
 
     def _watcher(self) -> "Handling | None":
         return getattr(self, "_handling", None)
@@ -77,6 +82,8 @@ class ConsumedBatch(_Watchable, Generic[V]):
         """
         if self.codec is not None:
             return self._list_of(record.value for record in self._records())
+        if (records := self._shared_records()) is not None:
+            return self._list_of(map(itemgetter(1), records))
         return self._list_of(self._columns().values())
 
     def headers(self) -> Sequence[Mapping[str, bytes]]:
@@ -94,14 +101,78 @@ class ConsumedBatch(_Watchable, Generic[V]):
         return records if handling is None else handling.watched(records, records.__next__)
 
     def _records(self) -> Iterator[ConsumedRecord[V]]:
-        records = LazyRecords.of(self._columns(), self.topic, self.partition)
+        shared = self._shared_records()
+        if shared is None:
+            records = LazyRecords.of(self._columns(), self.topic, self.partition)
+        else:
+            records = iter(shared)
         if self.codec is None:
             return cast("Iterator[ConsumedRecord[V]]", records)
-        return _Decoded(list(records), self.codec, versions_for(self.codec, [self.batch]))
+        versions: dict[int, int] = {}
+        if isinstance(self.codec, RecordCodec):
+            versioned = decode_versioned(self.batch.header, self.batch.body)
+            versions = {record.offset: record.version for record in versioned}
+        return _Decoded(list(records), self.codec, versions)
+
+    def _shared_records(self) -> list[ConsumedRecord] | None:
+        shared: SharedRecords | None = getattr(self, "_shared", None)
+        return None if shared is None else shared.between(self.start, self.next_offset)
 
     def _columns(self) -> RecordColumns:
         batch = self.batch
         return RecordColumns.of_batch(batch.header, batch.body, self.start, self.next_offset)
+
+
+class SharedRecords:
+    """The records of a page of small batches. All are decoded when the first batch is read, because
+    decoding a batch alone costs ten times as much as one record."""
+
+    __slots__ = ("_decoded", "_page", "_partition", "_topic")
+
+    def __init__(self, topic: str, partition: int, page: Page) -> None:
+        self._topic = topic
+        self._partition = partition
+        self._page = page
+        self._decoded: tuple[Sequence[int], list[ConsumedRecord], int] | None = None
+
+    @staticmethod
+    def of(topic: str, partition: int, page: Page) -> "SharedRecords | None":
+        """None: sharing saves nothing, or the records may be much larger than the page."""
+        has_small_batches = len(page) > 1 and page.offset_count <= _MAX_SHARED_RECORDS * len(page)
+        if not has_small_batches or not page.is_plain:
+            return None
+        return SharedRecords(topic, partition, page)
+
+    def between(self, start: int, end: int) -> list[ConsumedRecord] | None:
+        """The records ``[start, end)``. None: the page has an invalid batch, so each batch has to
+        be decoded alone."""
+        if self._decoded is None:
+            self._decoded = self._decode()
+        offsets, records, decoded_end = self._decoded
+        if end > decoded_end:
+            return None
+        return records[bisect_left(offsets, start) : bisect_left(offsets, end)]
+
+    def _decode(self) -> tuple[Sequence[int], list[ConsumedRecord], int]:
+        try:
+            columns = RecordColumns.of_page(self._page, self._page.start)
+        except InvalidBatch:
+            return (), [], 0
+        records = list(LazyRecords.of(columns, self._topic, self._partition))
+        return columns.offsets, records, columns.end
+
+
+def consumed_batches(topic: str, partition: int, page: Page) -> list[ConsumedBatch]:
+    """The batches of a page that does not end inside a batch."""
+    starts = [page.start, *page.base_offsets[1:]]
+    batches: list[ConsumedBatch] = [
+        ConsumedBatch(topic, partition, start, batch)
+        for start, batch in zip(starts, page.batches(), strict=False)
+    ]
+    if (shared := SharedRecords.of(topic, partition, page)) is not None:
+        for batch in batches:
+            object.__setattr__(batch, "_shared", shared)
+    return batches
 
 
 class LazyRecords(map):  # type: ignore[type-arg]  # `map` takes no argument at run time
@@ -151,14 +222,13 @@ def decoded_value(codec: Codec[V], record: ConsumedRecord, version: int) -> V:
     return next(_Decoded([record], codec, {record.offset: version})).value
 
 
-def versions_for(codec: Codec[Any], batches: Iterable[Batch]) -> Mapping[int, int]:
-    """The versions of the records by offset, if ``codec`` needs them."""
-    if not isinstance(codec, RecordCodec):
-        return {}
-    records = EncodedRecords()
-    for batch in batches:
-        records.add(batch.header, batch.body, 0)
-    return {offset: version for _, offset, _, version in records.encoded}
+def versions_for(codec: Codec[Any], page: Page, start: int, end: int) -> Mapping[int, int]:
+    """The versions of at least the records ``[start, end)`` by offset, if ``codec`` needs them."""
+    versions: dict[int, int] = {}
+    while start < end and isinstance(codec, RecordCodec):
+        records, start = records_in([page], start)
+        versions |= records.versions
+    return versions
 
 
 def decoded_or_error(

@@ -5,7 +5,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog.client.arguments import count_of, names_offset, start_message
-from quorumlog.client.consuming.consumed import ConsumedBatch
+from quorumlog.client.consuming.consumed import ConsumedBatch, consumed_batches
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.models import OffsetRange
 from quorumlog.client.routing.leader_calls import LeaderCalls
@@ -13,8 +13,8 @@ from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.log.filtering.matching import filtered_response
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.format.batch import Batch
-from quorumlog.log.format.compression import first_batches, readable_methods
+from quorumlog.log.format.compression import readable_methods
+from quorumlog.log.format.page import Page
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.types import Start
@@ -28,39 +28,40 @@ _SHORTEST_WAIT_S: Final = 0.005
 """A shorter rest of ``max_wait_s`` is not worth a request: timers count in milliseconds."""
 
 
-class Page(NamedTuple):
-    """The batches of one response that have records, and the offset to continue from."""
+class FetchedPages(NamedTuple):
+    """The verified pages of one response, and the offset to continue from."""
 
-    batches: list[ConsumedBatch]
+    topic: str
+    partition: int
+    pages: list[Page]
     next_offset: int
     high_watermark: int
 
     @staticmethod
     def of(
         request: pb.FetchRequest, response: pb.FetchResponse, metrics: Recorder | None
-    ) -> "Page":
+    ) -> "FetchedPages":
         """Raises ProtocolError if a batch is damaged, or offsets are missing."""
         # Every client imports this module, and many only write.
         from quorumlog.client.consuming.record_pages import pages_from
 
         topic, partition, offset = request.topic, request.partition, request.start.offset
-        batches: list[ConsumedBatch] = []
         wanted = ReadFilter.in_request(request)
         data = filtered_response(response.batches, response.is_filtered, wanted)
-        for page in pages_from(data, offset, topic, partition):
-            for number, batch in enumerate(page.batches()):
-                batches.append(ConsumedBatch(topic, partition, page.offset_of(number), batch))
-            offset = page.next_offset
-        if metrics is not None and batches:
-            records = sum(each.record_count for each in batches)
-            metrics.consumed(topic, records, sum(each.batch.size_bytes for each in batches))
-        return Page(batches, offset, response.high_watermark)
+        pages = list(pages_from(data, offset, topic, partition))
+        if metrics is not None and any(pages):
+            records = sum(page.offset_count for page in pages)
+            metrics.consumed(topic, records, sum(page.size_bytes for page in pages))
+        next_offset = pages[-1].next_offset if pages else offset
+        return FetchedPages(topic, partition, pages, next_offset, response.high_watermark)
 
-    def to_decode(self) -> tuple[list[Batch], int]:
-        """As many batches as can be decoded at once, and the offset after them."""
-        taken = first_batches(each.batch for each in self.batches)
-        is_all = len(taken) == len(self.batches)
-        return taken, self.next_offset if is_all else taken[-1].header.next_offset
+    @property
+    def batches(self) -> list[ConsumedBatch]:
+        """The batches that have records. This creates objects for each of them."""
+        batches: list[ConsumedBatch] = []
+        for page in self.pages:
+            batches += consumed_batches(self.topic, self.partition, page)
+        return batches
 
 
 def fetch_request(
@@ -131,17 +132,18 @@ class FetchCalls:
         while True:
             request = fetch_request(topic, partition, offset, max_bytes, max_wait_s)
             at_once = fetch_request(topic, partition, offset, max_bytes, 0) if max_wait_s else None
-            page = await self.page(request, topic_id, at_once)
+            fetched = await self.pages(request, topic_id, at_once)
             # The leader may have changed, or have waited less than it was asked to.
             max_wait_s = max(deadline_s - now_s(), 0)
             # Records may follow offsets that were removed, so those are not the end.
-            if page.batches or (page.next_offset == offset and max_wait_s < _SHORTEST_WAIT_S):
-                return page.batches
-            offset = page.next_offset
+            is_end = fetched.next_offset == offset and max_wait_s < _SHORTEST_WAIT_S
+            if any(fetched.pages) or is_end:
+                return fetched.batches
+            offset = fetched.next_offset
 
-    async def page(
+    async def pages(
         self, request: pb.FetchRequest, topic_id: TopicId, repetition: pb.FetchRequest | None = None
-    ) -> Page:
+    ) -> FetchedPages:
         """Return the leader's response to ``request``, or after a failure to ``repetition``."""
         held_s = request.max_wait_ms / 1000
         response = await self._leader_calls.call(
@@ -155,7 +157,7 @@ class FetchCalls:
             topic_id=topic_id,
             repetition=repetition,
         )
-        return Page.of(request, response, self._metrics)
+        return FetchedPages.of(request, response, self._metrics)
 
     async def wait_at(
         self, topic: str, partition: int, offset: int, max_wait_s: float, topic_id: TopicId
@@ -165,7 +167,7 @@ class FetchCalls:
         held = fetch_request(topic, partition, offset, max_bytes=1, max_wait_s=max_wait_s)
         at_once = fetch_request(topic, partition, offset, max_bytes=1, max_wait_s=0)
         held.omit_batches = at_once.omit_batches = True
-        return (await self.page(held, topic_id, at_once)).high_watermark
+        return (await self.pages(held, topic_id, at_once)).high_watermark
 
     async def offset(
         self, topic: str, partition: int, start: Start, topic_id: str | None = None

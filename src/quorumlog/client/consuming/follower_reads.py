@@ -11,7 +11,7 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
-from quorumlog.client.consuming.fetch_calls import FetchCalls, Page
+from quorumlog.client.consuming.fetch_calls import FetchCalls, FetchedPages
 from quorumlog.client.consuming.reader import ReaderServices
 from quorumlog.client.routing.nodes import attempt_limit_s
 from quorumlog.client.transport import LOG_SERVICE
@@ -50,23 +50,23 @@ class FollowerReads:
         self._waiting_since_s: float | None = None
         """Since when the reader waits for records without a confirmation of the leader."""
 
-    async def page(self, request: pb.FetchRequest) -> Page:
-        """As ``FetchCalls.page``. Before ``end_offset``, the page always covers new offsets."""
+    async def pages(self, request: pb.FetchRequest) -> FetchedPages:
+        """As ``FetchCalls.pages``. Before ``end_offset``, the result always covers new offsets."""
         self._services.nodes.affinity.check_loop(asyncio.get_running_loop())
         if self._waiting_since_s is None:
             self._waiting_since_s = _now_s()
-        page = None
+        fetched = None
         # Before the follower is asked, because the program may cancel every wait for it.
         if self._follower is not None and _now_s() - self._waiting_since_s >= CONFIRM_S:
-            page = await self._missed_by(self._follower, request)
-        page = page or await self._page_from_any(request)
-        if page.next_offset > request.start.offset:
+            fetched = await self._missed_by(self._follower, request)
+        fetched = fetched or await self._fetch_from_any(request)
+        if fetched.next_offset > request.start.offset:
             self._waiting_since_s = None
-        return page
+        return fetched
 
     @property
     def follower(self) -> str | None:
-        """The address of the follower that has sent the last page. None: it was the leader."""
+        """The address of the follower that has sent the last response. None: it was the leader."""
         return self._follower
 
     async def suits(self, request: pb.FetchRequest) -> bool:
@@ -85,26 +85,26 @@ class FollowerReads:
             return True
         return await self._missed_by(self._follower, request) is None
 
-    async def _missed_by(self, follower: str, request: pb.FetchRequest) -> Page | None:
+    async def _missed_by(self, follower: str, request: pb.FetchRequest) -> FetchedPages | None:
         """Ask the leader for records beyond the position. If it has any, avoid ``follower``, and
         return them. Otherwise return None.
         """
-        page = await self._fetches.page(_with(request, max_wait_ms=0), self._topic_id)
+        fetched = await self._fetches.pages(_with(request, max_wait_ms=0), self._topic_id)
         self._waiting_since_s = _now_s()
-        if page.next_offset == request.start.offset:
+        if fetched.next_offset == request.start.offset:
             return None
         self._avoid(follower)
-        return page
+        return fetched
 
-    async def _page_from_any(self, request: pb.FetchRequest) -> Page:
+    async def _fetch_from_any(self, request: pb.FetchRequest) -> FetchedPages:
         # Each follower gets one turn: with long time limits, it could be usable again meanwhile.
         tried: list[str] = []
         while (address := self._choose(request, tried)) is not None:
-            if (page := await self._page_from(address, request)) is not None:
-                return page
+            if (fetched := await self._fetch_from(address, request)) is not None:
+                return fetched
             tried.append(address)
             self._avoid(address)
-        return await self._fetches.page(request, self._topic_id)
+        return await self._fetches.pages(request, self._topic_id)
 
     def _choose(self, request: pb.FetchRequest, tried: list[str]) -> str | None:
         if self._follower is None:
@@ -119,7 +119,7 @@ class FollowerReads:
         self._follower = None
         self._avoided[address] = _now_s() + AVOID_S
 
-    async def _page_from(self, address: str, request: pb.FetchRequest) -> Page | None:
+    async def _fetch_from(self, address: str, request: pb.FetchRequest) -> FetchedPages | None:
         """Return the response of a follower, or None if it fails or remains behind."""
         request = _with(request, allow_follower=True, topic_id=self._topic_id)
         offset = request.start.offset
@@ -130,9 +130,9 @@ class FollowerReads:
                 response = await self._services.nodes.call_once(
                     address, LOG_SERVICE + "Fetch", request, pb.FetchResponse, limit_s
                 )
-                page = Page.of(request, response, self._services.nodes.metrics)
-                if page.next_offset > offset or offset >= self._end_offset:
-                    return page
+                fetched = FetchedPages.of(request, response, self._services.nodes.metrics)
+                if fetched.next_offset > offset or offset >= self._end_offset:
+                    return fetched
             except OffsetOutOfRange as error:
                 if offset < error.start:
                     return None

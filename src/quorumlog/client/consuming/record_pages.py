@@ -56,8 +56,7 @@ class RecordPage(CursorPage[ConsumedRecord[V]]):
         columns = RecordColumns.of_page(page, max(start, page.start))
         records: Iterator[Any] = LazyRecords.of(columns, self.topic, self.partition)
         if codec is not None:
-            numbers = range(page.number_at(start), page.number_at(columns.end - 1) + 1)
-            versions = versions_for(codec, map(page.batch, numbers))
+            versions = versions_for(codec, page, start, columns.end)
             records = map(partial(decoded_or_error, codec, versions), records)
         if not columns.offsets:
             raise InvalidBatch(f"the batch at offset {start} has a body, but no record")

@@ -15,12 +15,11 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from copy import copy
-from functools import partial
 from itertools import islice, takewhile
 from typing import Final
 from weakref import WeakValueDictionary
 
-from quorumlog.client.consuming.fetch_calls import FetchCalls, Page, fetch_request
+from quorumlog.client.consuming.fetch_calls import FetchCalls, FetchedPages, fetch_request
 from quorumlog.client.consuming.follower_reads import FollowerReads
 from quorumlog.client.consuming.reader import SILENCE_LIMIT_S, ReaderServices
 from quorumlog.client.consuming.turns import Turns
@@ -28,8 +27,8 @@ from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
 from quorumlog.client.keyed import EVENT_PARTITION
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError
-from quorumlog.log.format.batch import Batch, Kind, iterate_batches
-from quorumlog.log.key_index.reading import decode_versioned
+from quorumlog.log.format.batch import Kind, iterate_batches
+from quorumlog.log.key_index.reading import EncodedRecords, records_in
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
@@ -159,15 +158,12 @@ class Feed:
 
     # -- slots ---------------------------------------------------------------------------------
 
-    def _accept(self, batches: Iterable[Batch], next_offset: int) -> None:
-        """Give each slot its records of ``batches``, and end the slots that are full
-        or abandoned."""
+    def _accept(self, new_records: Iterable[VersionedRecord], next_offset: int) -> None:
+        """Give each slot its records, and end the slots that are full or abandoned."""
         found: dict[Slot, list[VersionedRecord]] = {}
-        for batch in batches:
-            if batch.header.kind is Kind.RECORDS:
-                for record in decode_versioned(batch.header, batch.body, self.offset):
-                    for slot in self._selectors.owners_of(record.key, record.headers.items()):
-                        found.setdefault(slot, []).append(record)
+        for record in new_records:
+            for slot in self._selectors.owners_of(record.key, record.headers.items()):
+                found.setdefault(slot, []).append(record)
         for slot, records in found.items():
             if slot.is_full:
                 self._end(slot, records[0].offset)
@@ -244,20 +240,23 @@ class Feed:
         try:
             async with asyncio.timeout(None) as limit:
                 self._long_poll = limit if wait_s and number == self.answered else None
-                page = await self._fetch(wait_s if self._long_poll else 0.0)
+                fetched = await self._fetch(wait_s if self._long_poll else 0.0)
         except TimeoutError:
             return  # a reader has a question
         finally:
             self._long_poll = None
-        while self.offset < page.high_watermark:
+        while self.offset < fetched.high_watermark:
             await self._fetch(0.0)
         self._answer(number)
 
-    async def _fetch(self, wait_s: float) -> Page:
-        fetch = partial(self._fetches.page, topic_id=self._topic_id)
-        page = await (self._followers.page if self._followers else fetch)(self._request(wait_s))
-        self._accept(*page.to_decode())
-        return page
+    async def _fetch(self, wait_s: float) -> FetchedPages:
+        request = self._request(wait_s)
+        if self._followers:
+            fetched = await self._followers.pages(request)
+        else:
+            fetched = await self._fetches.pages(request, self._topic_id)
+        self._accept(*records_in(fetched.pages, self.offset))
+        return fetched
 
     def _request(self, wait_s: float) -> pb.FetchRequest:
         return fetch_request(self._topic, EVENT_PARTITION, self.offset, DEFAULT_FETCH_BYTES, wait_s)
@@ -300,11 +299,14 @@ class Feed:
             ) from None
         if response is None:
             return False
-        batches = [*iterate_batches(response.batches)]
-        if batches and (metrics := self._services.nodes.metrics) is not None:
-            records = sum(batch.header.record_count for batch in batches)
-            metrics.consumed(self._topic, records, len(response.batches))
-        self._accept(batches, response.next_offset)
+        # The selected batches are not consecutive, so they are no page.
+        records = EncodedRecords()
+        for batch in iterate_batches(response.batches):
+            if batch.header.kind is Kind.RECORDS:
+                records.add(batch.header, batch.body, self.offset)
+        if records and (metrics := self._services.nodes.metrics) is not None:
+            metrics.consumed(self._topic, len(records), len(response.batches))
+        self._accept(records, response.next_offset)
         self._answer(response.number)
         return True
 

@@ -19,7 +19,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog.client.client_state import checked_token
-from quorumlog.client.consuming.fetch_calls import Page, fetch_request
+from quorumlog.client.consuming.fetch_calls import FetchedPages, fetch_request
 from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
 from quorumlog.client.keyed import EVENT_PARTITION
 from quorumlog.client.models import TopicInfo
@@ -27,7 +27,7 @@ from quorumlog.client.parts import ClientParts
 from quorumlog.errors import Closed, InvalidArgument, TimedOut, UnknownTopic
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.conditions import checked_versions
-from quorumlog.log.key_index.reading import EncodedRecords
+from quorumlog.log.key_index.reading import records_in
 from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_config import COMPACT
@@ -54,7 +54,11 @@ _WAIT_S: Final = 10.0
 """A node holds a request for new records for at most this time. Then the client sends another
 one."""
 
-_FetchPage = Callable[[pb.FetchRequest], Awaitable[Page]]
+_FIRST_FETCH_BYTES: Final = 16 * 1024
+"""Each fetch of a reader is four times as large as the one before. So a program that takes a few
+events does not wait for thousands, as the eventsourcing library does with each query."""
+
+_FetchPages = Callable[[pb.FetchRequest], Awaitable[FetchedPages]]
 
 
 class AsyncTopicLog:
@@ -188,12 +192,12 @@ class AsyncTopicLog:
             partial(calls.list_offsets, topic, EVENT_PARTITION, start, parsed_id)
         )
         end_offset = found.high_watermark
-        fetch_page: _FetchPage = partial(calls.page, topic_id=parsed_id)
+        fetch_pages: _FetchPages = partial(calls.pages, topic_id=parsed_id)
         if allow_follower:
-            fetch_page = FollowerReads(client._reader_services, calls, parsed_id, end_offset).page
+            fetch_pages = FollowerReads(client._reader_services, calls, parsed_id, end_offset).pages
         join = partial(client._feeds.join, topic, parsed_id, allow_follower)
         return TopicReader(
-            client, topic, topic_id, key, found.offset, end_offset, fetch_page, join, self._closed
+            client, topic, topic_id, key, found.offset, end_offset, fetch_pages, join, self._closed
         )
 
     async def close(self) -> None:
@@ -283,7 +287,7 @@ class TopicReader:
         key: bytes | None,
         start: int,
         end_offset: int,
-        fetch_page: _FetchPage,
+        fetch_pages: _FetchPages,
         join: "Callable[[Collection[Selector]], Slot]",
         closed: asyncio.Event,
     ) -> None:
@@ -293,12 +297,13 @@ class TopicReader:
         self._topic = topic
         self._topic_id = topic_id
         self._key = key
-        self._fetch_page = fetch_page
+        self._fetch_pages = fetch_pages
         self._join = join
         self._turns = client._feeds.turns(parse_topic_id(topic_id))
         self._closed = closed
         self._selectors: Collection[Selector] = () if key is None else (Selector(key),)
         self._wanted: ReadFilter | None = None
+        self._fetch_bytes = _FIRST_FETCH_BYTES
         self._slot: Slot | None = None
         self._is_reading = self._is_released = False
 
@@ -466,12 +471,11 @@ class TopicReader:
     ) -> tuple[Sequence[VersionedRecord], _Place]:
         offset = place.offset
         request = fetch_request(
-            self._topic, EVENT_PARTITION, offset, DEFAULT_FETCH_BYTES, max_wait_s, self._wanted
+            self._topic, EVENT_PARTITION, offset, self._fetch_bytes, max_wait_s, self._wanted
         )
-        batches, next_offset = (await self._fetch_page(request)).to_decode()
-        records = EncodedRecords()
-        for batch in batches:
-            records.add(batch.header, batch.body, offset)
+        fetched = await self._fetch_pages(request)
+        self._fetch_bytes = min(4 * self._fetch_bytes, DEFAULT_FETCH_BYTES)
+        records, next_offset = records_in(fetched.pages, offset)
         if self._key is not None:
             return [each for each in records if each.key == self._key], _Place(next_offset)
         return records, _Place(next_offset)
