@@ -25,6 +25,7 @@ Sizes = Mapping[Hashable, int]
 """The keys that one download brings, each with the bytes that its value takes in memory."""
 Load = Callable[[], Awaitable[Sequence[Any]]]
 """Returns a value for each key of its ``Sizes``."""
+Download = asyncio.Task[dict[Hashable, Any]]
 
 
 class _Kept(NamedTuple):
@@ -47,7 +48,7 @@ class DownloadCache:
         self._limit_bytes = limit_bytes
         self._read: dict[Hashable, _Kept] = {}
         self._unread: dict[Hashable, _Kept] = {}
-        self._loading: dict[Hashable, asyncio.Task[dict[Hashable, Any]]] = {}
+        self._loading: dict[Hashable, Download] = {}
         self._read_bytes = self._unread_bytes = self._loading_bytes = 0
 
     @property
@@ -68,7 +69,7 @@ class DownloadCache:
             self._take(key)
         return 2 * (self._unread_bytes + self._loading_bytes + size_bytes) <= self._limit_bytes
 
-    def start(self, sizes: Sizes, load: Load) -> None:
+    def start(self, sizes: Sizes, load: Load) -> Download:
         """Start one download for keys that are not in the cache. It has a task of its own, so it
         continues if a reader that waits for it is cancelled.
         """
@@ -80,6 +81,7 @@ class DownloadCache:
         self._loading.update(dict.fromkeys(sizes, task))
         self._loading_bytes += sum(sizes.values())
         task.add_done_callback(partial(self._ended, sizes))
+        return task
 
     async def get(self, key: Hashable, size_bytes: int, load: Load) -> Any:
         """Return the value of ``key``. ``load`` is called only if the key is neither in the cache
@@ -92,6 +94,14 @@ class DownloadCache:
         values = await shielded(self._loading[key])
         self._take(key)
         return values[key]
+
+    def peek(self, key: Hashable) -> Any:
+        """The value of ``key``, or None if it would have to be waited for. It stays unread."""
+        kept = self._unread.get(key) or self._read.get(key)
+        return None if kept is None else kept.value
+
+    def mark_read(self, key: Hashable) -> None:
+        self._take(key)
 
     def forget(self, key: Hashable) -> None:
         if self._take(key) is not None:
@@ -115,7 +125,7 @@ class DownloadCache:
             self._read[key] = kept  # a dict keeps the order of insertion, so it is now the last
         return kept
 
-    def _ended(self, sizes: Sizes, task: "asyncio.Task[dict[Hashable, Any]]") -> None:
+    def _ended(self, sizes: Sizes, task: Download) -> None:
         """Store the values of a download that has ended, and evict others until they fit."""
         self._loading_bytes -= sum(sizes.values())
         for key in sizes:

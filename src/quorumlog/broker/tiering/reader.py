@@ -17,12 +17,15 @@ folder is missing, the reader looks for its *successor*: the rewritten object, w
 only in the checksum at its end.
 
 A *replay* is a series of reads of which each begins where the one before has ended. The reader
-downloads ahead only for a replay.
+downloads ahead only for a replay, with several requests at a time. A small object whose blocks are
+all wanted takes one request for steps 2 and 3. A fetch waits only for its first object, and
+continues with what the cache has of the next ones.
 """
 
 import asyncio
 import re
 from bisect import bisect_right
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -30,10 +33,11 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from quorumlog.broker.tiering.cache import DownloadCache
+from quorumlog.broker.tiering.cache import Download, DownloadCache, Sizes
 from quorumlog.broker.tiering.catalog import Catalog, page_prefix
 from quorumlog.broker.tiering.objects import (
     EXTENT_BYTES,
+    Block,
     Extent,
     Head,
     decode_block,
@@ -42,7 +46,7 @@ from quorumlog.broker.tiering.objects import (
     head_size,
     records_in,
 )
-from quorumlog.broker.tiering.storage import ObjectStorage
+from quorumlog.broker.tiering.storage import MAX_DOWNLOADS, ObjectStorage
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError, StorageError
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Batch, gap_batch, iterate_batches
@@ -60,6 +64,8 @@ _GROUP_BLOCKS: Final = 16
 """The blocks of one request that reads ahead."""
 _MAX_AHEAD_BLOCKS: Final = 64
 """How far a replay reads ahead: 16 MiB with blocks of the default size."""
+_MAX_AHEAD_REQUESTS: Final = MAX_DOWNLOADS * 3 // 4
+"""The requests of all replays that read ahead at once. The rest is for reads that are waiting."""
 _MAX_LOST_PAGES: Final = 32
 """A search gives up after this many pages that it cannot read."""
 _CRC_DIGITS: Final = 8
@@ -81,11 +87,16 @@ class ListedObject(NamedTuple):
 
 
 class _Object(NamedTuple):
-    """An object whose head has been read, so that its blocks can be found."""
+    """An object whose head has been read, so that its blocks can be found.
+
+    Attributes:
+        contents: all decrypted blocks if they were downloaded with the head, or else none.
+    """
 
     name: str
     extent: Extent
     head: Head
+    contents: Sequence[bytes]
 
     @property
     def blocks(self) -> Sequence[Extent]:
@@ -94,6 +105,46 @@ class _Object(NamedTuple):
     def place_of(self, field: Field, value: int) -> int:
         """The number of the first block whose ``field`` is above ``value``."""
         return bisect_right(self.blocks, value, key=field)
+
+
+class _CachedHead(NamedTuple):
+    """What the cache has under the name of an object or a page, with fields as in ``_Object``."""
+
+    head: Head
+    contents: Sequence[bytes] = ()
+
+
+class _Replay:
+    """How far a replay has read, and what was requested ahead for it.
+
+    Attributes:
+        offset: where its last read has ended.
+        window: the number of blocks to read ahead.
+        ahead: the end offsets of the blocks after ``offset`` that were requested.
+    """
+
+    def __init__(self, catalog: Catalog, offset: int) -> None:
+        self.catalog = catalog
+        self.offset = offset
+        self.window = 0
+        self.ahead: deque[int] = deque()
+        self.task: asyncio.Task[None] | None = None
+
+    def advance(self, catalog: Catalog, offset: int) -> None:
+        self.catalog, self.offset = catalog, offset
+        while self.ahead and self.ahead[0] <= offset:
+            self.ahead.popleft()
+
+    def requested(self, end_offsets: Sequence[int]) -> None:
+        # The replay may have passed these blocks while their page or head was downloaded.
+        self.ahead += [each for each in end_offsets if each > self.offset]
+
+    @property
+    def wanted_offset(self) -> int | None:
+        """Where to read ahead next. None: the window is full, or the catalog ends."""
+        offset = self.ahead[-1] if self.ahead else self.offset
+        has_more = len(self.ahead) < self.window and offset < self.catalog.recent[-1].next_offset
+        return offset if has_more else None
 
 
 class BucketReader:
@@ -113,8 +164,9 @@ class BucketReader:
         self._cluster_id = cluster_id
         self.cache = DownloadCache(storage.config.cache_bytes)
         self._tasks = Tasks()
-        self._replays: dict[tuple[str, int], int] = {}
-        """By the folder and the offset at which a read has ended: the blocks read in a row."""
+        self._replays: dict[tuple[str, int], _Replay] = {}
+        """By the folder and the offset at which a read has ended."""
+        self._ahead_requests = asyncio.Semaphore(_MAX_AHEAD_REQUESTS)
         self._damaged: dict[str, Extent] = {}
         """By the name of an object: its last block that a read has found damaged."""
 
@@ -124,12 +176,23 @@ class BucketReader:
 
     async def fetch(self, catalog: Catalog, offset: int, max_bytes: int) -> tuple[bytes, int]:
         """Return the encoded RECORDS batches from ``offset`` on, and the offset at which the next
-        read continues, as ``Log.fetch`` does. One call reads from only one object."""
-        opened, first = await self._at(catalog, offset)
-        numbers = _within(opened.blocks, first, max_bytes)
-        parts, stop = records_in(await self._blocks(opened, numbers), offset, max_bytes)
-        stop = stop or opened.blocks[numbers[-1]].next_offset
-        self._read_on(catalog, offset, stop, len(numbers))
+        read continues, as ``Log.fetch`` does."""
+        later = await self._objects_from(catalog, offset)
+        _, name, extent = next(later)
+        if offset == extent.base_offset and extent.size_bytes <= max_bytes:
+            self._start_whole(name, extent)
+        opened = await self._open(name, extent)
+        numbers = _within(opened.blocks, opened.place_of(BY_OFFSET, offset), max_bytes)
+        blocks = await self._blocks(opened, numbers)
+        stop: int = opened.blocks[numbers[-1]].next_offset
+        if numbers.stop == len(opened.blocks):
+            room_bytes = max_bytes - sum(map(len, blocks))
+            for block in self._cached_blocks(later, stop, room_bytes):
+                blocks.append(block.batches)
+                stop = block.extent.next_offset
+        parts, unread_offset = records_in(blocks, offset, max_bytes)
+        stop = unread_offset or stop
+        self._read_on(catalog, offset, stop, len(blocks))
         return b"".join(parts), stop
 
     async def candidates(
@@ -302,13 +365,13 @@ class BucketReader:
     async def _page(self, catalog: Catalog, page: int) -> Sequence[Extent]:
         name, size_bytes = catalog.page_name(page), catalog.page_objects * EXTENT_BYTES
         try:
-            head = await self._head(name, size_bytes, None)
+            cached = await self._head(name, size_bytes, None)
         except FileNotFoundError:
             successor = await self.successor_of_page(name)
             if successor is None:
                 raise
-            head = await self._head(successor, size_bytes, None)
-        return head.extents
+            cached = await self._head(successor, size_bytes, None)
+        return cached.head.extents
 
     async def _find(self, catalog: Catalog, field: Field, value: int) -> _Object | None:
         """Open the first object whose ``field`` is above ``value``, if there is one."""
@@ -320,13 +383,13 @@ class BucketReader:
     async def _open(self, name: str, extent: Extent) -> _Object:
         """Read the head of an object, or of its successor if it is missing."""
         try:
-            return _Object(name, extent, await self._head(name, extent.head_bytes, extent))
+            return _Object(name, extent, *await self._head(name, extent.head_bytes, extent))
         except FileNotFoundError:
             successor = await self.successor_of(name, extent)
             if successor is None:
                 raise
         name, extent = successor
-        return _Object(name, extent, await self._head(name, extent.head_bytes, extent))
+        return _Object(name, extent, *await self._head(name, extent.head_bytes, extent))
 
     async def successor_of_page(self, name: str) -> str | None:
         """The page that erasure has put in the place of a missing one of an earlier cluster."""
@@ -356,32 +419,43 @@ class BucketReader:
 
     async def _at(self, catalog: Catalog, offset: int) -> tuple[_Object, int]:
         """The object and the number of the block with ``offset``."""
-        opened = await self._find(catalog, BY_OFFSET, offset)
-        end = catalog.recent[-1].next_offset
-        if opened is None or opened.extent.base_offset > offset:
-            # `quorumlog log repair` has dropped these records.
-            start = end if opened is None else opened.extent.base_offset
-            raise OffsetOutOfRange(offset, start, end)
+        listed = next(await self._objects_from(catalog, offset))
+        opened = await self._open(listed.name, listed.extent)
         return opened, opened.place_of(BY_OFFSET, offset)
+
+    async def _objects_from(self, catalog: Catalog, offset: int) -> Iterator[ListedObject]:
+        """The object with ``offset``, and the later ones of its page that have offsets."""
+        first, extents = await self.page_with(catalog, BY_OFFSET, offset)
+        if not extents or extents[0].base_offset > offset:
+            # `quorumlog log repair` has dropped these records.
+            end = catalog.recent[-1].next_offset
+            raise OffsetOutOfRange(offset, extents[0].base_offset if extents else end, end)
+        return (
+            ListedObject(number, catalog.object_name(number, extent), extent)
+            for number, extent in enumerate(extents, start=first)
+            if extent.base_offset < extent.next_offset
+        )
 
     # -- downloads -----------------------------------------------------------------------------
 
-    async def _head(self, name: str, size_bytes: int, extent: Extent | None) -> Head:
+    async def _head(self, name: str, size_bytes: int, extent: Extent | None) -> _CachedHead:
         """Return a head from the cache or the bucket. Without ``extent``, ``name`` is a page, which
         consists of only a head.
         """
 
-        async def load() -> list[Head]:
+        async def load() -> list[_CachedHead]:
             with self._counting():
                 raw = await self.storage.get(name, 0, size_bytes if extent else None)
                 crc = extent.crc if extent else None
-                return [decode_head(raw, name, self.storage.config.keys, crc)]
+                return [_CachedHead(decode_head(raw, name, self.storage.config.keys, crc))]
 
-        head: Head = await self.cache.get(name, size_bytes * _DECODED_FACTOR, load)
-        return head
+        cached: _CachedHead = await self.cache.get(name, size_bytes * _DECODED_FACTOR, load)
+        return cached
 
     async def _blocks(self, opened: _Object, numbers: range) -> list[bytes]:
         """Return the decrypted blocks with these numbers, from the cache or the bucket."""
+        if opened.contents:
+            return [opened.contents[number] for number in numbers]
         self._start(opened, numbers)
         return [
             await self.cache.get(
@@ -392,17 +466,52 @@ class BucketReader:
             for number in numbers
         ]
 
-    def _start(self, opened: _Object, numbers: range, *, is_ahead: bool = False) -> None:
+    def _cached_blocks(
+        self, objects: Iterator[ListedObject], offset: int, max_bytes: int
+    ) -> Iterator[Block]:
+        """The blocks of ``objects`` that continue at ``offset``, as far as the cache has them and
+        they fit into ``max_bytes``."""
+        for _, name, extent in objects:
+            cached: _CachedHead | None = self.cache.peek(name)
+            if cached is None or extent.base_offset != offset:
+                return
+            for number, block in enumerate(cached.head.extents):
+                key = (name, number)
+                batches = cached.contents[number] if cached.contents else self.cache.peek(key)
+                if batches is None or len(batches) > max_bytes:
+                    return
+                self.cache.mark_read(name)
+                self.cache.mark_read(key)
+                max_bytes -= len(batches)
+                yield Block(block, batches)
+            offset = extent.next_offset
+
+    def _start(self, opened: _Object, numbers: range) -> list[Download]:
         """Download the blocks that the cache lacks, with one request for each run of them."""
+        downloads = []
         for is_known, run in groupby(numbers, lambda each: (opened.name, each) in self.cache):
             if not is_known:
                 missing = list(run)
-                sizes = [opened.blocks[each].size_bytes for each in missing]
-                if not is_ahead or self.cache.has_room_ahead(sum(sizes)):
-                    self.cache.start(
-                        {(opened.name, n): size for n, size in zip(missing, sizes, strict=True)},
-                        partial(self._download, opened, missing),
-                    )
+                sizes: Sizes = {(opened.name, n): opened.blocks[n].size_bytes for n in missing}
+                downloads.append(self.cache.start(sizes, partial(self._download, opened, missing)))
+        return downloads
+
+    def _start_whole(self, name: str, extent: Extent) -> list[Download]:
+        """Download an object with its head and its blocks, unless the cache has the head."""
+        if name in self.cache:
+            return []
+        size_bytes = extent.size_bytes + extent.head_bytes * _DECODED_FACTOR
+        return [self.cache.start({name: size_bytes}, partial(self._download_whole, name, extent))]
+
+    async def _download_whole(self, name: str, extent: Extent) -> list[_CachedHead]:
+        with self._counting():
+            raw = await self.storage.get(name, 0, extent.size_bytes)
+            head = decode_head(raw[: extent.head_bytes], name, self.storage.config.keys, extent.crc)
+        try:
+            blocks = decode_blocks(raw[extent.head_bytes :], name, head.cipher, head.extents)
+        except StorageError:
+            blocks = []  # the other blocks stay readable, and a read of this one reports it
+        return [_CachedHead(head, [each.batches for each in blocks])]
 
     async def _download(self, opened: _Object, numbers: Sequence[int]) -> list[bytes]:
         """Download consecutive blocks with one request, and check and decrypt them."""
@@ -451,25 +560,56 @@ class BucketReader:
         """Read ahead for a reader that has continued where a read has ended. The distance grows
         with what it has read, so a reader of one page costs no more than that."""
         folder = catalog.folders[-1].name
-        before = self._replays.pop((folder, offset), 0)
-        self._replays[folder, stop] = min(before + blocks, _MAX_AHEAD_BLOCKS)
+        replay = self._replays.pop((folder, offset), None)
+        if replay is None:
+            replay = _Replay(catalog, stop)
+        else:
+            replay.advance(catalog, stop)
+            replay.window = min(replay.window + blocks, _MAX_AHEAD_BLOCKS)
+            if replay.task is None or replay.task.done():
+                replay.task = self._tasks.start(self._read_ahead(replay), "read ahead")
+        self._replays[folder, stop] = replay
         if len(self._replays) > _MAX_REPLAYS:
             del self._replays[next(iter(self._replays))]
-        if before:
-            self._tasks.start(self._read_ahead(catalog, stop, before), "read ahead")
 
-    async def _read_ahead(self, catalog: Catalog, offset: int, blocks: int) -> None:
-        """Start the downloads of about this many ``blocks`` from ``offset`` on."""
+    async def _read_ahead(self, replay: _Replay) -> None:
+        """Start downloads until the window of ``replay`` is full, or the cache has no more room.
+        It waits for one request at a time, so replays take turns."""
         # The read itself reports errors.
         with suppress(QuorumlogError, FileNotFoundError):
-            while blocks > 0 and offset < catalog.recent[-1].next_offset:
-                opened, first = await self._at(catalog, offset)
-                # Up to a multiple of the request's size, so that the next call makes a full
-                # request.
-                end = min((first // _GROUP_BLOCKS + 1) * _GROUP_BLOCKS, len(opened.blocks))
-                self._start(opened, range(first, end), is_ahead=True)
-                blocks -= end - first
-                offset = opened.blocks[end - 1].next_offset
+            while replay.wanted_offset is not None:
+                await self._ahead_requests.acquire()
+                downloads: list[Download] | None = None
+                try:
+                    downloads = await self._request_next(replay)
+                finally:
+                    ended = asyncio.gather(*downloads or (), return_exceptions=True)
+                    ended.add_done_callback(lambda _: self._ahead_requests.release())
+                if downloads is None:
+                    return
+
+    async def _request_next(self, replay: _Replay) -> list[Download] | None:
+        """Request the next small object or the next blocks of a large one, unless the cache has
+        them. None: nothing more is wanted, or the cache has no room."""
+        offset = replay.wanted_offset
+        if offset is None:
+            return None
+        _, name, extent = next(await self._objects_from(replay.catalog, offset))
+        block_bytes = self.storage.config.block_bytes
+        if extent.size_bytes <= _GROUP_BLOCKS * block_bytes and self.cache.peek(name) is None:
+            if not self.cache.has_room_ahead(extent.size_bytes):
+                return None
+            replay.requested([extent.next_offset] * (1 + extent.size_bytes // block_bytes))
+            return self._start_whole(name, extent)
+        opened = await self._open(name, extent)
+        first = opened.place_of(BY_OFFSET, offset)
+        # Up to a multiple of the request's size, so that the next call makes a full request.
+        end = min((first // _GROUP_BLOCKS + 1) * _GROUP_BLOCKS, len(opened.blocks))
+        blocks = opened.blocks[first:end]
+        if not self.cache.has_room_ahead(sum(each.size_bytes for each in blocks)):
+            return None
+        replay.requested([each.next_offset for each in blocks])
+        return [] if opened.contents else self._start(opened, range(first, end))
 
 
 def listed_objects(catalog: Catalog, page: int, extents: Sequence[Extent]) -> list[ListedObject]:

@@ -26,7 +26,7 @@ NOT_CONFIGURED: Final = (
     "a file: address, set object_storage in the quorumlog.toml of its directory"
 )
 
-_MAX_DOWNLOADS: Final = 16
+MAX_DOWNLOADS: Final = 16
 _MAX_DELETIONS: Final = 8
 _LOG_INTERVAL_S: Final = 10.0
 
@@ -76,7 +76,7 @@ class ObjectStorage:
         self.failure = ""
         self.check_may_change: Callable[[], Awaitable[None]] = _allow
         self.on_lost: Callable[[RaftGroupId], None] = lambda group: None
-        self._downloads = asyncio.Semaphore(_MAX_DOWNLOADS)
+        self._downloads = asyncio.Semaphore(MAX_DOWNLOADS)
         self._logged_s = -_LOG_INTERVAL_S
 
     @property
