@@ -6,6 +6,7 @@ from typing import Self
 from quorumlog.errors import InvariantViolation
 from quorumlog.log.config import LogConfig
 from quorumlog.log.filtering.indexer import Indexer
+from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Batch, BatchHeader, Draft, Kind
 from quorumlog.log.memory.layout import Layout
 from quorumlog.log.memory.state import LogState
@@ -130,6 +131,13 @@ class Log(ReadableLog):
         """What the methods for reading make of these stored batches. Compaction calls this, because
         it reads the files itself. Only the storage of an embedded log changes batches."""
         return batches
+
+    def scan_encoded(
+        self, start: int, end: int, wanted: ReadFilter, max_bytes: int
+    ) -> tuple[bytes, int]:
+        """As ``scan``, with the batches encoded as in a ``fetch``."""
+        matches, next_offset = self._view.scanner.next_matches(start, end, wanted, max_bytes)
+        return matches.encoded(), next_offset
 
     # Batches that wait for the disk.
 

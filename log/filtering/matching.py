@@ -1,6 +1,6 @@
 """Removes the records that a filter does not match from batches. All functions are pure.
 
-A filtered read calls :func:`matching` for each batch that it cannot skip. What remains is a SPARSE
+A filtered read calls :func:`matching` for a batch that may match in part. What remains is a SPARSE
 batch, as after compaction: it covers the same offsets, and lists the *deltas* (offset minus base
 offset) of the records that it still has. So readers need no other decoder.
 
@@ -12,7 +12,7 @@ event times, and then a search for the wanted bytes in the whole body.
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from operator import itemgetter
 from typing import Final
@@ -41,7 +41,7 @@ from quorumlog.log.format.compression import decompress, inflate, shrink_like
 from quorumlog.log.format.kafka.work import Work, at_once
 from quorumlog.log.format.records import parse_message
 from quorumlog.log.key_index.versions import versions_of
-from quorumlog.types import Offset
+from quorumlog.types import Buffer, Offset
 
 Bounds = tuple[int, int]
 """The smallest and the largest event time of some records."""
@@ -61,18 +61,26 @@ def given_times(batch: Batch) -> tuple[list[int], int]:
     """The event times that producers gave, and the number of records. Errors as ``matching``."""
     if batch.header.kind is not Kind.RECORDS:
         return [], 0
-    try:
-        message = TimesBatch.FromString(bytes(decompress(batch.body, batch.header.codec)))
-    except DecodeError as error:
-        raise InvalidBatch(f"the body is not an encoded RecordBatch: {error}") from error
-    count = len(message.records)
-    if count < _MIN_MERGED:
-        return [record.time for record in message.records[:] if record.HasField("time")], count
-    # A MergedBatch joins the times of all records into one list, and creates no Python object for a
-    # record. It is parsed from protobuf's own encoding, because a producer may have repeated the
-    # field in a record, and then the length of the list would be wrong.
-    message.DiscardUnknownFields()
-    return MergedBatch.FromString(message.SerializeToString()).records.times[:], count
+    message = _parse_times(decompress(batch.body, batch.header.codec))
+    return _given_times(message), len(message.records)
+
+
+def event_times(body: bytes, timestamps_ms: Sequence[int]) -> Sequence[int]:
+    """The event time of each record of a plain ``body``, given the time of its append. Raises
+    InvalidBatch."""
+    message = _parse_times(body)
+    if len(message.records) != len(timestamps_ms):
+        raise InvalidBatch(
+            f"the batch header says {len(timestamps_ms)} records, but the body has "
+            f"{len(message.records)}"
+        )
+    times = _given_times(message)
+    if len(times) in (0, len(timestamps_ms)):
+        return times or timestamps_ms
+    return [
+        record.time if record.HasField("time") else appended_ms
+        for record, appended_ms in zip(message.records[:], timestamps_ms, strict=True)
+    ]
 
 
 def bounds_of(batch: Batch) -> Bounds:
@@ -89,6 +97,39 @@ def bounds_of(batch: Batch) -> Bounds:
     return (min(times), max(times)) if times else NO_TIMES
 
 
+def joined_bounds(bounds: Iterable[Bounds]) -> Bounds:
+    lowest, highest = zip(NO_TIMES, *bounds, strict=True)
+    return min(lowest), max(highest)
+
+
+def lacks_bytes(body: bytes, wanted: ReadFilter) -> bool:
+    """Whether no record of an uncompressed ``body`` can match. Keys and values are in it as they
+    are, so if it lacks the wanted bytes, so do all its records."""
+    key, text = wanted.key, wanted.contains
+    return (key is not None and key not in body) or (text is not None and text not in body)
+
+
+def matching_numbers(
+    records: Sequence[Record], numbers: Sequence[int], wanted: ReadFilter
+) -> Sequence[int]:
+    """Those ``numbers`` of ``records`` that have the wanted key and content."""
+    key, text = wanted.key, wanted.contains
+    # HasField tells an empty key or value from a missing one.
+    if key is not None:
+        numbers = [
+            number
+            for number in numbers
+            if records[number].key == key and (key or records[number].HasField("key"))
+        ]
+    if text is not None:
+        numbers = [
+            number
+            for number in numbers
+            if text in records[number].value and (text or records[number].HasField("value"))
+        ]
+    return numbers
+
+
 def matching(batch: Batch, wanted: ReadFilter, bounds: Bounds | None = None) -> list[Batch]:
     """The matching records of ``batch``, whose checksum was verified.
 
@@ -101,8 +142,6 @@ def matching(batch: Batch, wanted: ReadFilter, bounds: Bounds | None = None) -> 
         CodecUnavailable: the library of the codec is not installed.
     """
     header = batch.header
-    key = wanted.key
-    text = wanted.contains
     if header.kind is not Kind.RECORDS:
         return []
     are_all_in_time = True
@@ -111,30 +150,20 @@ def matching(batch: Batch, wanted: ReadFilter, bounds: Bounds | None = None) -> 
         if wanted.excludes(*bounds):
             return []
         are_all_in_time = wanted.includes(*bounds)
-    if are_all_in_time and key is None and text is None:
+    if are_all_in_time and wanted.key is None and wanted.contains is None:
         return [batch]
     body = at_once(inflate(batch.body, header.codec, Work()))
-    # Keys and values are in the body as they are. If it lacks these bytes, so do all its records.
-    if (key and key not in body) or (text and text not in body):
+    if lacks_bytes(body, wanted):
         return []
     if header.codec & CODEC_KAFKA:
         body = bytes(decompress(batch.body, header.codec))
     plain = header if header.codec == CODEC_NONE else replace(header, codec=CODEC_NONE)
     deltas, message = parse_message(plain, body)
-    kept = list(zip(deltas, message.records[:], strict=True))
-    # HasField tells an empty key or value from a missing one.
-    if key is not None:
-        kept = [
-            (delta, record)
-            for delta, record in kept
-            if record.key == key and record.HasField("key")
-        ]
-    if text is not None:
-        kept = [
-            (delta, record)
-            for delta, record in kept
-            if text in record.value and record.HasField("value")
-        ]
+    records = message.records[:]
+    kept = [
+        (deltas[number], records[number])
+        for number in matching_numbers(records, range(len(records)), wanted)
+    ]
     if not are_all_in_time:
         times = wanted.times
         appended_ms = header.timestamp_ms
@@ -172,6 +201,23 @@ def filtered_response(data: bytes, is_filtered: bool, wanted: ReadFilter | None)
             gap_batch(header.index, 1, header.base_offset, header.record_count, header.term, 0)
         ]
     return join_batches(batches)
+
+
+def _parse_times(body: Buffer) -> TimesBatch:
+    try:
+        return TimesBatch.FromString(bytes(body))
+    except DecodeError as error:
+        raise InvalidBatch(f"the body is not an encoded RecordBatch: {error}") from error
+
+
+def _given_times(message: TimesBatch) -> list[int]:
+    if len(message.records) < _MIN_MERGED:
+        return [record.time for record in message.records[:] if record.HasField("time")]
+    # A MergedBatch joins the times of all records into one list, and creates no Python object for a
+    # record. It is parsed from protobuf's own encoding, because a producer may have repeated the
+    # field in a record, and then the length of the list would be wrong.
+    message.DiscardUnknownFields()
+    return MergedBatch.FromString(message.SerializeToString()).records.times[:]
 
 
 def _encoded(

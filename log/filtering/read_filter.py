@@ -90,6 +90,10 @@ class ReadFilter(NamedTuple):
             _ALL_TIMES_MS.stop if self.before_ms is None else self.before_ms,
         )
 
+    def without_times(self) -> "ReadFilter":
+        """The other conditions, for records whose times are known to match."""
+        return ReadFilter(key=self.key, contains=self.contains)
+
     def excludes(self, min_ms: int, max_ms: int) -> bool:
         """Whether no time from ``min_ms`` through ``max_ms`` matches.
 

@@ -5,11 +5,11 @@ calls ``forward`` or ``backward`` again and again. Each call does one of two thi
 the next one begins:
 
 1. It skips offsets without reading them, if the time index shows that none of them can match.
-2. Otherwise it reads some batches, and returns their matching records.
+2. Otherwise it fetches some batches, and returns their matching records (``step.py``).
 
 The *time index* of a segment has the smallest and the largest event time of ranges of its batches
-(:mod:`quorumlog.log.filtering.time_index`). A step that has parsed the times of a batch adds them
-to the index, so the next read is faster. The index is only a cache: a failure to save it is
+(:mod:`quorumlog.log.filtering.time_index`). A step that has parsed the times of its batches adds
+them to the index, so the next read is faster. The index is only a cache: a failure to save it is
 ignored.
 
 An *offset* numbers a record. The *index* of a batch, as in ``first_index``, is its number in the
@@ -17,14 +17,20 @@ log, and has nothing to do with a time index. The *bounds* of some records are t
 largest event time. The methods run in the thread of their caller.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from threading import RLock
 from typing import Final, NamedTuple, Protocol
 
-from quorumlog.errors import IndexOutOfRange, OffsetOutOfRange, QuorumlogError
-from quorumlog.log.filtering.matching import Bounds, bounds_of, matching
+from quorumlog.errors import (
+    IndexOutOfRange,
+    OffsetOutOfRange,
+    ProtocolError,
+    QuorumlogError,
+    StorageError,
+)
 from quorumlog.log.filtering.read_filter import ReadFilter, TimeSpan
+from quorumlog.log.filtering.step import Matches, Step
 from quorumlog.log.filtering.time_index import (
     MAX_RANGES,
     TimeIndex,
@@ -32,12 +38,10 @@ from quorumlog.log.filtering.time_index import (
     load_ranges,
     write_ranges,
 )
-from quorumlog.log.format.batch import Batch
-from quorumlog.log.format.compression import first_batches
+from quorumlog.log.format.batch import ENCRYPTION_OVERHEAD_BYTES, Batch, BatchHeader
 from quorumlog.log.memory.state import LogState
 from quorumlog.log.reading.lookup import Lookup
-from quorumlog.log.reading.reader import read_headers
-from quorumlog.log.segments.cipher import encrypted_size
+from quorumlog.log.reading.reader import Fetched, read_headers
 from quorumlog.log.segments.disk_errors import is_interruption
 from quorumlog.log.segments.mark import MarkPages
 from quorumlog.log.segments.paths import lone_time_indexes, times_path_of
@@ -69,11 +73,8 @@ class Scanned(NamedTuple):
 
 
 class _IndexedSegment(NamedTuple):
-    """A segment with its time index. ``last_index`` is the index of its last batch."""
-
     segment: Segment
     time_index: TimeIndex
-    last_index: int
 
 
 class View(Protocol):
@@ -81,9 +82,15 @@ class View(Protocol):
 
     def index_of_offset(self, offset: int) -> int: ...
 
-    def committed_slice(self, first_index: int, max_bytes: int) -> list[Batch]: ...
+    def offset_before(self, end: int, max_bytes: int) -> int: ...
 
-    def batches_before(self, index: int, max_bytes: int) -> list[Batch]: ...
+    def preceding_header(self, index: int) -> BatchHeader: ...
+
+    def batch_at(self, offset: int) -> Batch: ...
+
+    def fetch(
+        self, offset: int, max_bytes: int, end_offset: int, max_records: int | None
+    ) -> Fetched: ...
 
 
 class Scanner:
@@ -112,31 +119,22 @@ class Scanner:
     ) -> Scanned:
         """Look at the first offsets of ``[start, end)``, at least at one. Reads about ``max_bytes``
         at most."""
-        max_bytes = min(max_bytes, _STEP_BYTES)
-        stop = end
+        matches, next_start = self.next_matches(start, end, wanted, max_bytes)
+        return Scanned(matches.batches(), next_start)
+
+    def next_matches(
+        self, start: int, end: int, wanted: ReadFilter, max_bytes: int
+    ) -> tuple[Matches, int]:
+        """As :meth:`forward`, without an object for each batch."""
+        matches = Matches()
         with self._reading(start, end):
-            if wanted.has_times:
-                time_index = self._index_at(start).time_index
-                offset = start
-                known = time_index.find(offset)
-                while known and wanted.excludes(*known.bounds):
-                    offset = known.end
-                    known = time_index.find(offset)
-                if offset > start:
-                    return Scanned([], min(offset, end))
-                if known:
-                    # Read no further than this range, because the next one may be skipped.
-                    max_bytes = min(max_bytes, known.size_bytes)
-                    stop = min(end, known.end)
-            read = self._view.committed_slice(self._view.index_of_offset(start), max_bytes)
-            # `max_bytes` limits the stored bytes. This also limits their size after decompression.
-            batches = first_batches(batch for batch in read if batch.header.base_offset < stop)
-            next_start = min(batches[-1].header.next_offset, end)
-            return Scanned(self._matching(batches, wanted), next_start)
+            next_start = self._look(start, end, wanted, min(max_bytes, _STEP_BYTES), matches)
+        return matches, min(next_start, end)
 
     def backward(self, start: int, end: int, wanted: ReadFilter) -> Scanned:
         """Look at the last offsets of ``[start, end)``, at least at one."""
         with self._reading(end - 1, end):
+            known = None
             if wanted.has_times:
                 time_index = self._index_at(end - 1).time_index
                 offset = end
@@ -146,9 +144,13 @@ class Scanner:
                     known = time_index.find(offset - 1)
                 if offset < end:
                     return Scanned([], offset)
-            read = self._view.batches_before(self._view.index_of_offset(end - 1) + 1, _RANGE_BYTES)
-            next_end = read[0].header.base_offset if read else start
-            return Scanned(self._matching(read, wanted), next_end)
+            # Batches can be read only forwards, so this reads all from an earlier one to `end`.
+            first = max(self._view.offset_before(end, _RANGE_BYTES), known.start if known else 0)
+            offset = first = max(first, start, self._state.start_offset)
+            matches = Matches()
+            while offset < end:
+                offset = self._look(offset, end, wanted, _STEP_BYTES, matches)
+            return Scanned(matches.batches(), min(first, end - 1))
 
     def time_spans(self, start: int, end: int) -> list[TimeSpan]:
         """Bound the event times of the first offsets of ``[start, end)``, at least of one.
@@ -165,19 +167,18 @@ class Scanner:
                 known = time_index.find(known.end)
             if spans:
                 return spans
-            read = self._view.committed_slice(self._view.index_of_offset(start), _STEP_BYTES)
-            batches = first_batches(batch for batch in read if batch.header.base_offset < end)
-            max_ms = max(largest for _, largest in self._bounds(batches, ReadFilter()).values())
-            return [TimeSpan(start, batches[-1].header.next_offset, max_ms)]
+            step = self._indexed_step(start, end, _STEP_BYTES)
+            return [TimeSpan(start, step.end, step.bounds()[1])]
 
     def index(self, first_index: int, last_index: int) -> None:
         """Add these batches to the time indexes, as far as they can be read. ``indexer.py`` calls
         this while old events are loaded, so that even their first read is fast."""
         with _optional():
-            while first_index <= last_index:
-                read = self._view.committed_slice(first_index, _STEP_BYTES)
-                self._bounds(read, ReadFilter())
-                first_index = read[-1].header.next_index
+            start: int = self._view.preceding_header(first_index).next_offset
+            end = self._view.preceding_header(last_index + 1).next_offset
+            start = max(start, self._state.start_offset)
+            while start < end:
+                start = self.time_spans(start, end)[-1].end
         with self._mutex:
             # A segment may be sealed after its last batch was added.
             for segment, index in self._indexes.items():
@@ -212,51 +213,77 @@ class Scanner:
         except IndexOutOfRange as error:
             raise OffsetOutOfRange(offset, self._state.start_offset, end) from error
 
-    def _matching(self, batches: Sequence[Batch], wanted: ReadFilter) -> list[Batch]:
-        """What remains of ``batches`` with the filter, without batches whose records are all
-        deleted."""
-        batches = [
-            batch for batch in batches if batch.header.next_offset > self._state.start_offset
-        ]
-        bounds = self._bounds(batches, wanted) if wanted.has_times else {}
-        return [
-            filtered
-            for batch in batches
-            for filtered in matching(batch, wanted, bounds.get(batch.header.index))
-        ]
+    def _look(
+        self, start: int, end: int, wanted: ReadFilter, max_bytes: int, matches: Matches
+    ) -> int:
+        """Skip the first offsets of ``[start, end)``, or add their matches to ``matches``. Returns
+        the offset after them."""
+        if wanted.has_times:
+            time_index = self._index_at(start).time_index
+            offset = start
+            known = time_index.find(offset)
+            while known and wanted.excludes(*known.bounds):
+                offset = known.end
+                known = time_index.find(offset)
+            if offset > start:
+                return offset
+            if known is None:
+                step = self._indexed_step(start, end, max_bytes)
+            else:
+                # Read no further than this range, because the next one may be skipped.
+                step = self._step(start, min(end, known.end), min(max_bytes, known.size_bytes))
+                if wanted.includes(*known.bounds):
+                    wanted = wanted.without_times()
+        else:
+            step = self._step(start, end, max_bytes)
+        step.add_matches(wanted, matches)
+        return step.end
 
-    def _bounds(self, batches: Sequence[Batch], wanted: ReadFilter) -> dict[int, Bounds]:
-        """Bounds of the event times of each batch with offsets, by the index of the batch.
+    def _step(self, start: int, end: int, max_bytes: int, *, in_one_segment: bool = False) -> Step:
+        """The first batches of ``[start, end)``, at least one."""
+        fetched = self._view.fetch(start, max_bytes, end, None)
+        stop: int = fetched.next_offset
+        if stop <= start:
+            raise OffsetOutOfRange(start, self._state.start_offset, stop)
+        # A fetch from memory continues in the next segment.
+        while in_one_segment and self._segment_at(stop - 1).base_offset > start:
+            stop = self._segment_at(stop - 1).base_offset
+        try:
+            return Step(fetched.data, start, stop)
+        except ProtocolError as error:
+            self._view.batch_at(start)  # raises Corrupt, with the file and the byte position
+            raise StorageError(f"{self._state.directory}: {error} in one of two reads") from error
 
-        If all times of its range match ``wanted``, the bounds of that range are enough. Any other
-        batch is parsed, and added to the time index.
-        """
-        bounds_by_index: dict[int, Bounds] = {}
-        last_index = 0
-        for batch in batches:
-            header = batch.header
-            if not header.record_count:
-                continue
-            # The first batch, or the first one of the next segment.
-            if header.last_index > last_index:
-                segment, index, last_index = self._index_at(header.next_offset - 1)
-            known = index.find(header.base_offset)
-            if known and wanted.includes(*known.bounds):
-                bounds_by_index[header.index] = known.bounds
-                continue
-            bounds = bounds_by_index[header.index] = bounds_of(batch)
-            size_bytes = header.size_bytes if segment.key_id is None else encrypted_size(header)
-            with self._mutex:
-                index.add(header, size_bytes, *bounds)
-                is_complete = header.last_index == last_index and segment.is_sealed
-                if is_complete or index.unsaved_bytes >= _SAVE_BYTES:
-                    self._save(segment, index)
-        return bounds_by_index
+    def _indexed_step(self, start: int, end: int, max_bytes: int) -> Step:
+        """As :meth:`_step`, at an offset that its time index lacks. The batches become a range."""
+        segment, index = self._index_at(start)
+        next_start = index.next_start(start)
+        end = end if next_start is None else min(end, next_start)
+        step = self._step(start, end, min(max_bytes, _RANGE_BYTES), in_one_segment=True)
+        size_bytes = step.size_bytes
+        if segment.key_id is not None:
+            size_bytes += step.batch_count * ENCRYPTION_OVERHEAD_BYTES
+        # A GAP at the end may reach into the next range.
+        stop = step.end if next_start is None else min(step.end, next_start)
+        last_index = self._view.index_of_offset(stop - 1)
+        added = TimeRange(step.start, stop, *step.bounds(), size_bytes, last_index)
+        is_complete = segment.is_sealed and (
+            stop == self._state.layout.end_offset or self._segment_at(stop) is not segment
+        )
+        with self._mutex:
+            index.add(added)
+            if is_complete or index.unsaved_bytes >= _SAVE_BYTES:
+                self._save(segment, index)
+        return step
+
+    def _segment_at(self, offset: int) -> Segment:
+        segment, _ = self._lookup.segment_at(offset)
+        return segment
 
     def _index_at(self, offset: int) -> _IndexedSegment:
         """The segment with ``offset``. Its time index is loaded if necessary, and counts as used
         last."""
-        segment, last_index = self._lookup.segment_at(offset)
+        segment = self._segment_at(offset)
         with self._mutex:
             indexes = self._indexes
             index = indexes.pop(segment, None) or self._load(segment)
@@ -264,7 +291,7 @@ class Scanner:
                 oldest = next(iter(indexes))
                 self._save(oldest, indexes.pop(oldest))
             indexes[segment] = index
-        return _IndexedSegment(segment, index, last_index)
+        return _IndexedSegment(segment, index)
 
     def _load(self, segment: Segment) -> TimeIndex:
         """The time index that is saved for ``segment``, or an empty one."""

@@ -38,7 +38,6 @@ from quorumlog.errors import Corrupt, ProtocolError
 from quorumlog.log.format.batch import (
     HEADER_SIZE,
     MAX_BODY_BYTES,
-    BatchHeader,
     Draft,
     Kind,
     iterate_batches,
@@ -93,7 +92,7 @@ class TimeIndex:
     __slots__ = ("_range_bytes", "is_saved", "ranges", "unsaved_bytes")
 
     def __init__(self, ranges: list[TimeRange], range_bytes: int) -> None:
-        """A range grows until it has ``range_bytes``."""
+        """Adjacent ranges are joined up to ``range_bytes``."""
         self.ranges = ranges
         self._range_bytes = range_bytes
         self.unsaved_bytes = 0
@@ -108,30 +107,34 @@ class TimeIndex:
         # Its end is checked too, because another thread may have inserted a range meanwhile.
         return candidate if candidate.start <= offset < candidate.end else None
 
-    def add(self, header: BatchHeader, size_bytes: int, min_ms: int, max_ms: int) -> None:
-        """Add a committed batch with its size in the file, unless it is known."""
+    def next_start(self, offset: int) -> int | None:
+        """The start of the first range after ``offset``, if there is one."""
         ranges = self.ranges
-        start, end = header.base_offset, header.next_offset
-        ranges_before = bisect_right(ranges, start, key=_END)
-        is_known = ranges_before < len(ranges) and ranges[ranges_before].start < end
-        if start == end or is_known:
+        later = ranges[bisect_right(ranges, offset, key=_END) :]
+        return next((each.start for each in later if each.start > offset), None)
+
+    def add(self, added: TimeRange) -> None:
+        """Add committed batches, unless some of them are known."""
+        ranges = self.ranges
+        ranges_before = bisect_right(ranges, added.start, key=_END)
+        if ranges_before < len(ranges) and ranges[ranges_before].start < added.end:
             return
-        self.unsaved_bytes += size_bytes
+        self.unsaved_bytes += added.size_bytes
         self.is_saved = False
         is_full = len(ranges) >= MAX_RANGES
         last = ranges[ranges_before - 1] if ranges_before else None
-        if last and last.end == start and (last.size_bytes < self._range_bytes or is_full):
-            # The batch extends the range before it.
-            ranges[ranges_before - 1] = TimeRange(
-                last.start,
-                end,
-                min(min_ms, last.min_ms),
-                max(max_ms, last.max_ms),
-                last.size_bytes + size_bytes,
-                header.last_index,
+        if (
+            last
+            and last.end == added.start
+            and (last.size_bytes + added.size_bytes <= self._range_bytes or is_full)
+        ):
+            ranges[ranges_before - 1] = added._replace(
+                start=last.start,
+                min_ms=min(added.min_ms, last.min_ms),
+                max_ms=max(added.max_ms, last.max_ms),
+                size_bytes=last.size_bytes + added.size_bytes,
             )
         elif not is_full:
-            added = TimeRange(start, end, min_ms, max_ms, size_bytes, header.last_index)
             ranges.insert(ranges_before, added)
 
 

@@ -132,17 +132,17 @@ class LogView:
             batches, _ = read_batches(opened, where, max_bytes)
             return batches
 
-    def committed_slice(self, first_index: int, max_bytes: int) -> list[Batch]:
-        """As ``slice``, from a committed batch on. It ends at the commit floor, so the owner may
-        truncate the log in the meantime."""
-        last_index = max(first_index, self._state.commit_floor)
-        if batches := self._from_tail(first_index, last_index, max_bytes):
-            return batches
-        opened, where = self._lookup.at_index(first_index)
+    def offset_before(self, end: int, max_bytes: int) -> Offset:
+        """Where the batches begin that ``batches_before`` would return up to the offset ``end``.
+        Errors as ``index_of_offset``, and IndexOutOfRange."""
+        last_index = self.index_of_offset(end - 1)
+        with self._state.lock:
+            tail = self._layout.tail
+            if last_index >= tail.first_index:
+                return tail.slice_before(last_index, max_bytes)[0].header.base_offset
+        opened, where = self._lookup.before_index(last_index, max_bytes)
         with opened:
-            where = replace(where, last_index=min(where.last_index, last_index))
-            batches, _ = read_batches(opened, where, max_bytes)
-            return batches
+            return Offset(where.entry.base_offset)
 
     def fetch(
         self, offset: int, max_bytes: int, end_offset: int, max_records: int | None

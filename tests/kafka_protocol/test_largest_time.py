@@ -124,18 +124,18 @@ async def test_the_largest_time_is_that_of_the_records_that_are_left(config, see
 @simulated
 async def test_a_search_in_an_indexed_log_reads_once(monkeypatch, step_ms):
     reads = []
-    committed_slice = LogView.committed_slice
+    fetch = LogView.fetch
 
     def counted(view, *arguments):
         reads.append(arguments)
-        return committed_slice(view, *arguments)
+        return fetch(view, *arguments)
 
     async with topic_with() as (brokers, wire):
         for number in range(20):
             await write(wire, *[1000 + step_ms * number] * 4)
         expected = await listed(wire, LARGEST)
         assert expected == ((76, 1019) if step_ms > 0 else (0, 1000))
-        monkeypatch.setattr(LogView, "committed_slice", counted)
+        monkeypatch.setattr(LogView, "fetch", counted)
         wire.node.largest_times = LargestTimes()
         assert (await listed(wire, LARGEST), len(reads)) == (expected, 1)
         # A node that remembers the result needs no index for the offsets before it.

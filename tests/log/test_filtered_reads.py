@@ -148,9 +148,9 @@ def test_a_deletion_during_a_read_backwards_ends_it_at_the_new_start(disk, monke
     with opened(disk) as log:
         for _ in range(3):
             log.append(b"")
-        bounds = scanner.Scanner._bounds
+        look = scanner.Scanner._look
         monkeypatch.setattr(
-            scanner.Scanner, "_bounds", lambda *given: log.delete_before(1) or bounds(*given)
+            scanner.Scanner, "_look", lambda *given: log.delete_before(1) or look(*given)
         )
         assert [each.offset for each in log.read(reverse=True, since=0)] == [2, 1]
 

@@ -13,10 +13,8 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from quorumlog.errors import Closed, NotLeader
-from quorumlog.log.filtering.matching import matching
 from quorumlog.log.filtering.read_filter import ReadFilter, TimeSpan
-from quorumlog.log.format.batch import Batch, iterate_batches, join_batches
-from quorumlog.log.format.compression import first_batches
+from quorumlog.log.filtering.step import Matches, Step
 from quorumlog.log.log import Log
 from quorumlog.ports import Executor
 
@@ -41,19 +39,17 @@ class Scans:
         self, log: Log, start: int, end: int, wanted: ReadFilter, max_bytes: int
     ) -> tuple[bytes, int]:
         """The matching batches among the first offsets of ``[start, end)``, and the next offset."""
-        return await self._run(start, lambda: log.scan(start, end, wanted, max_bytes))
+        return await self._run(start, lambda: log.scan_encoded(start, end, wanted, max_bytes))
 
     async def filter(
         self, data: bytes, start: int, end: int, wanted: ReadFilter
     ) -> tuple[bytes, int]:
         """As :meth:`step`, for the batches ``data`` of the offsets ``[start, end)``."""
 
-        def scan() -> tuple[list[Batch], int]:
-            rest = iterate_batches(data)
-            taken = first_batches(rest)
-            # If batches are left over, the next step begins after those that were taken.
-            stop = end if next(rest, None) is None else taken[-1].header.next_offset
-            return [match for batch in taken for match in matching(batch, wanted)], stop
+        def scan() -> tuple[bytes, int]:
+            step, matches = Step(data, start, end), Matches()
+            step.add_matches(wanted, matches)
+            return matches.encoded(), step.end
 
         return await self._run(start, scan) if data else (b"", end)
 
@@ -61,12 +57,9 @@ class Scans:
         """As ``Log.time_spans``. The result is empty if the step has had no turn in time."""
         return await self._in_turn(lambda: log.time_spans(start, end)) or []
 
-    async def _run(
-        self, start: int, scan: Callable[[], tuple[list[Batch], int]]
-    ) -> tuple[bytes, int]:
+    async def _run(self, start: int, scan: Callable[[], tuple[bytes, int]]) -> tuple[bytes, int]:
         """Run ``scan`` in its turn. Without a turn in time, return no batches and ``start``."""
-        batches, stop = await self._in_turn(scan) or ([], start)
-        return join_batches(batches), stop
+        return await self._in_turn(scan) or (b"", start)
 
     async def _in_turn(self, step: Callable[[], T]) -> T | None:
         """Return the result of ``step``, or None if it has had no turn in time."""

@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import CodecUnavailable, Corrupt, InvalidBatch, StorageError
-from quorumlog.log.filtering.matching import NO_TIMES, Bounds, bounds_of
+from quorumlog.log.filtering.matching import NO_TIMES, Bounds, bounds_of, joined_bounds
 from quorumlog.log.format.batch import HEADER_SIZE, Batch, Kind, join_batches
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
@@ -182,7 +182,7 @@ def extent_of_object(head: bytes, blocks: Sequence[Extent]) -> Extent:
     """Return the extent of the object with this stored ``head`` and these blocks. Its byte position
     is 0 until a catalog takes it.
     """
-    min_ms, max_ms = _joined((each.min_ms, each.max_ms) for each in blocks)
+    min_ms, max_ms = joined_bounds((each.min_ms, each.max_ms) for each in blocks)
     return blocks[-1]._replace(
         base_offset=blocks[0].base_offset,
         min_ms=min_ms,
@@ -320,7 +320,7 @@ def _block_of(batches: Sequence[Batch]) -> Block:
         next_offset=last.next_offset,
         next_index=last.next_index,
         last_timestamp_ms=last.timestamp_ms,
-        event_times=_joined(map(_times_of, batches)),
+        event_times=joined_bounds(map(_times_of, batches)),
     )
     return Block(extent, join_batches(batches))
 
@@ -330,11 +330,6 @@ def _times_of(batch: Batch) -> Bounds:
         return bounds_of(batch) if batch.header.kind is Kind.RECORDS else NO_TIMES
     except (InvalidBatch, CodecUnavailable):
         return _ALL_TIMES
-
-
-def _joined(bounds: Iterable[Bounds]) -> Bounds:
-    lowest, highest = zip(*bounds, strict=True)
-    return min(lowest), max(highest)
 
 
 def _new_cipher(keys: "KeyRing | None") -> tuple[SegmentCipher | None, SegmentHeader]:
