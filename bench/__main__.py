@@ -1,4 +1,5 @@
-"""``python -m bench [PART]... [--quick] [--rounds N] [--no-publish]``, from the repository."""
+"""``python -m bench [PART]... [--quick] [--share X] [--rounds N] [--no-publish]``, from the
+repository."""
 
 import argparse
 import shutil
@@ -27,6 +28,7 @@ from bench.partitions import measure_partitions
 from bench.peers import measure_peers
 from bench.permissions import measure_permissions
 from bench.quotas import measure_quotas
+from bench.reading.comparison import measure_reading
 from bench.replay import measure_replay
 from bench.replicated import measure_replicated
 from bench.report import Report, publish, render
@@ -54,6 +56,7 @@ PARTS: Final[dict[str, Callable[[Path, Scale], Report]]] = {
     "compressed": measure_compressed,
     "transactions": measure_transactions,
     "soak": measure_soak,
+    "reading": measure_reading,
     "storage": _table_of(measure_storage),
     "eventstore": _table_of(measure_eventstore),
     "aggregates": _table_of(measure_aggregates),
@@ -89,6 +92,9 @@ def main() -> int:
         "--quick", action="store_true", help="a tenth of the work, once; publishes nothing"
     )
     parser.add_argument(
+        "--share", type=float, help="do this share of the work, such as 0.3; publishes nothing"
+    )
+    parser.add_argument(
         "--rounds", type=int, help=f"repeat this often instead of {FULL.repeats} times"
     )
     parser.add_argument("--no-publish", action="store_true", help="leave docs/benchmarks.md alone")
@@ -97,6 +103,10 @@ def main() -> int:
     if unknown:
         parser.error(f"there is no part {sorted(unknown)[0]!r}: the parts are {', '.join(PARTS)}")
     scale = QUICK if options.quick else FULL
+    if options.share is not None:
+        if not options.share > 0:
+            parser.error(f"--share must be greater than 0, not {options.share}")
+        scale = replace(scale, factor=options.share)
     if options.rounds is not None:
         if options.rounds < 1:
             parser.error(f"--rounds must be at least 1, not {options.rounds}")
@@ -112,7 +122,7 @@ def main() -> int:
         finally:
             shutil.rmtree(DIRECTORY, ignore_errors=True)
         print(report.text, report.goals, sep="\n", flush=True)
-        if not (options.quick or options.no_publish):
+        if not (options.quick or options.share or options.no_publish):
             publish(part, report)
     return 0
 

@@ -33,12 +33,16 @@ class Report:
     """Markdown for the README."""
 
 
-def render(figures: Sequence[Figure], scale: Scale) -> Report:
-    """The figures as a table, below a line that names the release and the machine."""
-    heading = (
+def heading(scale: Scale) -> str:
+    """A line that names the release and the machine."""
+    return (
         f"quorumlog {__version__}, Python {platform.python_version()}, grpcio {grpc.__version__}, "
         f"uvloop; {machine()}. Medians of {scale.repeats} runs."
     )
+
+
+def render(figures: Sequence[Figure], scale: Scale) -> Report:
+    """The figures as a table, below the heading."""
     published = [figure for figure in figures if figure.is_published]
     unpublished = [figure for figure in figures if not figure.is_published]
     goals = "".join(
@@ -48,7 +52,7 @@ def render(figures: Sequence[Figure], scale: Scale) -> Report:
     )
     if unpublished:
         goals = f"Further rows, which the page leaves out:\n\n{_table(unpublished)}\n{goals}"
-    return Report(f"{heading}\n\n{_table(published)}", goals=goals)
+    return Report(f"{heading(scale)}\n\n{_table(published)}", goals=goals)
 
 
 def _table(figures: Sequence[Figure]) -> str:

@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -203,11 +203,14 @@ class JetStream(Cluster):
         return count
 
     async def _publish_fast(self, topic: str, value: bytes, count: int) -> int:
+        return await self.publish_fast(topic, [value] * count)
+
+    async def publish_fast(self, topic: str, values: Sequence[bytes]) -> int:
         """One batch of JetStream's fast ingest, for which nats-py has no call.
 
         The reply subject of a message is ``INBOX.BATCH.FLOW.GAPS.NUMBER.OPERATION.$FI``.
         """
-        connection = self._connections[topic]
+        connection, count = self._connections[topic], len(values)
         inbox = connection.new_inbox()
         replies = await connection.subscribe(f"{inbox}.>")
 
@@ -219,15 +222,15 @@ class JetStream(Cluster):
 
         prefix, acknowledged = f"{inbox}.{_FLOW}.fail", 0
         start, append, commit = range(3)
-        await connection.publish(topic, value, f"{prefix}.1.{start}.$FI")
+        await connection.publish(topic, values[0], f"{prefix}.1.{start}.$FI")
         await next_reply()
         for number in range(2, count):
-            await connection.publish(topic, value, f"{prefix}.{number}.{append}.$FI")
+            await connection.publish(topic, values[number - 1], f"{prefix}.{number}.{append}.$FI")
             if number % _FLOW == 0:
                 await asyncio.sleep(0)
                 while number - acknowledged >= _UNACKNOWLEDGED:
                     acknowledged = (await next_reply())["seq"]
-        await connection.publish(topic, value, f"{prefix}.{count}.{commit}.$FI")
+        await connection.publish(topic, values[-1], f"{prefix}.{count}.{commit}.$FI")
         while "count" not in (reply := await next_reply()):
             pass
         await replies.unsubscribe()
@@ -256,7 +259,13 @@ class JetStream(Cluster):
         return done
 
     async def _pull(self, topic: str, value: bytes, count: int) -> Done:
-        """With a plain subscription and two pulls in flight: ``fetch`` of nats-py costs more."""
+        return await self.pull(topic, count, len)
+
+    async def pull(self, topic: str, count: int, take: Callable[[bytes], object]) -> Done:
+        """Call ``take`` with each of the newest values.
+
+        With a plain subscription and two pulls in flight: ``fetch`` of nats-py costs more.
+        """
         consumer = await self._streams[topic].add_consumer(
             topic,
             ack_policy="none",
@@ -271,6 +280,7 @@ class JetStream(Cluster):
         async def receive(message: Any) -> None:
             nonlocal seen
             seen += bool(message.data)
+            take(message.data)
             if seen == count or not message.data:
                 finished.set()
             elif seen % _PULL == 0:

@@ -92,13 +92,13 @@ _SCHEDULED_PRODUCERS: Final[Sequence[Settings]] = (
 )
 """A broker syncs each request by itself. With a request for each record, it falls behind."""
 
-_CONSUMER: Final = {"fetch.queue.backoff.ms": 5, "fetch.wait.max.ms": 10}
+CONSUMER_SETTINGS: Final = {"fetch.queue.backoff.ms": 5, "fetch.wait.max.ms": 10}
 """By default, a consumer whose queue is full does not fetch for a second."""
 
 _CONSUMERS: Final[Sequence[Settings]] = (
-    _CONSUMER,
-    _CONSUMER | {"queued.min.messages": 20_000},
-    _CONSUMER | {"max.partition.fetch.bytes": 8 * _MIB},
+    CONSUMER_SETTINGS,
+    CONSUMER_SETTINGS | {"queued.min.messages": 20_000},
+    CONSUMER_SETTINGS | {"max.partition.fetch.bytes": 8 * _MIB},
 )
 _JAVA_PRODUCERS: Final[Sequence[Settings]] = tuple(
     {
@@ -286,7 +286,7 @@ class Kafka(Cluster):
             send_one=_ways(python.send_one, [_SINGLE_PRODUCER]),
             on_schedule={name: partial(offered_latencies, send) for name, send in sends.items()},
             read=_ways(python.read, _CONSUMERS),
-            read_each=_ways(poll, [_CONSUMER], "`poll`")
+            read_each=_ways(poll, [CONSUMER_SETTINGS], "`poll`")
             | _ways(python.read_aiokafka, [{"check_crcs": False}], "aiokafka"),
         )
 
