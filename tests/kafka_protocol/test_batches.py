@@ -182,7 +182,7 @@ def test_many_headers_and_many_batches_are_translated_in_slices():
     batch = built([Sent(headers=(("", None),) * 10_000)])
     assert len(list(drafting(batch, 1000, MAX_BATCH_BYTES))) >= 10
     assert len(list(fetching(join_batches(stored(drafted(batch))), 0, 1))) >= 10
-    small = join_batches(stored(*[native(RecordData(b"v"))] * 1000))
+    small = join_batches(stored(*[native(RecordData(b"v"))] * 10_000))
     assert len(list(fetching(small, 0, 1 << 20))) >= 10
 
 

@@ -28,11 +28,15 @@ sequence, and the number of records. A stored body begins with them (:class:`Bod
 HEADER_SIZE: Final = PREFIX.size + FIELDS.size
 LENGTH_END: Final = 12
 """The length of a batch counts the bytes from this byte position on."""
+PREFIX_REST_BYTES: Final = PREFIX.size - LENGTH_END
+"""So it counts these bytes, and the body."""
 
 MAGIC: Final = 2
 MAGIC_AT: Final = 16
 """The byte position of the magic in a batch."""
 NO_TIME: Final = -1
+NO_PRODUCER: Final = (-1, -1, -1)
+"""The producer id, producer epoch and base sequence of a batch that has none."""
 
 LOG_APPEND_TIME: Final = 0x08
 TRANSACTIONAL: Final = 0x10

@@ -6,6 +6,7 @@ records.
 
 A batch that has Kafka's body only gets a new prefix, with its offset and its leader epoch. The rest
 of this module translates all other batches, and compresses them again with the method they had.
+Many small batches in a row are translated together, with the same result (``runs.py``).
 
 Fetch calls it for each partition. Our own body is protobuf, from which keys and values are cut
 without protobuf's objects, because this runs for every record::
@@ -32,11 +33,13 @@ from google.protobuf.message import DecodeError
 from quorumlog.broker.metadata.levels import LEVEL_0_4
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import InvalidBatch
+from quorumlog.kafka.batches import runs
 from quorumlog.log._pb.record_pb2 import Record
 from quorumlog.log.format.batch import (
     CODEC_KAFKA,
     CODEC_NONE,
     HEADER_SIZE,
+    MAX_COPIED_BYTES,
     BatchHeader,
     Kind,
     check_body,
@@ -64,8 +67,6 @@ _NO_EPOCH: Final = -1
 _STORED: Final = struct.Struct("<4xIII8xQQ29xB")
 """``body_crc``, ``body_length``, ``record_count``, ``term``, ``base_offset`` and ``codec`` of a
 header, which the log has checked."""
-_PREFIX_REST_BYTES: Final = layout.PREFIX.size - layout.LENGTH_END
-"""The length of a Kafka batch counts these bytes, and its body."""
 
 _STORED_COST: Final = 2_000
 _CHECKED_BYTES_PER_COST: Final = 4
@@ -95,7 +96,7 @@ def translate(
 ) -> Generator[None, None, tuple[list[Buffer], int]]:
     """Return Kafka batches with the records from ``offset`` on, and the offset after the last one.
 
-    The batches are in parts, most of which are views of ``data``.
+    The batches are in parts. Large bodies in Kafka's format are views of ``data``.
 
     ``data`` is the result of a fetch. If it has no such record, the result is empty, with
     ``offset``. The batches have at most ``max_bytes``, unless the first one is larger. As in Kafka,
@@ -109,11 +110,23 @@ def translate(
     view = memoryview(data)
     parts: list[Buffer] = []
     work = Work()
-    next_at = 0
+    next_at = run_from = 0
     while next_at < len(view) and (max_bytes >= layout.HEADER_SIZE or not parts):
         at = next_at
         body_crc, length, count, term, base_offset, codec = _STORED.unpack_from(view, at)
         next_at = at + HEADER_SIZE + length
+        may_begin_run = length <= MAX_COPIED_BYTES and run_from <= at <= len(view) - runs.MIN_BYTES
+        if may_begin_run and base_offset >= max(offset, log_start):
+            run = runs.run_at(data, at, max_bytes, takes_zstd)
+            batches, end = runs.translate(data, run, work)
+            if 0 < len(batches) <= max_bytes:
+                parts.append(batches)
+                next_at, offset, max_bytes = run.end, end, max_bytes - len(batches)
+                if work.ends_slice(0):
+                    yield
+                continue
+            # If the kinds of batches alternate, a search at each would cost more than the batch.
+            run_from = run.end + runs.MIN_BYTES
         body = view[at + HEADER_SIZE : next_at]
         if work.ends_slice(_STORED_COST + length // _CHECKED_BYTES_PER_COST):
             yield
@@ -127,7 +140,7 @@ def translate(
         if codec & CODEC_KAFKA and base_offset >= log_start and is_readable:
             # Kafka's leader epoch is the term.
             prefix = layout.PREFIX.pack(
-                base_offset, _PREFIX_REST_BYTES + length, term, layout.MAGIC, body_crc
+                base_offset, layout.PREFIX_REST_BYTES + length, term, layout.MAGIC, body_crc
             )
             result: tuple[Buffer, ...] = prefix, body
             size_bytes = len(prefix) + length
@@ -238,8 +251,7 @@ def _batch(
 ) -> bytes:
     """Return a Kafka batch for the offsets from ``start`` up to ``end``, whose ``count`` records
     are in ``chunks``. ``times`` are the first time and the largest one."""
-    # The three -1 say that the batch has no producer id, producer epoch and sequence.
-    fields = layout.FIELDS.pack(attributes, end - start - 1, *times, -1, -1, -1, count)
+    fields = layout.FIELDS.pack(attributes, end - start - 1, *times, *layout.NO_PRODUCER, count)
     checksum, length = crc32c(fields), layout.HEADER_SIZE - layout.LENGTH_END
     for chunk in chunks:
         checksum = crc32c(chunk, checksum)
