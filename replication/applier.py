@@ -1,21 +1,25 @@
 """Applies committed batches to the state machine, and completes the proposals that wait for them.
 
-Batches are applied one by one in log order. Each first updates the state, then the offsets that are
-visible to readers, and then completes its proposal.
+Batches are applied in log order. Each first updates the state, then the offsets that are visible to
+readers, and then completes its proposal. While no proposal waits, as on a follower or after a
+start, a *run* of consecutive RECORDS batches takes these steps together.
 """
 
-from collections.abc import Callable
+from bisect import bisect_right
+from collections.abc import Callable, Sequence
+from itertools import groupby
+from operator import attrgetter
 from typing import Final
 
 from quorumlog.errors import InvariantViolation
-from quorumlog.log.format.batch import HEADER_SIZE, Batch, Kind
+from quorumlog.log.format.batch import HEADER_SIZE, Batch, Kind, size_of
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.replication.barriers import Barriers
 from quorumlog.replication.core.raft import RaftCore, Role
 from quorumlog.replication.proposals import Proposals
 from quorumlog.replication.saved_state import StateSaver
-from quorumlog.replication.state_machine import StateMachine
+from quorumlog.replication.state_machine import AppliesRuns, StateMachine
 from quorumlog.replication.trimmer import Trimmer
 from quorumlog.replication.watermark import Watermark
 from quorumlog.runtime.logger import get_logger
@@ -32,6 +36,12 @@ no other group of the node could vote.
 
 _READ_BYTES: Final = 64 * 1024
 """Bytes that are read and checked at a time: some hundred small batches."""
+
+_MIN_RUN: Final = 4
+"""Fewer batches are faster one by one."""
+
+_KIND: Final = attrgetter("header.kind")
+_LAST_INDEX: Final = attrgetter("header.last_index")
 
 
 class Applier:
@@ -75,6 +85,7 @@ class Applier:
         self._core = core
         self._log = log
         self._state_machine = state_machine
+        self._applies_runs = state_machine if isinstance(state_machine, AppliesRuns) else None
         self._saver = saver
         self._trimmer = trimmer
         self._proposals = proposals
@@ -117,13 +128,20 @@ class Applier:
         applied_bytes = 0
         while self.applied_index < commit_index:
             first = self.applied_index + 1
-            for batch in self._log.slice(first, self._read_bytes):
-                header = batch.header
-                last_index = header.index + header.index_count - 1
-                if last_index > commit_index or applied_bytes >= chunk_bytes:
-                    break
-                self._apply_batch(batch, Index(last_index))
-                applied_bytes += HEADER_SIZE + header.body_length + BATCH_COST_BYTES
+            batches = self._log.slice(first, self._read_bytes)
+            machine = self._applies_runs
+            if len(batches) >= _MIN_RUN and machine is not None and self._proposals.is_empty:
+                committed = batches[: bisect_right(batches, commit_index, key=_LAST_INDEX)]
+                self._apply_in_runs(machine, committed)
+                applied_bytes += size_of(committed) + len(committed) * BATCH_COST_BYTES
+            else:
+                for batch in batches:
+                    header = batch.header
+                    last_index = header.index + header.index_count - 1
+                    if last_index > commit_index or applied_bytes >= chunk_bytes:
+                        break
+                    self._apply_batch(batch, Index(last_index))
+                    applied_bytes += HEADER_SIZE + header.body_length + BATCH_COST_BYTES
             if applied_bytes >= chunk_bytes:
                 self._wake()
                 break
@@ -151,6 +169,19 @@ class Applier:
         self.high_watermark.advance(state.next_offset)
         self._trimmer.apply_log_start()
         _log.info("state_installed", group=self._group, index=state.index)
+
+    def _apply_in_runs(self, machine: AppliesRuns, batches: Sequence[Batch]) -> None:
+        for kind, group in groupby(batches, _KIND):
+            if kind is not Kind.RECORDS:
+                for batch in group:
+                    self._apply_batch(batch, batch.header.last_index)
+                continue
+            run = list(group)
+            machine.apply_records(run)
+            last = run[-1].header
+            self.applied_index = last.index
+            self.high_watermark.advance(last.next_offset)
+            self._saver.applied_records(run, self._failed)
 
     def _apply_batch(self, batch: Batch, last_index: Index) -> None:
         header = batch.header

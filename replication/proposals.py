@@ -36,6 +36,10 @@ class Proposals:
         self.pending_bytes = 0
         self._waiting: deque[_Proposal] = deque()
 
+    @property
+    def is_empty(self) -> bool:
+        return not self._waiting
+
     def add(self, batch: Batch) -> "asyncio.Future[Any]":
         """Add the proposal ``batch``. The future may be ignored, even if it fails."""
         outcome: asyncio.Future[Any] = asyncio.get_running_loop().create_future()

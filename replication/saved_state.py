@@ -11,14 +11,14 @@ from another replica and is ahead of the log, and takes effect when the log has 
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError, StorageError
-from quorumlog.log.format.batch import HEADER_SIZE, Batch, BatchHeader, Kind
+from quorumlog.log.format.batch import HEADER_SIZE, Batch, BatchHeader, Kind, size_of
 from quorumlog.log.log import Log
 from quorumlog.log.segments.disk_errors import is_full
 from quorumlog.log.segments.segment import placeholder_header
@@ -169,6 +169,14 @@ class StateSaver:
             and self._saving is None
         ):
             self._begin(header, failed)
+
+    def applied_records(
+        self, batches: Sequence[Batch], failed: Callable[[Exception], None]
+    ) -> None:
+        """As :meth:`applied`, for RECORDS batches that were applied together."""
+        earlier = batches[:-1]
+        self._unsaved_bytes += size_of(earlier) + len(earlier) * self._batch_bytes
+        self.applied(batches[-1], failed)
 
     async def save_now(self, failed: Callable[[Exception], None]) -> None:
         """Save the applied state. Returns when that has succeeded or failed."""

@@ -1,6 +1,6 @@
 """The state machine of a Raft group: a deterministic function of the committed batches."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final, Protocol, runtime_checkable
 
 from quorumlog._dataclasses import dataclass
@@ -88,6 +88,16 @@ class PartwiseSnapshot(Protocol):
     def snapshot_parts(self) -> Iterator[bytes]:
         """Return :meth:`StateMachine.snapshot` in parts. They have the state at the time of this
         call, although batches are applied before the last part is read."""
+        ...
+
+
+@runtime_checkable
+class AppliesRuns(Protocol):
+    """A state machine that needs less time for many batches together than for each by itself."""
+
+    def apply_records(self, batches: Sequence[Batch]) -> None:
+        """Called instead of :meth:`StateMachine.apply` for consecutive RECORDS batches whose
+        results no caller waits for. The state afterwards must be the same."""
         ...
 
 

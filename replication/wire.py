@@ -141,7 +141,8 @@ def _check_continues(
 ) -> None:
     """Raise ProtocolError unless the batches follow the previous one and each other as in a log."""
     index, term = prev_index, prev_term
-    previous: Batch | None = None
+    # The request does not have the offset and the time of the previous batch.
+    offset, timestamp_ms = batches[0].header.base_offset if batches else 0, 0
     for batch in batches:
         header = batch.header
         if header.index != index + 1 or header.term < term:
@@ -153,11 +154,8 @@ def _check_continues(
         if header.flags & ENCRYPTED:
             raise ProtocolError(f"batch {index} is encrypted: nodes must send batches decrypted")
         term = header.term
-        if previous is not None and (
-            header.base_offset != previous.header.next_offset
-            or header.timestamp_ms < previous.header.timestamp_ms
-        ):
+        if header.base_offset != offset or header.timestamp_ms < timestamp_ms:
             raise ProtocolError(f"offset or time of batch {index} does not continue the one before")
-        previous = batch
+        offset, timestamp_ms = offset + header.record_count, header.timestamp_ms
     if term > leader_term:
         raise ProtocolError(f"batch {index} has term {term}, but its leader has term {leader_term}")

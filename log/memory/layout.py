@@ -16,7 +16,15 @@ from typing import Final
 
 from quorumlog.errors import InvariantViolation
 from quorumlog.log.config import LogConfig
-from quorumlog.log.format.batch import ENCRYPTED, HEADER_SIZE, Batch, BatchHeader, Draft, Kind
+from quorumlog.log.format.batch import (
+    ENCRYPTED,
+    ENCRYPTION_OVERHEAD_BYTES,
+    HEADER_SIZE,
+    Batch,
+    BatchHeader,
+    Draft,
+    Kind,
+)
 from quorumlog.log.memory.pending import (
     AppendWork,
     RemakeWork,
@@ -35,6 +43,9 @@ from quorumlog.types import Index, Offset, Term
 
 _SMALL_BYTES: Final = 32 * 1024
 """The limit of a write that is small enough for a flush in the event loop."""
+
+_MIN_FOLLOWING: Final = 4
+"""Fewer batches are appended faster one by one."""
 
 _End = tuple[list[Segment], int, Index, Offset, Term, int, int]
 """The state that an append changes: the segments, the end of the last one, the next index, the end
@@ -144,9 +155,15 @@ class Layout:
             len(self._work),
         )
         try:
-            size_bytes = 0
-            for batch in batches:
-                size_bytes += self._append_one(batch, now_ms)
+            size_bytes = number = 0
+            count = len(batches)
+            while number < count:
+                size_bytes += self._append_one(batches[number], now_ms)
+                number += 1
+                if count - number >= _MIN_FOLLOWING:
+                    run = batches[number : self._end_of_run(batches, number, now_ms)]
+                    size_bytes += self._extend(run) if run else 0
+                    number += len(run)
         except BaseException:
             self._undo_append(before)
             raise
@@ -191,6 +208,50 @@ class Layout:
         self.last_term = header.term
         self.last_timestamp_ms = header.timestamp_ms
         return plain_bytes
+
+    def _end_of_run(self, batches: Sequence[Batch], first: int, now_ms: int) -> int:
+        """The number of the first batch from ``first`` on that needs ``_append_one``, which has
+        appended the one before. The others are RECORDS batches that continue the log in the same
+        term and segment, and need no entry in the sparse index."""
+        segment = self.segments[-1]
+        if segment.index is None or self._is_old(segment, now_ms):
+            return first
+        due, full = segment.index.due_byte_position, DATA_START + self._config.segment_bytes
+        added_bytes = HEADER_SIZE + _overhead_bytes(segment)
+        index: int = self.next_index
+        offset: int = self.end_offset
+        end, term, timestamp_ms = segment.end, self.last_term, self.last_timestamp_ms
+        for number in range(first, len(batches)):
+            header = batches[number].header
+            next_end = end + added_bytes + header.body_length
+            if (
+                end >= due
+                or next_end > full
+                or header.index != index
+                or header.base_offset != offset
+                or header.term != term
+                or header.timestamp_ms < timestamp_ms
+                or header.kind  # another one than RECORDS
+                or header.index_count != 1
+                or header.flags & ENCRYPTED
+            ):
+                return number
+            index += 1
+            offset += header.record_count
+            end, timestamp_ms = next_end, header.timestamp_ms
+        return len(batches)
+
+    def _extend(self, run: Sequence[Batch]) -> int:
+        """Append the batches that ``_end_of_run`` has passed, and return their size."""
+        segment, work, last = self.segments[-1], self._work[-1], run[-1].header
+        if not isinstance(work, AppendWork):
+            raise InvariantViolation(f"{self._directory}: no write has the batch before a run")
+        work.batches += run
+        size_bytes = self.tail.extend(run)
+        segment.end += size_bytes + len(run) * _overhead_bytes(segment)
+        self.next_index, self.end_offset = last.next_index, last.next_offset
+        self.last_timestamp_ms = last.timestamp_ms
+        return size_bytes
 
     def append_and_take(self, draft: Draft, now_ms: int) -> AppendWork | None:
         """Append ``draft`` in the last term, and take the work for it, as ``take_work`` does.
@@ -370,10 +431,12 @@ class Layout:
         if has_other_key:
             return self._add_segment(now_ms)
         size_bytes = plain_bytes if last.key_id is None else encrypted_size(header)
-        max_age_s = self._config.segment_age_s
         is_full = last.end + size_bytes - DATA_START > self._config.segment_bytes
-        is_old = max_age_s is not None and now_ms - last.header.created_ms >= max_age_s * 1000
-        return self._add_segment(now_ms) if is_full or is_old else last
+        return self._add_segment(now_ms) if is_full or self._is_old(last, now_ms) else last
+
+    def _is_old(self, segment: Segment, now_ms: int) -> bool:
+        max_age_s = self._config.segment_age_s
+        return max_age_s is not None and now_ms - segment.header.created_ms >= max_age_s * 1000
 
     def _add_segment(self, now_ms: int) -> Segment:
         """Seal the last segment, which has batches, and begin a new one."""
@@ -435,6 +498,11 @@ class Layout:
         if before is None:
             raise InvariantViolation(f"{work.segment.path} was never begun before")
         self.segments = [before if each is work.segment else each for each in self.segments]
+
+
+def _overhead_bytes(segment: Segment) -> int:
+    """What a batch with a body takes in ``segment`` in addition to its plain size."""
+    return 0 if segment.key_id is None else ENCRYPTION_OVERHEAD_BYTES
 
 
 def _first_index(segment: Segment) -> int:

@@ -1,6 +1,8 @@
 """The newest batches of a log in memory: all that are not written yet, and some written ones."""
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
+from itertools import accumulate
 from operator import attrgetter
 from typing import Final
 
@@ -36,6 +38,15 @@ class Tail:
         size_bytes = HEADER_SIZE + len(batch.body)
         self._batches.append(batch)
         self._ends.append((self._ends[-1] if self._ends else self._start) + size_bytes)
+
+    def extend(self, batches: Sequence[Batch]) -> int:
+        """As :meth:`append`, for batches that cover one index each. Returns their size."""
+        start = self._ends[-1] if self._ends else self._start
+        sizes = [HEADER_SIZE + len(batch.body) for batch in batches]
+        _, *ends = accumulate(sizes, initial=start)
+        self._batches += batches
+        self._ends += ends
+        return sum(sizes)
 
     def get(self, index: int) -> Batch:
         """The batch that covers ``index``, which is in the tail."""

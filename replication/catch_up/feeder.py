@@ -5,7 +5,7 @@ from functools import partial
 from typing import Final
 
 from quorumlog.errors import Closed, IndexOutOfRange, LogFenced
-from quorumlog.log.format.batch import Batch
+from quorumlog.log.format.batch import Batch, size_of
 from quorumlog.ports import Executor
 from quorumlog.replication.catch_up.owner import Owner
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
@@ -90,7 +90,7 @@ class Feeder:
         except (Closed, LogFenced, IndexOutOfRange):
             return []  # deleted meanwhile: the core will ask for other batches if it needs any
         # A batch is always read as a whole, even if it is larger. Then the next reads wait longer.
-        self._pacer.reserve(max(0, sum([batch.size_bytes for batch in batches]) - max_bytes))
+        self._pacer.reserve(max(0, size_of(batches) - max_bytes))
         return [batch for batch in batches if batch.header.index <= floor]
 
     async def _wait(self, delay_s: float) -> None:

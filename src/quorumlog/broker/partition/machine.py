@@ -16,7 +16,7 @@ methods with that name.
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -152,6 +152,17 @@ class PartitionMachine:
             if header.flags & TRANSACTIONAL:
                 self.transactions.apply_batch(header)
         return ProduceAck(header.base_offset, header.timestamp_ms)
+
+    def apply_records(self, batches: Sequence[Batch]) -> None:
+        """As :meth:`apply` for each of these RECORDS batches. Most change only the producers."""
+        headers = [batch.header for batch in batches]
+        is_transactional = any([header.flags & TRANSACTIONAL for header in headers])
+        if is_transactional or self.selections.readers or self.pending or self._staged is not None:
+            for batch in batches:
+                self.apply(batch)
+        else:
+            self.watchers.tell()
+            self.producers.applied_records(headers)
 
     def _is_held_back(self, header: BatchHeader) -> bool:
         """Whether readers have to wait for the end of a transaction before they get this batch."""

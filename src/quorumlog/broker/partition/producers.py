@@ -7,13 +7,14 @@ the previous one ended.
 """
 
 from collections import OrderedDict, deque
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from itertools import takewhile
 from typing import Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.producer_snapshot import (
     MAX_PRODUCERS,
+    REMEMBERED_BATCHES,
     base_offsets_of,
     batches_of,
     epoch_and_next_sequence,
@@ -104,6 +105,22 @@ class ProducerTable:
         producers.move_to_end(producer_id)
         if len(producers) > self._max_producers:
             producers.popitem(last=False)
+
+    def applied_records(self, headers: Sequence[BatchHeader]) -> None:
+        """As :meth:`applied` for each of these RECORDS batches."""
+        # Only the last batches of each producer stay in the table, so the others can be skipped.
+        # But in a full table, each batch may decide which producer is evicted.
+        if len(self._producers) + len(headers) <= self._max_producers:
+            counts = {0: REMEMBERED_BATCHES}  # id 0 is no producer
+            last = []
+            for header in reversed(headers):
+                count = counts.get(header.producer_id, 0)
+                if count < REMEMBERED_BATCHES:
+                    counts[header.producer_id] = count + 1
+                    last.append(header)
+            headers = last[::-1]
+        for header in headers:
+            self.applied(header)
 
     def largest_id_before(self, offset: int, limit: float) -> int:
         """The largest id below ``limit`` of the producers that ``forget_before(offset)`` forgets; 0
