@@ -32,7 +32,8 @@ def consumer_of(client):
 
 @pytest.fixture
 def small_chunks(monkeypatch):
-    """Each batch becomes a record batch, and the first one decides the columns."""
+    """Each batch becomes a page and a record batch, and the first one decides the columns."""
+    monkeypatch.setattr("quorumlog.log.format.page.PAGE_RECORDS", 1)
     monkeypatch.setattr(frames, "CHUNK_BYTES", 1)
     monkeypatch.setattr(record_source, "_TAKE_BYTES", 1)
     monkeypatch.setattr(frames, "SAMPLE_BYTES", 1)

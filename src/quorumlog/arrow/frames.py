@@ -1,11 +1,11 @@
-"""Turns the batches of a read into Arrow record batches of one schema, in bounded memory.
+"""Turns the pages of a read into Arrow record batches of one schema, in bounded memory.
 
 The reads into Arrow of a consumer and of an embedded log, and the export to Parquet, each use
 one :class:`Frames`. A *batch* is a batch of the log, and a *record batch* is Arrow's table of
 rows. The records pass through these stages::
 
-    parts of batches ──> _Chunk ──> rows, with the values as bytes ──> the caller
-                                     └─ for JSON: _JsonStage ──> rows with fields ──> the caller
+    parts of pages ──> _Chunk ──> rows, with the values as bytes ──> the caller
+                                   └─ for JSON: _JsonStage ──> rows with fields ──> the caller
 
 A *chunk* collects about ``CHUNK_BYTES`` of records, so that numpy decodes many of them in one
 call. For JSON, a chunk is divided into *pieces* whose columns are small enough. The *sample* is
@@ -20,7 +20,7 @@ from concurrent.futures import Future
 from dataclasses import replace
 from itertools import chain
 from types import SimpleNamespace
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import numpy as np
 import pyarrow as pa
@@ -29,9 +29,9 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.arrow.json_columns import FIRST_ROWS, JsonColumns, MisfitRow
 from quorumlog.arrow.one_pass import OnePassReader
 from quorumlog.arrow.record_arrays import HEADERS, array_of, decode
-from quorumlog.arrow.record_bounds import Messages, find_records
+from quorumlog.arrow.record_bounds import Messages, Numbers, find_records
 from quorumlog.errors import InvalidArgument, UndecodableValue
-from quorumlog.log.format.batch import Batch
+from quorumlog.log.format.page import Page
 from quorumlog.log.format.records import plain_body
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.json_fields import column_names
@@ -65,73 +65,116 @@ _COLUMNS: Final = {
 
 
 class Part(Protocol):
-    """The records ``[start, next_offset)`` of a batch. A part of a topic also has ``topic`` and
+    """The records ``[start, end)`` of a page. A part of a topic also has ``topic`` and
     ``partition``."""
 
     @property
-    def batch(self) -> Batch: ...
+    def page(self) -> Page: ...
     @property
     def start(self) -> int: ...
     @property
-    def next_offset(self) -> int: ...
+    def end(self) -> int: ...
+
+
+class _Span(NamedTuple):
+    """The records of one part in a chunk: from number ``first`` on, up to the next span. Those with
+    the offsets ``[start, end)`` are wanted."""
+
+    first: int
+    start: int
+    end: int
+    topic: str | None
+    partition: int | None
 
 
 class _Chunk:
     """The records of several parts, which are decoded together.
 
-    Each list has one entry for each part that was added. A part may want only some of the
-    records in the body of its batch.
+    It keeps the fields of batches, and numpy expands them to records. ``Page.joined`` would create
+    Python objects for each record, which takes about as long as decoding it here.
     """
 
     def __init__(self) -> None:
         self.size_bytes = 0
+        self._record_count = 0
+        self._spans: list[_Span] = []
+        self._sparse: dict[int, Sequence[int]] = {}
+        """The offset deltas of each compacted batch, by the number of its first record."""
+        # These lists have one entry for each batch.
         self._bodies: list[Buffer] = []
-        self._body_counts: list[int] = []
-        """The number of records in each body."""
-        self._firsts: list[int] = []
-        """The index of the first wanted record in each body."""
         self._counts: list[int] = []
-        """The number of wanted records in each body."""
-        self._offsets = [np.empty(0, np.int64)]  # numpy cannot concatenate an empty list
+        self._base_offsets: list[int] = []
         self._times_ms: list[int] = []
-        self._places: dict[str, list[Any]] = {name: [] for name in _PLACES}
+        self._span_of_row: Numbers = np.empty(0, np.int64)
+        """:meth:`decode` sets it."""
 
-    def add(self, part: Part) -> None:
-        header = part.batch.header
+    def add(self, part: Part, numbers: range) -> range:
+        """Add the batches with these numbers until the chunk is full. Returns the others."""
+        page = part.page
+        topic, partition = getattr(part, "topic", None), getattr(part, "partition", None)
+        self._spans.append(_Span(self._record_count, part.start, part.end, topic, partition))
+        if page.is_plain and self._add_plain(page, slice(numbers.start, numbers.stop)):
+            return range(0)
+        for number in numbers:
+            self._add_batch(part, number)
+            if self.size_bytes >= CHUNK_BYTES:
+                return range(number + 1, numbers.stop)
+        return range(0)
+
+    def _add_plain(self, page: Page, batches: slice) -> bool:
+        """Add these batches at once, unless they would fill the chunk."""
+        bodies, counts = page.bodies[batches], page.counts[batches]
+        record_count = sum(counts)
+        size_bytes = self.size_bytes + sum(map(len, bodies)) + _ROW_BYTES * record_count
+        if size_bytes >= CHUNK_BYTES:
+            return False
+        self._bodies += bodies
+        self._counts += counts
+        self._base_offsets += page.base_offsets[batches]
+        self._times_ms += page.timestamps_ms[batches]
+        self._record_count += record_count
+        self.size_bytes = size_bytes
+        return True
+
+    def _add_batch(self, part: Part, number: int) -> None:
+        batch = part.page.batch(number)
+        header = batch.header
         base = header.base_offset
         # `deltas` has the offset of each record in the body, counted from `base`.
-        deltas, body = plain_body(header, part.batch.body)
-        first = bisect_left(deltas, part.start - base)
-        end = bisect_left(deltas, part.next_offset - base)
-        if first >= end:
-            return
+        deltas, body = plain_body(header, batch.body)
+        if not isinstance(deltas, range):  # compaction has left gaps between the offsets
+            if bisect_left(deltas, part.start - base) == bisect_left(deltas, part.end - base):
+                return
+            self._sparse[self._record_count] = deltas
         self._bodies.append(body)
-        self._body_counts.append(len(deltas))
-        self._firsts.append(first)
-        if isinstance(deltas, range):
-            self._offsets.append(np.arange(base + first, base + end))
-        else:  # compaction has left gaps between the offsets
-            self._offsets.append(np.array(deltas[first:end], np.int64) + base)
-        self._counts.append(end - first)
+        self._counts.append(len(deltas))
+        self._base_offsets.append(base)
         self._times_ms.append(header.timestamp_ms)
-        for name, places in self._places.items():
-            places.append(getattr(part, name, None))
+        self._record_count += len(deltas)
         self.size_bytes += len(body) + _ROW_BYTES * len(deltas)
 
     def decode(self, schema: pa.Schema) -> pa.RecordBatch:
         """The rows of all wanted records. Call this once: it releases the bodies."""
-        # For each row, the index of its part.
-        parts = np.arange(len(self._counts)).repeat(self._counts)
-        times_ms = np.array(self._times_ms, np.int64)[parts]
-        arrays = decode(self._take_records(), times_ms)
+        records, offsets, times_ms = self._take_records()
+        bounds = np.array([*(span.first for span in self._spans), self._record_count], np.int64)
+        counts = bounds[1:] - bounds[:-1]
+        spans = np.arange(len(counts)).repeat(counts)
+        starts = np.array([span.start for span in self._spans], np.int64).repeat(counts)
+        ends = np.array([span.end for span in self._spans], np.int64).repeat(counts)
+        is_wanted = (starts <= offsets) & (offsets < ends)
+        if not is_wanted.all():
+            records = Messages(records.data, records.starts[is_wanted], records.ends[is_wanted])
+            offsets, times_ms, spans = offsets[is_wanted], times_ms[is_wanted], spans[is_wanted]
+        self._span_of_row = spans
+        arrays = decode(records, times_ms)
         columns = []
         if "topic" in schema.names:
-            columns.append(pa.array(self._places["topic"], pa.string()).take(parts))
+            columns.append(pa.array([span.topic for span in self._spans], pa.string()).take(spans))
         if "partition" in schema.names:
-            partitions = np.array(self._places["partition"], np.int32)
-            columns.append(array_of(partitions[parts], pa.int32()))
+            partitions = np.array([span.partition for span in self._spans], np.int32)
+            columns.append(array_of(partitions[spans], pa.int32()))
         columns += [
-            array_of(np.concatenate(self._offsets), pa.int64()),
+            array_of(offsets, pa.int64()),
             array_of(times_ms, _TIME),
             array_of(arrays.event_times_ms, _TIME),
             arrays.keys,
@@ -140,31 +183,29 @@ class _Chunk:
         ]
         return pa.RecordBatch.from_arrays(columns, schema=schema)
 
-    def _take_records(self) -> Messages:
-        """Return the bounds of the wanted records, and release the bodies."""
-        records = find_records(self._bodies, self._body_counts)
-        self._bodies = []
-        if self._counts == self._body_counts:
-            return records
-        # A wanted record is shifted by the unwanted ones of earlier bodies, and of its own.
-        unwanted = np.subtract(self._body_counts, self._counts)
-        shifts = (unwanted.cumsum() - unwanted + self._firsts).repeat(self._counts)
-        wanted = np.arange(len(shifts)) + shifts
-        return Messages(records.data, records.starts[wanted], records.ends[wanted])
+    def _take_records(self) -> tuple[Messages, Numbers, Numbers]:
+        """Return the bounds, offsets and append times of all records, and release the batches."""
+        records = find_records(self._bodies, self._counts)
+        counts = np.array(self._counts, np.int64)
+        firsts = counts.cumsum() - counts
+        offsets = np.array(self._base_offsets, np.int64).repeat(counts)
+        deltas = np.arange(len(offsets)) - firsts.repeat(counts)
+        for first, sparse in self._sparse.items():
+            deltas[first : first + len(sparse)] = sparse
+        times_ms = np.array(self._times_ms, np.int64).repeat(counts)
+        self._bodies, self._counts, self._base_offsets, self._times_ms = [], [], [], []
+        self._sparse = {}
+        return records, offsets + deltas, times_ms
 
     def error(self, rows: pa.RecordBatch, misfit: MisfitRow) -> UndecodableValue:
         """The error for one of the ``rows`` that :meth:`decode` has returned."""
-        part = int(np.searchsorted(np.cumsum(self._counts), misfit.row, "right"))
+        span = self._spans[self._span_of_row[misfit.row]]
         fields = {name: rows[name][misfit.row].as_py() for name in ("offset", "key", "value")}
         record = SimpleNamespace(
             **fields,
-            **{
-                name: places[part]
-                for name, places in self._places.items()
-                if places[part] is not None
-            },
+            **{name: place for name in _PLACES if (place := getattr(span, name)) is not None},
             headers=dict(rows["headers"][misfit.row].as_py()),
-            timestamp_ms=self._times_ms[part],
+            timestamp_ms=rows["append_time"][misfit.row].value,
         )
         return UndecodableValue(record, str(misfit), decoder="to_arrow")
 
@@ -332,9 +373,12 @@ class Frames:
     def add(self, parts: Iterable[Part]) -> Iterator[pa.RecordBatch]:
         """The record batches that are complete with these parts."""
         for part in parts:
-            if self._chunk.size_bytes >= CHUNK_BYTES:
-                yield from self._flush(is_last=False)
-            self._chunk.add(part)
+            page = part.page
+            numbers = range(page.number_at(part.start), bisect_left(page.base_offsets, part.end))
+            while numbers:
+                if self._chunk.size_bytes >= CHUNK_BYTES:
+                    yield from self._flush(is_last=False)
+                numbers = self._chunk.add(part, numbers)
 
     def finish(self) -> Iterator[pa.RecordBatch]:
         """The remaining record batches."""

@@ -12,22 +12,23 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple
 
 from quorumlog.embedded.reading import Cursor
 from quorumlog.errors import InvalidArgument
-from quorumlog.log.format.batch import Batch, Kind
+from quorumlog.log.format.batch import SPARSE, Batch, Kind
 from quorumlog.types import Record, V
 
 if TYPE_CHECKING:
     import pyarrow
 
     from quorumlog.arrow.frames import Frames
+    from quorumlog.log.format.page import Page
 
 
 class Part(NamedTuple):
-    """A stored batch, of which only the records with offsets in ``[start, next_offset)`` belong to
-    the read."""
+    """Stored batches, of which only the records with offsets in ``[start, end)`` belong to the
+    read."""
 
-    batch: Batch
+    page: "Page"
     start: int
-    next_offset: int
+    end: int
 
 
 def parts(cursor: Cursor, end: int | None, log_end: int) -> Iterator[list[Part]]:
@@ -36,10 +37,31 @@ def parts(cursor: Cursor, end: int | None, log_end: int) -> Iterator[list[Part]]
     start = cursor.offset
     limit = log_end if end is None else min(end, log_end)
     for batches in cursor.lists(limit):
-        yield [Part(batch, start, limit) for batch in batches if batch.header.kind is Kind.RECORDS]
+        yield [Part(page, start, limit) for page in _pages(batches)]
         # No record is decoded here, which would move the cursor.
         if batches:
             cursor.offset = batches[-1].header.next_offset
+
+
+def _pages(batches: list[Batch]) -> Iterator["Page"]:
+    """The RECORDS batches among ``batches``, which the log has verified, as pages."""
+    # Not at the top, because a program that only appends does not need it.
+    from quorumlog.log.format.page import PAGE_RECORDS, Page
+
+    records = Kind.RECORDS
+    kept = [batch for batch in batches if batch.header.kind is records]
+    for first in range(0, len(kept), PAGE_RECORDS):
+        run = kept[first : first + PAGE_RECORDS]
+        headers = [batch.header for batch in run]
+        page = Page(headers[0].base_offset)
+        page.next_offset = headers[-1].next_offset
+        page.is_plain = not [header for header in headers if header.codec or header.flags & SPARSE]
+        page.heads = [bytes(batch.head) for batch in run]
+        page.bodies = [batch.body for batch in run]
+        page.base_offsets = [header.base_offset for header in headers]
+        page.counts = [header.record_count for header in headers]
+        page.timestamps_ms = [header.timestamp_ms for header in headers]
+        yield page
 
 
 class LogRead(chain[Record[V]]):

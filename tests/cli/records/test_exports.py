@@ -6,6 +6,7 @@ import json
 import re
 import shlex
 from decimal import Decimal
+from itertools import islice
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -108,13 +109,12 @@ def test_a_failed_csv_export_cannot_be_read_as_a_whole_file(cluster, monkeypatch
     import polars as pl
     import pyarrow.csv
 
-    def fail_at_the_second(self, batch):
-        if batch.start:
-            raise OSError("the read has failed")
-        self.add(batch)
+    def fail_at_the_second(self, part):
+        self.add(islice(next(part.record_runs()), 1))
+        raise OSError("the read has failed")
 
     store(cluster, "a", "b")
-    monkeypatch.setattr(csv_output.CsvOutput, "add_batch", fail_at_the_second)
+    monkeypatch.setattr(csv_output.CsvOutput, "add_page", fail_at_the_second)
     failed = export(cluster, "--output", "csv")
     assert failed.code == 1
     path = tmp_path / "failed.csv"

@@ -1,7 +1,7 @@
 """``quorumlog consume``: prints records.
 
 The command has two ways to read. Without ``--group``, a consumer of the asyncio client reads the
-partitions, and :func:`_print` writes its batches. With ``--group``, :func:`_consume_in_group` joins
+partitions, and :func:`_print` writes its pages. With ``--group``, :func:`_consume_in_group` joins
 a consumer group with the blocking client. A *checkpoint* is a named position that the cluster
 stores in each partition, for a reader without a group.
 
@@ -20,7 +20,6 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import replace
 from datetime import datetime
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
@@ -241,11 +240,9 @@ def consume(
             await _hint_at_event_times(client, topic, consumer, [start, end], context.json)
             # A deferred output is of use only at its end, so nothing is committed before.
             commits = checkpoint is not None and not format.is_deferred
-            positions = await _print_in_format(
-                consumer, format, count, follow=follow, commits=commits
-            )
+            await _print_in_format(consumer, format, count, follow=follow, commits=commits)
             if checkpoint is not None:
-                await consumer._commit_positions(positions)
+                await consumer.commit()
 
     with_client(context, work)
 
@@ -339,15 +336,14 @@ async def _hint_at_event_times(
 
 async def _print_in_format(
     consumer: "Consumer", format: _Format, count: int | None, *, follow: bool, commits: bool
-) -> dict[int, int]:
-    """Open the output for ``format``, and :func:`_print` the records to it. Returns the positions
-    after them, by partition."""
+) -> None:
+    """Open the output for ``format``, and :func:`_print` the records to it."""
     with ExitStack() as cleanup:
         output = _open_output(format, cleanup)
         # The rows of a stream, and those that were committed, stay valid after a failure.
         if not (follow or commits):
             cleanup.enter_context(_marked_on_failure(output))
-        return await _print(consumer, output, count, commits)
+        await _print(consumer, output, count, commits)
 
 
 def _open_output(format: _Format, cleanup: ExitStack) -> Output:
@@ -383,40 +379,30 @@ def _marked_on_failure(output: Output) -> Iterator[None]:
         raise
 
 
-async def _print(
-    consumer: "Consumer", output: Output, count: int | None, commits: bool
-) -> dict[int, int]:
-    """Print ``count`` records, or all, and return the positions after them. A commit covers only
-    records that were flushed.
+async def _print(consumer: "Consumer", output: Output, count: int | None, commits: bool) -> None:
+    """Print ``count`` records, or all. A commit covers only records that were flushed.
 
-    With ``commits``, it commits the checkpoint every second. The caller commits the returned
-    positions, by partition, at the end.
+    With ``commits``, it commits the checkpoint every second. The caller commits at the end.
     """
     now = asyncio.get_running_loop().time
     commit_at_s = now() + _COMMIT_INTERVAL_S
-    unprinted: dict[int, int] = {}
     while count != 0:
         if commits and now() >= commit_at_s:
             await consumer.commit()
             commit_at_s = now() + _COMMIT_INTERVAL_S
+        timeout_s = max(commit_at_s - now(), 0) if commits else None
         try:
-            batch = await consumer.next_batch(max(commit_at_s - now(), 0) if commits else None)
+            part = await consumer._next_page(timeout_s, count)
         except TimeoutError:
             continue
-        if batch is None:
+        if part is None:
             break
+        output.add_page(part)
         if count is not None:
-            available = len(batch.values())
-            if available > count:
-                # The position of the consumer is after the whole batch.
-                unprinted[batch.partition] = batch.records()[count].offset
-                batch = replace(batch, end=unprinted[batch.partition])
-            count -= min(available, count)
-        output.add_batch(batch)
+            count -= part.count_records()
     for piece in output.rest():
         print_bytes(piece)
         await asyncio.sleep(0)  # Ctrl-C takes effect only where the task waits
-    return {each: consumer.position(each) for each in consumer.partitions} | unprinted
 
 
 def _consume_in_group(

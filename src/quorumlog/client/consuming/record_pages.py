@@ -1,9 +1,10 @@
 """The pages of partitions, as the cursor of a consumer reads them (``runtime/cursor.py``)."""
 
-from collections.abc import Iterator
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
 from functools import partial
-from itertools import chain
-from typing import Any
+from itertools import chain, islice
+from typing import Any, NamedTuple
 
 from quorumlog.client.consuming.consumed import (
     ConsumedBatch,
@@ -80,8 +81,41 @@ class RecordPage(CursorPage[ConsumedRecord[V]]):
             yield batch
 
 
+class PagePart(NamedTuple):
+    """The records ``[start, end)`` of a page, for a reader that handles them together.
+
+    Its iterators decode as many batches at a time as fit into memory, without the codec. They raise
+    InvalidBatch and CodecUnavailable after the records of the earlier batches.
+    """
+
+    page: Page
+    start: int
+    end: int
+    topic: str
+    partition: int
+
+    def count_records(self) -> int:
+        return sum(count for _, count in self._columns())
+
+    def value_lists(self) -> Iterator[Sequence[bytes | None]]:
+        for columns, count in self._columns():
+            yield columns.values()[:count]
+
+    def record_runs(self) -> Iterator[Iterator[ConsumedRecord]]:
+        for columns, count in self._columns():
+            yield islice(LazyRecords.of(columns, self.topic, self.partition), count)
+
+    def _columns(self) -> Iterator[tuple[RecordColumns, int]]:
+        """The decoded batches, and how many of their records are before ``end``."""
+        start = self.start
+        while start < self.end:
+            columns = RecordColumns.of_page(self.page, start)
+            yield columns, bisect_left(columns.offsets, self.end)
+            start = columns.end
+
+
 class RecordCursor(Cursor[ConsumedRecord[V], RecordPage[V]]):
-    """The cursor of a consumer, which also returns whole batches."""
+    """The cursor of a consumer, which also returns whole batches and pages."""
 
     __slots__ = ()
 
@@ -95,6 +129,25 @@ class RecordCursor(Cursor[ConsumedRecord[V], RecordPage[V]]):
         object.__setattr__(batch, "_handling", handling)
         page.position.returned = after
         return batch
+
+    def take_page(self, max_records: int | None = None) -> PagePart | None:
+        """Return the remaining records of the next page, or None if there is none.
+
+        The position moves past them, so the caller must not commit before it has handled all.
+        """
+        page = self.first_page()
+        if page is None:
+            return None
+        page.rest, page.held = NO_ITEMS, None
+        start, end = max(page.position.returned, page.page.start), page.end
+        if max_records is not None:
+            # Only decoding tells which offsets compaction has left.
+            columns = RecordColumns.of_page(page.page, start)
+            offsets = columns.offsets
+            end = offsets[max_records] if max_records < len(offsets) else columns.end
+        part = PagePart(page.page, start, end, page.topic, page.partition)
+        page.position.returned = end
+        return part
 
 
 def pages_from(

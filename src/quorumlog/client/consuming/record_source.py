@@ -15,7 +15,7 @@ from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.consuming.handling import Handling
 from quorumlog.client.consuming.head_start import HeadStart
-from quorumlog.client.consuming.record_pages import RecordCursor, RecordPage
+from quorumlog.client.consuming.record_pages import PagePart, RecordCursor, RecordPage
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import InvalidArgument, TimedOut, WrongContext
 from quorumlog.runtime.complete_reads import complete_read
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     import pyarrow
 
 _TAKE_BYTES: Final = 2 * 1024 * 1024
-_TAKE_BATCHES: Final = 1000
 """An Arrow stream takes up to this much for one change of threads."""
 
 
@@ -156,6 +155,13 @@ class RecordSource(KeepsFormerNames, Generic[V]):
                 return None
         return batch
 
+    async def _next_page(self, timeout_s: float | None, max_records: int | None) -> PagePart | None:
+        """Like :meth:`next_batch`, but return the rest of a page, which costs less per record."""
+        while (part := self._cursor.take_page(max_records)) is None:
+            if not in_time(await self._wait(timeout_s), timeout_s):
+                return None
+        return part
+
     async def getmany(self, timeout_s: float = 0.0) -> list[ConsumedRecord[V]]:
         """Return records of one partition that have arrived; an empty list if there is none in
         time. The list ends before an undecodable record, for which the next call raises."""
@@ -257,8 +263,8 @@ class ArrowStream:
         self._source = source
         self._has_begun = False
 
-    async def take(self) -> list[ConsumedBatch[Any]]:
-        """The next batches. The list is empty at the end."""
+    async def take(self) -> list[PagePart]:
+        """The next pages. The list is empty at the end."""
         source = self._source
         async with source._streaming:
             if not self._has_begun:
@@ -270,15 +276,15 @@ class ArrowStream:
                 raise WrongContext(
                     "a newer Arrow stream reads this consumer: create a consumer for each stream"
                 )
-            batches: list[ConsumedBatch[Any]] = []
+            parts: list[PagePart] = []
             size_bytes = 0
-            while size_bytes < _TAKE_BYTES and len(batches) < _TAKE_BATCHES:
-                if (batch := source._cursor.take_batch()) is not None:
-                    batches.append(batch)
-                    size_bytes += batch.batch.size_bytes
+            while size_bytes < _TAKE_BYTES:
+                if (part := source._cursor.take_page()) is not None:
+                    parts.append(part)
+                    size_bytes += part.page.size_bytes
                 elif not await source._fill(None):
                     break
-            return batches
+            return parts
 
     def finish(self) -> None:
         """The program has got all records, so it may commit."""
@@ -291,9 +297,9 @@ class ArrowStream:
             yield batch
         self.finish()
 
-    async def _lists(self) -> AsyncIterator[list[ConsumedBatch[Any]]]:
-        while batches := await self.take():
-            yield batches
+    async def _lists(self) -> AsyncIterator[list[PagePart]]:
+        while parts := await self.take():
+            yield parts
 
 
 class Wakeup:

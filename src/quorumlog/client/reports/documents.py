@@ -3,6 +3,7 @@
 import base64
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict
+from json.encoder import encode_basestring as quoted
 from typing import TYPE_CHECKING, Any
 
 from quorumlog.client.admin.member_views import difference, explanation, kind
@@ -40,9 +41,6 @@ def record_document(
     member: BytesMember = text_or_base64,
     value_member: BytesMember = text_or_base64,
 ) -> Document:
-    headers: Document = {}
-    for name, content in record.headers.items():
-        headers.update(member(name, content))
     document = {
         "topic": record.topic,
         "partition": record.partition,
@@ -50,11 +48,42 @@ def record_document(
         "timestamp_ms": record.timestamp_ms,
         **member("key", record.key),
         **value_member("value", record.value),
-        "headers": headers,
+        "headers": _headers_document(record.headers, member),
     }
     if (time_ms := given_time_ms(record)) is not None:
         document["event_time_ms"] = time_ms
     return document
+
+
+def record_json(record: "ConsumedRecord", member: BytesMember = text_or_base64) -> bytes:
+    """Return :func:`record_document` as JSON. Replays use this, because ``json.dumps`` takes
+    several times as long as reading the record."""
+    offset, value, key, headers, timestamp_ms, topic, partition = record
+    key_json = '"key": null' if key is None else _members_json(member("key", key))
+    value_json = '"value": null' if value is None else _members_json(member("value", value))
+    headers_json = _members_json(_headers_document(headers, member)) if headers else ""
+    time_ms = given_time_ms(record)
+    time_json = "" if time_ms is None else f', "event_time_ms": {time_ms}'
+    return (
+        f'{{"topic": {quoted(topic)}, "partition": {partition}, "offset": {offset}, '
+        f'"timestamp_ms": {timestamp_ms}, {key_json}, {value_json}, '
+        f'"headers": {{{headers_json}}}{time_json}}}'
+    ).encode()
+
+
+def _headers_document(headers: Mapping[str, bytes], member: BytesMember) -> Document:
+    document: Document = {}
+    for name, content in headers.items():
+        document.update(member(name, content))
+    return document
+
+
+def _members_json(texts: Mapping[str, str]) -> str:
+    """Encode an object of strings, without its braces."""
+    encoded = ""
+    for name, text in texts.items():
+        encoded += f", {quoted(name)}: {quoted(text)}"
+    return encoded[2:]
 
 
 def last_offsets_document(offsets: Mapping[int, int | None]) -> Document:

@@ -4,7 +4,7 @@ Text is always quoted, and numbers and booleans never are. So an empty cell is n
 empty text. Numbers keep the digits that they were written with.
 
 ``quorumlog consume`` uses :class:`CsvOutput`, or with ``--fields`` :class:`CsvFieldsOutput`. It
-passes each batch to ``add_batch``. At the end it writes the result of ``rest``, or after an error
+passes each page to ``add_page``. At the end it writes the result of ``rest``, or after an error
 that of ``failure_mark``. ``notify`` tells the user of a changed value, and drops repetitions.
 
 A *cell* is the text between two commas. A *tombstone* is a record without a value.
@@ -13,6 +13,7 @@ A *cell* is the text between two commas. A *tombstone* is a record without a val
 import base64
 import json
 import re
+import struct
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import IO, TYPE_CHECKING, Any, Final
@@ -22,9 +23,10 @@ from quorumlog.files.export.output import Output, Write
 from quorumlog.files.rows import Notify, Number
 from quorumlog.runtime.json_fields import column_names
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS, datetime_of
+from quorumlog.types import given_time_ms
 
 if TYPE_CHECKING:
-    from quorumlog.client.consuming.consumed import ConsumedBatch
+    from quorumlog.client.consuming.record_pages import PagePart
     from quorumlog.client.models import ConsumedRecord
 
 MAX_COLUMNS: Final = 16_384
@@ -37,6 +39,8 @@ has no quotes at all, so the line also has a byte that is not UTF-8."""
 
 _RECORD_COLUMNS: Final = ("partition", "offset", "append_time", "event_time", "key", "headers")
 _FIXED_COLUMNS: Final = (*_RECORD_COLUMNS, "tombstone")
+_ROW_HEAD: Final = struct.Struct("<II")
+"""Precedes a row in the spool: its size, and the number of its fields."""
 _PIECE_BYTES: Final = 256 * 1024
 _BINARY_PREFIX: Final = b"base64:"
 _NEGATIVE_NUMBER: Final = re.compile(r"-\d+(\.\d+)?([eE][-+]?\d+)?", re.ASCII)
@@ -49,6 +53,7 @@ _FORMULA_START: Final = re.compile(
 )
 """Matches the empty place before text that a spreadsheet would run as a formula. Any producer
 can write such text, so an apostrophe is put there."""
+_MILLISECONDS: Final = [f".{number:03}Z" for number in range(1000)]
 _JSON_IS_EXACT: Final = "--output json keeps it"
 
 
@@ -67,12 +72,13 @@ class Cells:
 
     def of_record(self, record: "ConsumedRecord") -> str:
         """Return the cells of ``_RECORD_COLUMNS``, with commas between them."""
-        headers = {name: self._as_text(content) for name, content in record.headers.items()}
-        return (
-            f"{record.partition},{record.offset},{self._of_time(record.timestamp_ms)},"
-            f"{self._of_time(record.event_time_ms)},{self.of_bytes(record.key)},"
-            f"{self.of_json(headers or None)}"
-        )
+        offset, _, key, headers, timestamp_ms, _, partition = record
+        texts = {name: self._as_text(data) for name, data in headers.items()} if headers else None
+        append_time = self._of_time(timestamp_ms)
+        time_ms = given_time_ms(record)
+        event_time = append_time if time_ms is None else self._of_time(time_ms)
+        key_cell = self.of_bytes(key)
+        return f"{partition},{offset},{append_time},{event_time},{key_cell},{self.of_json(texts)}"
 
     def of_bytes(self, data: bytes | None) -> str:
         return "" if data is None else self._of_text(self._as_text(data))
@@ -81,14 +87,15 @@ class Cells:
         """``value`` is a result of ``parse_json``. Arrays and objects become their JSON text."""
         if value is None:
             return ""
-        if isinstance(value, Number | bool):
+        if isinstance(value, (Number, bool)):
             return json_text(value)
         return self._of_text(value if isinstance(value, str) else json_text(value))
 
     def _of_time(self, time_ms: int) -> str:
         if not MIN_TIME_MS <= time_ms <= MAX_TIME_MS:
             self._notify(f"a time is moved into the years 1 to 9999: {_JSON_IS_EXACT}")
-        return _iso_time(time_ms)
+            time_ms = min(max(time_ms, MIN_TIME_MS), MAX_TIME_MS)
+        return _iso_second(time_ms // 1000) + _MILLISECONDS[time_ms % 1000]
 
     def _as_text(self, data: bytes) -> str:
         """Text that begins with the prefix is encoded too, so the prefix is never ambiguous."""
@@ -117,7 +124,9 @@ class Cells:
         if "\0" in text:
             self._notify("the character NUL is written as \\0: pass --no-escape to keep it")
             text = text.replace("\0", "\\0")
-        if _NEGATIVE_NUMBER.fullmatch(text):
+        # A search tries the pattern at each character, and takes longer than the rest of a row.
+        has_separator = ";" in text or "\t" in text or "\r" in text or "\n" in text
+        if not (has_separator or _FORMULA_START.match(text)) or _NEGATIVE_NUMBER.fullmatch(text):
             return text
         text, formula_count = _FORMULA_START.subn("'", text)
         if formula_count:
@@ -136,8 +145,9 @@ class CsvOutput(Output):
         self._cells = Cells(escapes, notify)
         write(self._cells.header([*_RECORD_COLUMNS, "value"]))
 
-    def add_batch(self, batch: "ConsumedBatch") -> None:
-        self.add(batch)
+    def add_page(self, part: "PagePart") -> None:
+        for records in part.record_runs():
+            self.add(records)
 
     def add(self, records: "Iterable[ConsumedRecord]") -> None:
         cells = self._cells
@@ -165,13 +175,13 @@ class CsvFieldsOutput(Output):
         """The position of each field among the fields."""
         self._has_begun = False
 
-    def add_batch(self, batch: "ConsumedBatch") -> None:
-        for record in batch:
-            is_tombstone = record.value is None
-            cells = [self._cells.of_record(record), json_text(is_tombstone)]
-            row = ",".join(cells + self._field_cells(record))
-            # As JSON, a row is one line of the spool even if its cells have line breaks.
-            self._spool.write(json.dumps([row, len(self._positions)]).encode() + b"\n")
+    def add_page(self, part: "PagePart") -> None:
+        for records in part.record_runs():
+            for record in records:
+                tombstone = "true" if record.value is None else "false"
+                cells = [self._cells.of_record(record), tombstone, *self._field_cells(record)]
+                row = ",".join(cells).encode()
+                self._spool.write(_ROW_HEAD.pack(len(row), len(self._positions)) + row)
 
     def rest(self) -> Iterator[bytes]:
         """Yield the whole file in pieces, after the last record: the header, then the rows of
@@ -181,10 +191,10 @@ class CsvFieldsOutput(Output):
         piece = bytearray(self._cells.header(names))
         self._has_begun = True
         self._spool.seek(0)
-        for line in self._spool:
-            row, field_count = json.loads(line)
-            later_cells = "," * (len(self._positions) - field_count)
-            piece += f"{row}{later_cells}\r\n".encode()
+        while head := self._spool.read(_ROW_HEAD.size):
+            size_bytes, field_count = _ROW_HEAD.unpack(head)
+            later_cells = b"," * (len(self._positions) - field_count)
+            piece += self._spool.read(size_bytes) + later_cells + b"\r\n"
             if len(piece) >= _PIECE_BYTES:
                 yield bytes(piece)
                 piece.clear()
@@ -223,6 +233,6 @@ def _fields_of(value: bytes | None) -> dict[str, Any]:
     return fields
 
 
-@lru_cache(maxsize=1024)  # all records of a batch have the same append time
-def _iso_time(time_ms: int) -> str:
-    return datetime_of(time_ms).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+@lru_cache(maxsize=1024)  # consecutive records often have the same second
+def _iso_second(time_s: int) -> str:
+    return datetime_of(time_s * 1000).isoformat(timespec="seconds").removesuffix("+00:00")

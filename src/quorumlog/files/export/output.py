@@ -1,7 +1,7 @@
 """What all outputs of ``quorumlog consume`` have in common, and those that write lines.
 
-An *output* formats the records that the command has read. The command passes each batch to
-``add_batch``. At the end it writes ``rest``, or ``failure_mark`` if the read has failed. A member
+An *output* formats the records that the command has read. The command passes each page to
+``add_page``. At the end it writes ``rest``, or ``failure_mark`` if the read has failed. A member
 of a consumer group passes records to ``add`` instead, which only some outputs have. The subclasses
 for CSV and Parquet are in ``csv.py`` and ``parquet.py``.
 """
@@ -12,11 +12,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from quorumlog.client.reports.documents import record_document
+from quorumlog.client.reports.documents import record_json
 from quorumlog.files.rows import Notify
 
 if TYPE_CHECKING:
-    from quorumlog.client.consuming.consumed import ConsumedBatch
+    from quorumlog.client.consuming.record_pages import PagePart
     from quorumlog.client.models import ConsumedRecord
 
 Write = Callable[[bytes], None]
@@ -31,7 +31,7 @@ class Output(ABC):
     """
 
     @abstractmethod
-    def add_batch(self, batch: "ConsumedBatch") -> None:
+    def add_page(self, part: "PagePart") -> None:
         """Write the records, or hold them back for :meth:`rest`."""
 
     def rest(self) -> Iterator[bytes]:
@@ -59,15 +59,17 @@ class LineOutput(Output):
         self._format = format
         self._notify = notify
 
-    def add_batch(self, batch: "ConsumedBatch") -> None:
+    def add_page(self, part: "PagePart") -> None:
         if self._format == "json":
-            self.add(batch)
+            for records in part.record_runs():
+                self.add(records)
         else:
-            self._add_values(batch.values())  # faster than decoding whole records
+            for values in part.value_lists():  # faster than decoding whole records
+                self._add_values(values)
 
     def add(self, records: "Iterable[ConsumedRecord]") -> None:
         if self._format == "json":
-            self._write(b"".join([_json_line(record) for record in records]))
+            self._write(b"\n".join([*map(_json_line, records), b""]))
         else:
             self._add_values([record.value for record in records])
 
@@ -82,10 +84,11 @@ class LineOutput(Output):
 
 
 def _json_line(record: "ConsumedRecord") -> bytes:
-    document = record_document(record)
+    """The line of ``record``, without the newline."""
+    line = record_json(record)
     if record.headers and any(name.endswith("_base64") for name in record.headers):
         # In `headers`, such a name cannot be told from that of a binary header.
-        document["headers_base64"] = {
-            name: base64.b64encode(content).decode() for name, content in record.headers.items()
-        }
-    return json.dumps(document, ensure_ascii=False).encode() + b"\n"
+        headers = {name: base64.b64encode(data).decode() for name, data in record.headers.items()}
+        encoded = json.dumps(headers, ensure_ascii=False).encode()
+        return b'%s, "headers_base64": %s}' % (line.removesuffix(b"}"), encoded)
+    return line

@@ -4,8 +4,8 @@ A Parquet file ends with a footer, without which no program reads it. Only ``res
 footer, as its last piece, so a failed export is never a valid file.
 
 ``quorumlog consume`` uses one of the two outputs, the second with ``--fields``. It calls
-``add_batch`` for each batch that it reads. If the read succeeds, it then writes the pieces that
-``rest`` yields. ``Frames`` converts the batches of the log to record batches of Arrow.
+``add_page`` for each page that it reads. If the read succeeds, it then writes the pieces that
+``rest`` yields. ``Frames`` converts the pages of the log to record batches of Arrow.
 """
 
 import io
@@ -35,8 +35,8 @@ class ParquetOutput(Output):
         self._frames = _record_frames()
         self._encoder = _Encoder()
 
-    def add_batch(self, batch: Part) -> None:
-        for piece in self._encoder.add(self._frames.add([batch])):
+    def add_page(self, part: Part) -> None:
+        for piece in self._encoder.add(self._frames.add([part])):
             self._write(piece)
 
     def rest(self) -> Iterator[bytes]:
@@ -59,8 +59,8 @@ class ParquetFieldsOutput(Output):
         self._frames = _record_frames()
         self._columns = JsonColumns(types, infers=True, reads_base64=True)
 
-    def add_batch(self, batch: Part) -> None:
-        self._spool.add(self._frames.add([batch]))
+    def add_page(self, part: Part) -> None:
+        self._spool.add(self._frames.add([part]))
 
     def rest(self) -> Iterator[bytes]:
         self._spool.add(self._frames.finish())
