@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from quorumlog.client.client import AsyncClient
+from quorumlog.client.events import topic_log
 from quorumlog.errors import InvalidArgument, ProtocolError
 from quorumlog.eventstore import AsyncEventStore, CaughtUp, Event, NewEvent
 from support.hooked_cluster import HookedCluster, client_of
@@ -75,3 +76,53 @@ async def test_a_topic_that_would_lose_the_history_of_streams_is_refused() -> No
             await client.event_store(topic).append("a", NewEvent(1, "noted"))
         with pytest.raises(InvalidArgument, match="its cleanup is compact"):
             await client.event_store("compact").append("a", NewEvent(1, "noted"))
+
+
+async def store_with_history(client: AsyncClient, monkeypatch) -> AsyncEventStore:
+    """40 events, of which the first fetch returns one, and the largest a few."""
+    monkeypatch.setattr(topic_log, "_FIRST_FETCH_BYTES", 200)
+    monkeypatch.setattr(topic_log, "DEFAULT_FETCH_BYTES", 1000)
+    store = client.event_store("t")
+    for number in range(40):
+        await store.append("a", NewEvent(number, "noted"))
+    return store
+
+
+@simulated
+async def test_only_a_long_read_fetches_ahead_and_only_once(monkeypatch) -> None:
+    cluster = HookedCluster(nodes=1)
+    async with client_of(cluster) as client:
+        store = await store_with_history(client, monkeypatch)
+        sent, events, numbers_ahead = cluster.record("Fetch"), [], []
+        async for event in store.read_all():
+            events.append(event.data)
+            await asyncio.sleep(1)
+            numbers_ahead.append(sum(each.start.offset > event.position for each in sent))
+        assert events == list(range(40))
+        assert (numbers_ahead[0], max(numbers_ahead), numbers_ahead[20]) == (0, 1, 1)
+        assert len({each.start.offset for each in sent}) == len(sent)
+
+
+@simulated
+async def test_a_read_ahead_that_fails_or_is_cancelled_loses_no_event(monkeypatch) -> None:
+    cluster = HookedCluster(nodes=1)
+    async with client_of(cluster) as client:
+        store = await store_with_history(client, monkeypatch)
+        subscription, events, errors = store.subscribe(), [], 0
+        for turn in range(200):
+            if turn in (10, 20):
+                cluster.fail("Fetch", ProtocolError("damaged on the way"))
+            try:
+                async with asyncio.timeout(1 if turn % 2 else 0):
+                    item = await anext(subscription)
+            except TimeoutError:
+                continue
+            except ProtocolError:
+                errors += 1
+                continue
+            if isinstance(item, CaughtUp):
+                break
+            events.append(item.data)
+            await asyncio.sleep(1 if turn < 20 else 0)
+        assert events == list(range(40))
+        assert errors < 2

@@ -24,7 +24,7 @@ from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
 from quorumlog.client.keyed import EVENT_PARTITION
 from quorumlog.client.models import TopicInfo
 from quorumlog.client.parts import ClientParts
-from quorumlog.errors import Closed, InvalidArgument, TimedOut, UnknownTopic
+from quorumlog.errors import Closed, InvalidArgument, QuorumlogError, TimedOut, UnknownTopic
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.conditions import checked_versions
 from quorumlog.log.key_index.reading import records_in
@@ -259,6 +259,13 @@ class _Place(NamedTuple):
     max_records: int = 0
 
 
+class _ReadAhead(NamedTuple):
+    """A fetch at ``offset`` that runs while the program handles the records before it."""
+
+    offset: int
+    task: "asyncio.Task[FetchedPages | QuorumlogError]"
+
+
 class TopicReader:
     """The ``AsyncRecordReader`` (:mod:`quorumlog.eventstore.ports`) of a topic.
 
@@ -268,7 +275,8 @@ class TopicReader:
     - A reader that waits for certain records gets them from a *slot* in the feed that all such
       readers of the client share (``consuming/selection_feed.py``). Without the feed, each append
       would be sent and decoded once for each of possibly thousands of subscriptions.
-    - Otherwise it fetches all batches. It also does so to catch up with the start of its slot.
+    - Otherwise it fetches all batches. It also does so to catch up with the start of its slot. In a
+      long read, the next fetch runs while the program handles the records of the last one.
 
     The slot has the selected records from ``slot.start`` on, which is None until the node knows the
     selectors. ``slot.end`` is set when the slot has ended, for example because its reader was away
@@ -304,6 +312,7 @@ class TopicReader:
         self._selectors: Collection[Selector] = () if key is None else (Selector(key),)
         self._wanted: ReadFilter | None = None
         self._fetch_bytes = _FIRST_FETCH_BYTES
+        self._ahead: _ReadAhead | None = None
         self._slot: Slot | None = None
         self._is_reading = self._is_released = False
 
@@ -452,8 +461,7 @@ class TopicReader:
         ``_turns`` limits the number of such calls that the topic's readers make at one time."""
         if self._key is not None and place.offset < self.end_offset:
             return self._turns.run(partial(self._read_key, self._key, place))
-        fetch = partial(self._fetch, place, max_wait_s)
-        return fetch() if max_wait_s else self._turns.run(fetch)
+        return self._fetch(place.offset, max_wait_s)
 
     async def _read_key(
         self, key: bytes, place: _Place
@@ -467,15 +475,50 @@ class TopicReader:
         return records, _Place(records[-1].offset + 1, page.next_version, page.next_count)
 
     async def _fetch(
-        self, place: _Place, max_wait_s: float
+        self, offset: int, max_wait_s: float
     ) -> tuple[Sequence[VersionedRecord], _Place]:
-        offset = place.offset
-        request = fetch_request(
-            self._topic, EVENT_PARTITION, offset, self._fetch_bytes, max_wait_s, self._wanted
-        )
-        fetched = await self._fetch_pages(request)
-        self._fetch_bytes = min(4 * self._fetch_bytes, DEFAULT_FETCH_BYTES)
+        fetched = await self._fetched_ahead(offset) or await self._request(offset, max_wait_s)
         records, next_offset = records_in(fetched.pages, offset)
+        if self._fetch_bytes < DEFAULT_FETCH_BYTES:
+            size_bytes = max(self._fetch_bytes, sum(page.size_bytes for page in fetched.pages))
+            self._fetch_bytes = min(4 * size_bytes, DEFAULT_FETCH_BYTES)
+        elif offset < next_offset < self.end_offset:
+            task = self._client._tasks.start(self._read_ahead(next_offset), "read-ahead")
+            self._ahead = _ReadAhead(next_offset, task)
         if self._key is not None:
             return [each for each in records if each.key == self._key], _Place(next_offset)
         return records, _Place(next_offset)
+
+    def _request(self, offset: int, max_wait_s: float) -> Awaitable[FetchedPages]:
+        request = fetch_request(
+            self._topic, EVENT_PARTITION, offset, self._fetch_bytes, max_wait_s, self._wanted
+        )
+        fetch = partial(self._fetch_pages, request)
+        return fetch() if max_wait_s else self._turns.run(fetch)
+
+    async def _read_ahead(self, offset: int) -> FetchedPages | QuorumlogError:
+        """The error is a result, because the program may never ask for these records."""
+        try:
+            return await self._request(offset, 0.0)
+        except QuorumlogError as error:
+            return error
+
+    async def _fetched_ahead(self, offset: int) -> FetchedPages | None:
+        """The result of the read-ahead, if there is one for ``offset``. An error counts only if
+        this call has waited for it, because an earlier one may be outdated."""
+        ahead, self._ahead = self._ahead, None
+        if ahead is None:
+            return None
+        was_done = ahead.task.done()
+        try:
+            if ahead.offset != offset:
+                return None
+            await asyncio.wait([ahead.task])
+        finally:
+            ahead.task.cancel()
+        result = None if ahead.task.cancelled() else ahead.task.result()
+        if not isinstance(result, QuorumlogError):
+            return result
+        if was_done:
+            return None
+        raise result
