@@ -206,6 +206,13 @@ class ReadableLog:
         """
         return self._view.stream(first_index, first_bytes)
 
+    def stream_records(
+        self, first_index: int, end_offset: int, first_bytes: int
+    ) -> Iterator[tuple[Fetched, Index]]:
+        """As ``stream``, with the results of ``fetch``, each with the index of the next batch. The
+        caller stops at the result that reaches ``end_offset``."""
+        return self._view.stream_records(first_index, end_offset, first_bytes)
+
     def batches_before(self, index: int, max_bytes: int) -> list[Batch]:
         """The batches before ``index``, oldest first. For reading backwards.
 

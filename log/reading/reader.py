@@ -184,8 +184,9 @@ def read_records(
     max_bytes: int,
     end_offset: int,
     max_records: int | None,
-) -> Fetched:
-    """The RECORDS batches of ``where`` with a base offset before ``end_offset``.
+) -> tuple[Fetched, Entry]:
+    """The RECORDS batches of ``where`` with a base offset before ``end_offset``, and the place of
+    the next batch.
 
     Reads at least one batch. If it has no records, ``data`` is empty.
 
@@ -208,9 +209,15 @@ def read_records(
         _NO_MAX_RECORDS if max_records is None else max_records,
         is_encrypted=cipher is not None,
     )
-    end = span.end
-    data = _whole(opened, data, begin, end)
-    opened.remember(Entry(span.next_index, begin + end, span.next_offset, 0, 0))
+    data = _whole(opened, data, begin, span.end)
+    behind = Entry(span.next_index, begin + span.end, span.next_offset, 0, 0)
+    opened.remember(behind)
+    return _records_in(opened, data, begin, span), behind
+
+
+def _records_in(opened: OpenSegment, data: bytes, begin: int, span: Span) -> Fetched:
+    """The RECORDS batches of ``span``, decrypted. ``data`` was read at byte ``begin``."""
+    cipher, end = opened.cipher, span.end
     next_offset = Offset(span.next_offset)
     if cipher is not None:
         batches = _decrypted(cipher, opened.path, begin, data, _headers_to(data, end))

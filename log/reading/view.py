@@ -19,7 +19,7 @@ from quorumlog.errors import IndexOutOfRange, OffsetOutOfRange
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind, join_batches
 from quorumlog.log.memory.state import LogState
 from quorumlog.log.reading.lookup import Lookup
-from quorumlog.log.reading.reader import Fetched, read_batches, read_headers, read_records
+from quorumlog.log.reading.reader import Fetched, Range, read_batches, read_headers, read_records
 from quorumlog.log.segments.cipher import encrypted_size, plain_header
 from quorumlog.log.segments.segment import DATA_START, header_before
 from quorumlog.log.segments.segment_files import SegmentFiles
@@ -162,13 +162,13 @@ class LogView:
                 return _fetched(batches, end_offset, max_records)
         opened, where = self._lookup.at_offset(offset, is_near_enough=True)
         with opened:
-            fetched = read_records(opened, where, max_bytes, end_offset, max_records)
+            fetched, _ = read_records(opened, where, max_bytes, end_offset, max_records)
         if fetched.next_offset == offset:
             # All batches within max_bytes had no records. Search for the one that contains the
             # offset.
             opened, where = self._lookup.at_offset(offset)
             with opened:
-                fetched = read_records(opened, where, max_bytes, end_offset, max_records)
+                fetched, _ = read_records(opened, where, max_bytes, end_offset, max_records)
         if max_records is None and fetched.next_offset < end_offset:
             return self._with_unwritten(fetched, max_bytes - len(fetched.data), end_offset)
         return fetched
@@ -251,6 +251,30 @@ class LogView:
                     batches, where = read_batches(opened, where, max_bytes)
                     yield batches
                     index = Index(where.first_index)
+                    max_bytes = min(2 * max_bytes, STREAM_BYTES)
+
+    def stream_records(
+        self, first_index: int, end_offset: int, first_bytes: int
+    ) -> Iterator[tuple[Fetched, Index]]:
+        """See :meth:`quorumlog.log.reading.readable.ReadableLog.stream_records`."""
+        index = Index(first_index)
+        last_index = self._layout.next_index - 1
+        max_bytes = min(first_bytes, STREAM_BYTES)
+        while index <= last_index:
+            if batches := self._from_tail(index, last_index, max_bytes):
+                while len(batches) > 1 and batches[-1].header.base_offset >= end_offset:
+                    batches.pop()
+                index = batches[-1].header.next_index
+                yield _fetched(batches, end_offset, None), index
+                max_bytes = min(2 * max_bytes, STREAM_BYTES)
+                continue
+            opened, where = self._lookup.at_index(index)
+            with opened:
+                while index <= where.last_index:
+                    fetched, behind = read_records(opened, where, max_bytes, end_offset, None)
+                    index = Index(behind.index)
+                    where = Range(behind, index, where.last_index, where.end)
+                    yield fetched, index
                     max_bytes = min(2 * max_bytes, STREAM_BYTES)
 
     def batches_before(self, index: int, max_bytes: int) -> list[Batch]:
