@@ -12,7 +12,7 @@ loop, and all that arrive during a flush, share the next flush.
 3. That task has the flush thread write and sync everything that waits.
 4. ``_settle`` completes the appends, and wakes the readers that follow the log.
 
-A read fetches lists of batches on the read thread, and decodes their records in the event loop.
+A read fetches and verifies pages on the read thread, and decodes their records in the event loop.
 """
 
 import asyncio
@@ -30,7 +30,6 @@ from contextlib import suppress
 from copy import copy
 from datetime import datetime
 from functools import partial
-from itertools import chain, repeat
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
@@ -47,6 +46,7 @@ from quorumlog.embedded.reading import (
     newest_first,
     resolved,
     take_page,
+    until,
 )
 from quorumlog.errors import Closed
 from quorumlog.log.cleaning.maintenance import MaintenanceReport
@@ -357,7 +357,8 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
     ) -> AsyncIterator[VersionedRecord]:
         log_range = self.start_offset, self.end_offset
         begin, stop = checked_range(start, end, log_range, follow=follow, reverse=False)
-        return self._read_versioned(self._reader(self._log._open_chunks(None), begin), stop, follow)
+        reader = self._reader(self._log._open_chunks(None), begin)
+        return complete_items(self._read_versioned(reader, stop, follow))
 
     async def _open_reader(self, start: Start, key: bytes | None = None) -> "AsyncRecordReader":
         """A reader of all records from ``start`` on, or of those of ``key``. For event stores."""
@@ -555,10 +556,10 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
                     return
                 continue
             limit = limit if end is None else Offset(min(limit, end))
-            lists = cursor.lists(limit)
+            runs = cursor.runs(limit)
             try:
-                while (batches := await self._run_read(partial(next, lists, None))) is not None:
-                    yield chain.from_iterable(map(cursor.of_batch, batches, repeat(limit)))
+                while (records := await self._run_read(partial(next, runs, None))) is not None:
+                    yield records
             except Closed:
                 if follow:
                     return
@@ -566,7 +567,7 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
             finally:
                 if self._closing is None:
                     # On the read thread, which may still be using it if this task was cancelled.
-                    _ = self._executors.read.run(lists.close)
+                    _ = self._executors.read.run(runs.close)
 
     async def _wait_beyond(self, offset: int) -> bool:
         """Wait until the record at ``offset`` can be read. Return False if the log was closed
@@ -579,18 +580,14 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
             await self._grown.wait()
         return True
 
-    @complete_read
     async def _read_versioned(
         self, reader: "AsyncRecordReader", end: int | None, follow: bool
-    ) -> AsyncIterator[VersionedRecord]:
+    ) -> AsyncIterator[Iterable[VersionedRecord]]:
         while end is None or reader.offset < end:
             records = await reader.read(wait=follow)
             if not records:
                 return
-            for record in records:
-                if end is not None and record.offset >= end:
-                    return
-                yield record
+            yield records if end is None else until(records, end)
 
     @complete_read
     async def _read_backward(

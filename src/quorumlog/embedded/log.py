@@ -27,7 +27,7 @@ from quorumlog.embedded.committed import CommittedLog
 from quorumlog.embedded.directory import IN_MEMORY, lock_directory, unusable
 from quorumlog.embedded.log_read import LogRead, log_read, parts
 from quorumlog.embedded.options import Options
-from quorumlog.embedded.reading import Cursor, backward, checked_range, resolved
+from quorumlog.embedded.reading import Cursor, backward, checked_range, resolved, until
 from quorumlog.embedded.values import Drafter
 from quorumlog.errors import (
     Closed,
@@ -720,10 +720,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
             records = reader.read(wait=follow)
             if not records:
                 return
-            for record in records:
-                if end is not None and record.offset >= end:
-                    return
-                yield record
+            yield from records if end is None else until(records, end)
 
     def _delete_before(self, offset: int) -> int:
         log = self._log

@@ -5,14 +5,19 @@ its records in *batches*, and numbers batches by *index* and records by *offset*
 steps: fetching a list of batches, which blocks on the disk, and decoding their records. The steps
 are separate functions, so that an ``AsyncLog`` can run only the first on a thread.
 
-Forwards these are :meth:`Cursor.lists` and :meth:`Cursor.of_batch`. Backwards they are
+Forwards, :meth:`Cursor.runs` fetches, and its results decode. Backwards the steps are
 :func:`lists_backward` and :func:`newest_first`.
+
+A long read goes by pages (``paging.py``). Single batches serve the cases in which the log has to
+look at each of them anyway: filters, transactions, damage, and the few new records at its end.
 """
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from datetime import datetime
+from itertools import chain, repeat
 from typing import Final, Protocol, TypeVar
 
+from quorumlog.embedded.paging import MIN_PAGED_RECORDS, Paged, PageSource, paged, records_of
 from quorumlog.errors import IndexOutOfRange, InvalidArgument, OffsetOutOfRange
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Batch, Kind
@@ -22,6 +27,7 @@ from quorumlog.scalars import argument, whole
 from quorumlog.types import PAGE_BYTES, Index, Offset, Record, Start, VersionedRecord
 
 Item = TypeVar("Item", bytes, VersionedRecord)
+R = TypeVar("R", Record, VersionedRecord)
 
 _FIRST_BYTES: Final = 4096
 """Size of the first read. Each further read is as large as all before it together: a program that
@@ -30,8 +36,12 @@ chunks."""
 
 _BACKWARD_BYTES: Final = 256 * 1024
 
+_SHORT_READ_BYTES: Final = 32 * 1024
+"""So much is decoded record by record, on demand. Decoding a whole page pays only if the program
+takes most of its records, and it has to import protobuf."""
 
-class Source(Protocol):
+
+class Source(PageSource, Protocol):
     """The methods of ``ReadableLog`` that reading needs."""
 
     @property
@@ -110,14 +120,50 @@ class Cursor:
             OffsetOutOfRange: the records were deleted during the read.
             Corrupt, StorageError, LogFenced, Closed
         """
+        for records in self.runs(limit):
+            yield from records
+
+    def runs(self, limit: int) -> Generator[Iterator[Record], None, None]:
+        """As :meth:`records`, in runs. Only getting the next run blocks. Its records are decoded on
+        demand: take all of them before you ask for the next run."""
+        for found in self.pages(limit):
+            yield chain.from_iterable(self._decoded(found))
         for batches in self.lists(limit):
-            for batch in batches:
-                yield from self.of_batch(batch, limit)
+            yield chain.from_iterable(map(self._of_batch, batches, repeat(limit)))
+
+    def pages(self, limit: int) -> Iterator[Paged]:
+        """The records from ``offset`` on, as far as they can be read by pages. Continue with
+        :meth:`lists`.
+
+        Blocks. Call :meth:`advance` with each result before you ask for the next one.
+        """
+        if self._wanted is not None or limit - self.offset < MIN_PAGED_RECORDS:
+            return
+        try:
+            if self._index is None:
+                self._index = self._source.index_of_offset(self.offset)
+            first_bytes = max(self._read_bytes, _FIRST_BYTES)
+            yield from paged(self._source, self._index, self.offset, limit, first_bytes)
+        except IndexOutOfRange as error:
+            raise OffsetOutOfRange(self.offset, self._source.start_offset, limit) from error
+
+    def advance(self, found: Paged) -> None:
+        self.offset, self._index = found.next_offset, found.next_index
+        self._read_bytes += found.size_bytes
+
+    def _decoded(self, found: Paged) -> Iterator[Iterator[Record]]:
+        for page in found.pages:
+            if self._read_bytes >= _SHORT_READ_BYTES:
+                yield from records_of(page)
+                continue
+            for batch in page.batches():
+                yield until(decode_records(batch.header, batch.body, page.start), page.next_offset)
+        self.advance(found)
 
     def lists(self, limit: int) -> Generator[list[Batch], None, None]:
         """The batches from the one that contains ``offset`` to at least ``limit``, in lists.
 
-        Blocks. Pass each batch to ``of_batch`` before you ask for the next list. With a filter,
+        Blocks. Move ``offset`` past each list before you ask for the next list. With a filter,
         batches have only the matching records, and a list may be empty.
         """
         while self._wanted is not None and self.offset < limit:
@@ -138,7 +184,7 @@ class Cursor:
         except IndexOutOfRange as error:
             raise OffsetOutOfRange(self.offset, self._source.start_offset, limit) from error
 
-    def of_batch(self, batch: Batch, limit: int) -> Iterator[Record]:
+    def _of_batch(self, batch: Batch, limit: int) -> Iterator[Record]:
         """The records of ``batch`` in ``[offset, limit)``, each decoded on demand."""
         header = batch.header
         if header.base_offset >= limit:
@@ -157,7 +203,7 @@ class Cursor:
         self._read_bytes += header.size_bytes
 
 
-def until(records: Iterator[Record], end: int) -> Iterator[Record]:
+def until(records: Iterable[R], end: int) -> Iterator[R]:
     """The records before offset ``end``."""
     for record in records:
         if record.offset >= end:

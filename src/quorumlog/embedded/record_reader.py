@@ -15,19 +15,21 @@ a watch (``watches.py``), which lets it sleep through all other appends and skip
 
 import _thread
 from collections.abc import Callable, Collection, Sequence
+from contextlib import closing
 from functools import partial
 from threading import Event
 from time import monotonic
 from typing import Final, NamedTuple
 
 from quorumlog.embedded.keyed import KeyedLog
+from quorumlog.embedded.paging import MIN_PAGED_RECORDS, paged
 from quorumlog.embedded.reading import take_page
 from quorumlog.embedded.watches import Watch, Watches
 from quorumlog.errors import Closed, IndexOutOfRange, OffsetOutOfRange, TimedOut
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.format.compression import first_batches
-from quorumlog.log.key_index.reading import EncodedRecords
+from quorumlog.log.key_index.reading import EncodedRecords, records_in
 from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.log.log import Log
 from quorumlog.scalars import argument
@@ -54,6 +56,10 @@ class Place(NamedTuple):
     batch_index: Index | None = None
     version: int | None = None
     size_bytes: int = _FIRST_BYTES
+
+    def moved(self, offset: int, batch_index: Index | None) -> "Place":
+        """The place after a read."""
+        return Place(offset, batch_index, None, min(2 * self.size_bytes, _MAX_BYTES))
 
     def skipped(self, watch: Watch, limit: int) -> "Place":
         """The place after the records before ``limit`` of which ``watch`` knows that none is
@@ -95,16 +101,36 @@ class Chunks:
             return self._read_key(self._key, place)
         if self.wanted is not None:
             return self._read_filtered(self.wanted, place, limit)
-        records = EncodedRecords()
         try:
             index = place.batch_index
             if index is None:
                 index = self._log.index_of_offset(place.offset)
-            batches = first_batches(self._log.slice(index, place.size_bytes))
+            found = self._read_pages(place, index, limit)
+            records, place = found or self._read_batches(place, index, limit)
         except IndexOutOfRange as error:
             raise OffsetOutOfRange(place.offset, self._log.start_offset, limit) from error
-        offset = place.offset
-        for batch in batches:
+        if self._key is not None:
+            return [record for record in records if record.key == self._key], place
+        return records, place
+
+    def _read_pages(
+        self, place: Place, index: Index, limit: int
+    ) -> tuple[EncodedRecords, Place] | None:
+        """None: the next records have to be read as single batches."""
+        if limit - place.offset < MIN_PAGED_RECORDS:
+            return None
+        with closing(paged(self._log, index, place.offset, limit, place.size_bytes)) as reads:
+            found = next(reads, None)
+        if found is None:
+            return None
+        records, offset = records_in(found.pages, place.offset)
+        return records, place.moved(
+            offset, found.next_index if offset == found.next_offset else None
+        )
+
+    def _read_batches(self, place: Place, index: Index, limit: int) -> tuple[EncodedRecords, Place]:
+        records, offset = EncodedRecords(), place.offset
+        for batch in first_batches(self._log.slice(index, place.size_bytes)):
             header = batch.header
             if header.base_offset >= limit:
                 break
@@ -112,10 +138,7 @@ class Chunks:
                 records.add(header, batch.body, offset)
             offset = max(offset, header.next_offset)
             index = header.next_index
-        place = Place(offset, index, size_bytes=min(2 * place.size_bytes, _MAX_BYTES))
-        if self._key is not None:
-            return [record for record in records if record.key == self._key], place
-        return records, place
+        return records, place.moved(offset, index)
 
     def _read_filtered(
         self, wanted: ReadFilter, place: Place, limit: int

@@ -21,6 +21,7 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.following.follower import FollowedLog
 from quorumlog.log.format.batch import TRANSACTIONAL, Batch, BatchHeader
 from quorumlog.log.ownership import is_replica, was_embedded
+from quorumlog.log.reading.reader import Fetched
 from quorumlog.log.state_snapshot import has_transactions, load_newest
 from quorumlog.types import Index, Offset, Term
 
@@ -79,6 +80,15 @@ class StableLog:
                 yield stable
             if len(stable) < len(batches):
                 return
+
+    def stream_records(
+        self, first_index: int, end_offset: int, first_bytes: int
+    ) -> Iterator[tuple[Fetched, Index]]:
+        """It ends when a transaction has turned up. Only :meth:`stream` can hide those."""
+        for found in self._readable.stream_records(first_index, end_offset, first_bytes):
+            if self._outcomes is not None:
+                return
+            yield found
 
     def batches_before(self, index: int, max_bytes: int) -> list[Batch]:
         return self._for_readers(self._log.batches_before(index, max_bytes))
