@@ -143,6 +143,10 @@ class SharedRecords:
             return None
         return SharedRecords(topic, partition, page)
 
+    def lend_to(self, batch: ConsumedBatch[Any]) -> None:
+        """Let a batch of the page take its records from here."""
+        object.__setattr__(batch, "_shared", self)
+
     def between(self, start: int, end: int) -> list[ConsumedRecord] | None:
         """The records ``[start, end)``. None: the page has an invalid batch, so each batch has to
         be decoded alone."""
@@ -171,7 +175,7 @@ def consumed_batches(topic: str, partition: int, page: Page) -> list[ConsumedBat
     ]
     if (shared := SharedRecords.of(topic, partition, page)) is not None:
         for batch in batches:
-            object.__setattr__(batch, "_shared", shared)
+            shared.lend_to(batch)
     return batches
 
 

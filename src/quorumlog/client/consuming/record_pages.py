@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from quorumlog.client.consuming.consumed import (
     ConsumedBatch,
     LazyRecords,
+    SharedRecords,
     decoded_or_error,
     versions_for,
 )
@@ -29,7 +30,16 @@ class RecordPage(CursorPage[ConsumedRecord[V]]):
         is_delivered: a cursor has had it.
     """
 
-    __slots__ = ("_codec", "_count", "is_delivered", "page", "partition", "size_bytes", "topic")
+    __slots__ = (
+        "_codec",
+        "_count",
+        "_shared",
+        "is_delivered",
+        "page",
+        "partition",
+        "size_bytes",
+        "topic",
+    )
 
     def __init__(
         self, topic: str, partition: int, page: Page, position: Position, codec: Codec[V] | None
@@ -42,6 +52,7 @@ class RecordPage(CursorPage[ConsumedRecord[V]]):
         self.is_delivered = False
         self._codec = codec
         self._count = page.offset_count
+        self._shared = SharedRecords.of(topic, partition, page)
 
     @property
     def is_begun(self) -> bool:
@@ -71,6 +82,8 @@ class RecordPage(CursorPage[ConsumedRecord[V]]):
         batch, start = page.batch(number), max(offset, page.start)
         end = self.end if self.end < batch.header.next_offset else None
         consumed = ConsumedBatch(self.topic, self.partition, start, batch, end, self._codec)
+        if self._shared is not None:
+            self._shared.lend_to(consumed)
         return consumed, page.offset_of(number + 1)
 
     def batches(self) -> Iterator[ConsumedBatch[V]]:
