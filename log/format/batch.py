@@ -72,13 +72,16 @@ batches, and the garbage collector would visit each view of them, but not bytes.
 _FIELDS = struct.Struct("<IIIIQQQQQQIBBHI")
 _EXTENT: Final = struct.Struct("<8xII16xQ")
 """``body_length``, ``record_count`` and ``base_offset`` of a header."""
+_GAP_FIELDS: Final = struct.Struct("<I8xI16xQ28xQ")
+"""The magic, ``record_count``, ``base_offset`` and the shape. The checksum of no body is 0."""
 _CRC = struct.Struct("<I")
 _CRC_AT = HEADER_SIZE - _CRC.size
 INTACT_CRC: Final = crc32c(_CRC.pack(crc32c(b"")))
 """The CRC-32C of any bytes that end with their own CRC-32C."""
 
-_FLAGS_AT: Final = 70
-_TRANSACTIONAL_ALONE: Final = (bytes(_FLAGS_AT) + bytes([TRANSACTIONAL])).ljust(_CRC_AT, b"\0")
+CODEC_AT: Final = 69
+FLAGS_AT: Final = 70
+_TRANSACTIONAL_ALONE: Final = (bytes(FLAGS_AT) + bytes([TRANSACTIONAL])).ljust(_CRC_AT, b"\0")
 _TRANSACTIONAL_CRC: Final = crc32c(_TRANSACTIONAL_ALONE) ^ crc32c(bytes(_CRC_AT))
 """A CRC is linear: these bits of it change with the flag, whatever the other fields are."""
 
@@ -240,6 +243,17 @@ def gap_batch(
 
 _KINDS: Final = {int(kind): kind for kind in Kind}
 
+PLAIN_SHAPE: Final = 1 << 32
+"""The *shape* of a batch is bytes 68 to 75 of its header as one number: kind, codec, flags and
+index_count. Loops over many headers compare it once. This is that of a RECORDS batch without a
+codec and without flags."""
+CODEC_SHIFT: Final = 8
+FLAGS_SHIFT: Final = 16
+INDEX_COUNT_SHIFT: Final = 32
+GAP_SHAPE: Final = int(Kind.GAP)
+"""The bits of a GAP's shape below its index_count."""
+LOW_SHAPE_BITS: Final = PLAIN_SHAPE - 1
+
 Fields = tuple[int, int, int, int, int, int, int, int, int, int, int, int, int, int, int]
 """The fields of a header in the order of the format, including the magic, see
 :func:`decode_fields`."""
@@ -320,7 +334,7 @@ def _check_unusual(fields: Fields) -> None:
 def toggle_transactional(head: Buffer) -> bytearray:
     """The encoded header with the flag TRANSACTIONAL reversed. A wrong checksum remains wrong."""
     changed = bytearray(head)
-    changed[_FLAGS_AT] ^= TRANSACTIONAL
+    changed[FLAGS_AT] ^= TRANSACTIONAL
     (header_crc,) = _CRC.unpack_from(changed, _CRC_AT)
     _CRC.pack_into(changed, _CRC_AT, header_crc ^ _TRANSACTIONAL_CRC)
     return changed
@@ -382,17 +396,21 @@ def without_holes(data: Buffer, offset: int, next_offset: int) -> Buffer:
     while at < size_bytes:
         body_length, record_count, base_offset = extent_at(data, at)
         if base_offset > offset:
-            parts += (data[copied:at], *_gaps(offset, base_offset))
+            parts += data[copied:at], _gaps(offset, base_offset)
             copied = at
         offset = base_offset + record_count
         at += HEADER_SIZE + body_length
     if not parts and offset >= next_offset:
         return data
-    return b"".join((*parts, data[copied:], *_gaps(offset, next_offset)))
+    return b"".join((*parts, data[copied:], _gaps(offset, next_offset)))
 
 
-def _gaps(start: int, end: int) -> Iterator[Buffer]:
-    """Iterate over encoded GAP batches for ``[start, end)``. Clients use only their offsets."""
-    for offset in range(start, end, MAX_GAP):
-        count = min(end - offset, MAX_GAP)
-        yield gap_batch(Index(0), 1, Offset(offset), count, Term(0), 0).head
+def _gaps(start: int, end: int) -> bytes:
+    """Encoded GAP batches for ``[start, end)``. Clients use only their offsets."""
+    encoded = b""
+    while start < end:
+        count = end - start if end - start < MAX_GAP else MAX_GAP
+        fields = _GAP_FIELDS.pack(MAGIC, count, start, GAP_SHAPE | PLAIN_SHAPE)
+        encoded += fields + _CRC.pack(crc32c(fields))
+        start += count
+    return encoded

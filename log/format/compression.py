@@ -26,6 +26,8 @@ these are imported at their first use.
 
 from collections.abc import Generator, Iterable
 from dataclasses import replace
+from functools import cache
+from types import ModuleType
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -56,6 +58,8 @@ _METHOD_OF: Final = {
     **{CODEC_KAFKA | method: method for method in _METHODS},
     **{CODEC_KAFKA | CODEC_BOUNDED | method: method for method in _METHODS},
 }
+
+UNCOMPRESSED_KAFKA: Final = (CODEC_KAFKA | CODEC_BOUNDED, CODEC_KAFKA)
 
 DEFAULT_LEVEL: Final = 3
 _MAX_EXPANDED_BYTES: Final = 16 * 1024 * 1024
@@ -179,15 +183,16 @@ def plain_in_steps(
     body: Buffer, codec: int, work: Work, limit_bytes: int = MAX_BODY_BYTES
 ) -> Generator[None, None, bytes]:
     """As :func:`decompress`, but yields whenever ``work`` says that other tasks should run."""
-    from quorumlog.log.format.kafka.layout import fields_of
-    from quorumlog.log.format.kafka.translation import translate
-
     data = yield from inflate(body, codec, work, limit_bytes)
     if not codec & CODEC_KAFKA:
         return data
+    _, layout, translation = _kafka_modules()
     # The limit of a record was checked by the leader, and can be another one in each cluster.
     no_limit = 2 * limit_bytes
-    return (yield from translate(data, fields_of(body), no_limit, limit_bytes, work))
+    plain: bytes = yield from translation.translate(
+        data, layout.fields_of(body), no_limit, limit_bytes, work
+    )
+    return plain
 
 
 def inflate(
@@ -199,12 +204,22 @@ def inflate(
         return bytes(body)
     if codec == CODEC_ZSTD:
         return _from_frame(body, limit_bytes)
-    from quorumlog.log.format.kafka import compression, layout
-
+    compression, layout, _ = _kafka_modules()
+    if codec in UNCOMPRESSED_KAFKA:
+        return bytes(body[layout.FIELDS.size :])
     method = method_of(codec)
     if codec & CODEC_KAFKA:
         body = memoryview(body)[layout.FIELDS.size :]
-    return (yield from compression.decompress(body, method, limit_bytes, work))
+    data: bytes = yield from compression.decompress(body, method, limit_bytes, work)
+    return data
+
+
+@cache
+def _kafka_modules() -> tuple[ModuleType, ModuleType, ModuleType]:
+    """An import statement for each batch would cost more than a small batch does."""
+    from quorumlog.log.format.kafka import compression, layout, translation
+
+    return compression, layout, translation
 
 
 def for_any_reader(batch: Batch, work: Work) -> Generator[None, None, Batch]:

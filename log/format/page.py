@@ -8,7 +8,7 @@ fills a list for each header field, and the bodies are joined and parsed in one 
 
 import struct
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, repeat
 from operator import add
 from typing import Final, NamedTuple
@@ -17,17 +17,25 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import CodecUnavailable, InvalidBatch, ProtocolError, QuorumlogError
 from quorumlog.log.format.batch import (
+    CODEC_AT,
+    CODEC_SHIFT,
+    FLAGS_AT,
+    GAP_SHAPE,
     HEADER_SIZE,
     INTACT_CRC,
+    LOW_SHAPE_BITS,
     MAGIC,
     MAX_COPIED_BYTES,
     MAX_RECORDS_PER_BATCH,
+    PLAIN_SHAPE,
     SPARSE,
     Batch,
+    BatchHeader,
     Kind,
     iterate_batches,
     verified_header,
 )
+from quorumlog.log.format.compression import decompress
 from quorumlog.log.format.records import parse_records, plain_body
 from quorumlog.types import Buffer
 
@@ -36,11 +44,8 @@ PAGE_RECORDS: Final = 500
 
 _NO_END: Final = 1 << 65
 _FIELDS: Final = struct.Struct("<IIII16xQQ20xQ4x")
-"""Magic, body_crc, body_length, record_count, base_offset, timestamp_ms, and the *shape*: kind,
-codec, flags and index_count as one number."""
-_PLAIN: Final = 1 << 32
-"""The shape of a RECORDS batch without a codec and without flags."""
-_CODEC_BITS: Final = 0xFF00
+"""Magic, body_crc, body_length, record_count, base_offset, timestamp_ms, and the shape."""
+_WITHOUT_CODEC: Final = ~(0xFF << CODEC_SHIFT)
 
 MAX_DECODED_BYTES: Final = 4 * 1024 * 1024
 """Compressed batches of a page are decoded together until their records have this size."""
@@ -95,6 +100,19 @@ class Page:
         self.counts: list[int] = []
         self.timestamps_ms: list[int] = []
 
+    @staticmethod
+    def of_batch(header: BatchHeader, body: Buffer, end: int) -> "Page":
+        """The page with the records before ``end`` of a batch that was verified."""
+        page = Page(header.base_offset)
+        page.next_offset = end
+        page.is_plain = not (header.codec or header.flags)
+        page.heads.append(header.encode())
+        page.bodies.append(body)
+        page.base_offsets.append(header.base_offset)
+        page.counts.append(header.record_count)
+        page.timestamps_ms.append(header.timestamp_ms)
+        return page
+
     def __len__(self) -> int:
         return len(self.heads)
 
@@ -131,57 +149,77 @@ class Page:
             InvalidBatch, CodecUnavailable: the first of these batches cannot be decompressed.
         """
         first = self.number_at(start)
-        if not self.is_plain:
-            return self._decompressed(first, start)
-        counts, bases = self.counts[first:], self.base_offsets[first:]
-        offsets: Sequence[int] = bases
-        timestamps_ms = self.timestamps_ms[first:]
-        total = sum(counts)
-        body = b"".join(self.bodies[first:])
-        check_count(total, body)
-        if total > len(counts):
-            timestamps_ms = list(chain.from_iterable(map(repeat, timestamps_ms, counts)))
-            offsets = range(bases[0], bases[-1] + counts[-1])
-            if len(offsets) > total:  # there are gaps between the batches
-                offsets = list(chain.from_iterable(map(range, bases, map(add, bases, counts))))
-        return _joined(body, offsets, timestamps_ms, start, self.next_offset)
-
-    def _decompressed(self, first: int, start: int) -> Joined:
+        if self.is_plain:
+            return self._dense(b"".join(self.bodies[first:]), first, len(self), start)
         bodies: list[Buffer] = []
-        offsets: list[int] = []
-        timestamps_ms: list[int] = []
-        number, size_bytes = first, 0
-        while number < len(self) and size_bytes < MAX_DECODED_BYTES:
-            batch = self.batch(number)
-            header = batch.header
+        sparse: dict[int, Sequence[int]] = {}
+        size_bytes = 0
+        for head, body in zip(self.heads[first:], self.bodies[first:], strict=True):
             try:
-                deltas, body = plain_body(header, batch.body)
-                check_count(len(deltas), body)
+                if head[FLAGS_AT] & SPARSE:
+                    sparse[first + len(bodies)], plain = plain_body(verified_header(head), body)
+                else:
+                    plain = decompress(body, head[CODEC_AT])
             except (InvalidBatch, CodecUnavailable):
-                if number == first:
+                if not bodies:
                     raise
                 break
-            bodies.append(body)
-            size_bytes += len(body)
-            offsets += map(add, deltas, repeat(header.base_offset))
-            timestamps_ms += repeat(header.timestamp_ms, len(deltas))
-            number += 1
-        return _joined(b"".join(bodies), offsets, timestamps_ms, start, self.offset_of(number))
+            bodies.append(plain)
+            size_bytes += len(plain)
+            if size_bytes >= MAX_DECODED_BYTES:
+                break
+        if sparse:
+            return self._sparse(b"".join(bodies), range(first, first + len(bodies)), sparse, start)
+        return self._dense(b"".join(bodies), first, first + len(bodies), start)
+
+    def _dense(self, body: bytes, first: int, stop: int, start: int) -> Joined:
+        """``body`` has a record for each offset of the batches ``[first, stop)``."""
+        offsets, timestamps_ms = self.places(first, stop, len(body))
+        end = self.offset_of(stop)
+        return Joined(body, offsets, timestamps_ms, wanted_among(offsets, start, end), end)
+
+    def _sparse(
+        self, body: bytes, numbers: range, sparse: Mapping[int, Sequence[int]], start: int
+    ) -> Joined:
+        """As :meth:`_dense`, if ``sparse`` has the offset deltas of some batches."""
+        offsets: list[int] = []
+        timestamps_ms: list[int] = []
+        for number in numbers:
+            deltas = sparse.get(number, range(self.counts[number]))
+            _check_count(len(offsets) + len(deltas), len(body))
+            offsets += map(add, deltas, repeat(self.base_offsets[number]))
+            timestamps_ms += repeat(self.timestamps_ms[number], len(deltas))
+        end = self.offset_of(numbers.stop)
+        return Joined(body, offsets, timestamps_ms, wanted_among(offsets, start, end), end)
+
+    def places(self, first: int, stop: int, size_bytes: int) -> tuple[Sequence[int], list[int]]:
+        """Each offset of the batches ``[first, stop)``, and the time of its append.
+
+        Raises:
+            InvalidBatch: ``size_bytes``, the size of their records, is too small for so many.
+        """
+        counts, bases = self.counts[first:stop], self.base_offsets[first:stop]
+        timestamps_ms = self.timestamps_ms[first:stop]
+        total = sum(counts)
+        _check_count(total, size_bytes)
+        if total == len(counts):
+            return bases, timestamps_ms
+        offsets: Sequence[int] = range(bases[0], bases[-1] + counts[-1])
+        if len(offsets) > total:  # there are gaps between the batches
+            offsets = list(chain.from_iterable(map(range, bases, map(add, bases, counts))))
+        return offsets, list(chain.from_iterable(map(repeat, timestamps_ms, counts)))
 
 
-def _joined(
-    body: bytes, offsets: Sequence[int], timestamps_ms: Sequence[int], start: int, end: int
-) -> Joined:
-    # After compaction some offsets are missing, so the records are found by a search.
-    wanted = slice(bisect_left(offsets, start), bisect_left(offsets, end))
-    return Joined(body, offsets, timestamps_ms, wanted, end)
+def wanted_among(offsets: Sequence[int], start: int, end: int) -> slice:
+    """The part of ``offsets`` in ``[start, end)``. After compaction, some are missing."""
+    return slice(bisect_left(offsets, start), bisect_left(offsets, end))
 
 
-def check_count(record_count: int, body: Buffer) -> None:
+def _check_count(record_count: int, size_bytes: int) -> None:
     """Refuse an impossible count before lists of that length are built."""
-    if record_count > len(body):
+    if record_count > size_bytes:
         raise InvalidBatch(
-            f"the batch header says {record_count} records, but the body has {len(body)} bytes"
+            f"the batch header says {record_count} records, but the body has {size_bytes} bytes"
         )
 
 
@@ -212,33 +250,36 @@ def _fill(page: Page, data: bytes, at: int, end: int) -> int:
     """Add the batches from byte ``at`` on until the page is full. Returns the next byte."""
     heads, bodies, counts = page.heads, page.bodies, page.counts
     base_offsets, timestamps_ms = page.base_offsets, page.timestamps_ms
-    unpack, view, size_bytes = _FIELDS.unpack, memoryview(data), len(data)
+    unpack, checksum, view, size_bytes = _FIELDS.unpack, crc32c, memoryview(data), len(data)
     offset, room = page.start, PAGE_RECORDS
     try:
-        while at < size_bytes and offset < end and room > 0:
-            batch_at, body_at = at, at + HEADER_SIZE
+        while at < size_bytes:
+            body_at = at + HEADER_SIZE
             head = data[at:body_at]
             if body_at > size_bytes:
                 _checked_batch(head, offset)  # raises the error
             magic, body_crc, length, count, base_offset, timestamp_ms, shape = unpack(head)
             at = body_at + length
             body = data[body_at:at] if length <= MAX_COPIED_BYTES else view[body_at:at]
-            is_usual = (
-                (shape == _PLAIN or shape & ~_CODEC_BITS == _PLAIN)
-                and base_offset == offset
+            is_intact = (
+                base_offset == offset
                 and magic == MAGIC
-                and 0 < count <= MAX_RECORDS_PER_BATCH
                 and at <= size_bytes
-                and crc32c(head) == INTACT_CRC
-                and crc32c(body) == body_crc
+                and checksum(head) == INTACT_CRC
+                and checksum(body) == body_crc
             )
-            if not is_usual and not _has_records(
-                _checked_batch(view[batch_at:], offset), offset, end
-            ):
-                offset = max(offset, base_offset + count)
-                continue
-            if shape != _PLAIN:
-                page.is_plain = False
+            if not (is_intact and shape == PLAIN_SHAPE and 0 < count <= MAX_RECORDS_PER_BATCH):
+                has_records = _has_records_by_header(shape, length, count) if is_intact else None
+                if has_records is None:
+                    batch = _checked_batch(view[body_at - HEADER_SIZE :], offset)
+                    has_records = _has_records(batch, offset, end)
+                if not has_records:
+                    offset = max(offset, base_offset + count)
+                    if offset >= end:
+                        break
+                    continue
+                if shape != PLAIN_SHAPE:
+                    page.is_plain = False
             heads.append(head)
             bodies.append(body)
             counts.append(count)
@@ -246,10 +287,21 @@ def _fill(page: Page, data: bytes, at: int, end: int) -> int:
             timestamps_ms.append(timestamp_ms)
             offset = base_offset + count
             room -= count
+            if room <= 0 or offset >= end:
+                break
     finally:
         page.next_offset = min(offset, end)
         page.start = page.offset_of(0)
     return at
+
+
+def _has_records_by_header(shape: int, body_length: int, record_count: int) -> bool | None:
+    """False for a valid GAP, and True for a valid batch with a codec. None for all others."""
+    if shape & LOW_SHAPE_BITS == GAP_SHAPE and shape > GAP_SHAPE and not body_length:
+        return False
+    if shape & _WITHOUT_CODEC == PLAIN_SHAPE and 0 < record_count <= MAX_RECORDS_PER_BATCH:
+        return True
+    return None
 
 
 def _checked_batch(data: Buffer, offset: int) -> Batch:

@@ -10,7 +10,6 @@ Its lists omit missing fields, so they match the records only if all have the sa
 Kafka's bodies are decoded without protobuf (``kafka/columns.py``).
 """
 
-from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -19,11 +18,9 @@ from google.protobuf.message import DecodeError
 from quorumlog.errors import CodecUnavailable, InvalidBatch
 from quorumlog.log._pb.columns_pb2 import Columns, MergedBatch
 from quorumlog.log._pb.record_pb2 import Record, RecordBatch
-from quorumlog.log.format.batch import CODEC_KAFKA, BatchHeader
-from quorumlog.log.format.compression import inflate
-from quorumlog.log.format.kafka.work import Work, at_once
-from quorumlog.log.format.page import MAX_DECODED_BYTES, Page, check_count
-from quorumlog.log.format.records import parse_plain, plain_body, time_of
+from quorumlog.log.format.batch import CODEC_AT, CODEC_KAFKA, BatchHeader
+from quorumlog.log.format.page import MAX_DECODED_BYTES, Joined, Page, wanted_among
+from quorumlog.log.format.records import parse_plain, time_of
 from quorumlog.types import NO_HEADERS, Buffer
 
 if TYPE_CHECKING:
@@ -44,45 +41,27 @@ class RecordColumns:
 
     __slots__ = ("_batch", "_data", "_kafka", "_wanted", "end", "offsets", "timestamps_ms")
 
-    def __init__(
-        self,
-        records: "bytes | KafkaColumns",
-        offsets: Sequence[int],
-        timestamps_ms: Sequence[int],
-        start: int,
-        end: int,
-    ) -> None:
-        """``offsets`` and ``timestamps_ms`` have an entry for each of ``records``."""
-        self._kafka: KafkaColumns | None = None
-        if isinstance(records, bytes):
-            self._data, self._batch = records, parse_plain(records, len(offsets))
-        else:
-            self._kafka = records
-        # After compaction some offsets are missing, so the records are found by a search.
-        self._wanted = slice(bisect_left(offsets, start), bisect_left(offsets, end))
+    def __init__(self, joined: Joined, kafka: "KafkaColumns | None" = None) -> None:
+        """With ``kafka``, the records are there, and not in the body of ``joined``."""
+        self._data, offsets, timestamps_ms, self._wanted, self.end = joined
+        self._kafka = kafka
+        if kafka is None:
+            self._batch = parse_plain(self._data, len(offsets))
         self.offsets = offsets[self._wanted]
         self.timestamps_ms = timestamps_ms[self._wanted]
-        self.end = end
 
     @staticmethod
     def of_batch(header: BatchHeader, body: Buffer, start: int, end: int) -> "RecordColumns":
-        run = _Run()
-        run.add(header, body)
-        return run.columns(start, end)
+        return _columns(Page.of_batch(header, body, end), start)
 
     @staticmethod
     def of_page(page: Page, start: int) -> "RecordColumns":
         """The records from ``start`` on of as many batches as can be decoded together. An error
         concerns the first of them."""
-        first = page.number_at(start)
         try:
-            if not page.is_plain:
-                return _unpacked(page, first, start)
-            joined = page.joined(start)
-            return RecordColumns(
-                joined.body, joined.offsets, joined.timestamps_ms, start, joined.end
-            )
+            return _columns(page, start)
         except (InvalidBatch, CodecUnavailable):
+            first = page.number_at(start)
             batch, end = page.batch(first), page.offset_of(first + 1)
         return RecordColumns.of_batch(batch.header, batch.body, start, end)
 
@@ -130,71 +109,26 @@ class RecordColumns:
         )
 
 
-def _unpacked(page: Page, first: int, start: int) -> RecordColumns:
-    """The records of the batches from number ``first`` on, of which some are not plain."""
-    run, number = _Run(), first
-    while number < len(page) and run.size_bytes < MAX_DECODED_BYTES:
-        batch = page.batch(number)
-        if not run.accepts(batch.header):
-            break
-        run.add(batch.header, batch.body)
-        number += 1
-    return run.columns(start, page.offset_of(number))
+def _columns(page: Page, start: int) -> RecordColumns:
+    """If native batches and Kafka's are mixed, ``Page.joined`` translates the latter."""
+    if page.is_plain:
+        return RecordColumns(page.joined(start))
+    first = page.number_at(start)
+    codecs = [head[CODEC_AT] for head in page.heads]
+    if not all(codec & CODEC_KAFKA for codec in set(codecs[first:])):
+        return RecordColumns(page.joined(start))
+    # Every client imports this module, and most never meet such a body.
+    from quorumlog.log.format.kafka.columns import KafkaColumns, add_records
 
-
-class _Run:
-    """The decompressed records of consecutive batches. All or none have Kafka's encoding."""
-
-    def __init__(self) -> None:
-        self.size_bytes = 0
-        self._offsets: list[int] = []
-        self._timestamps_ms: list[int] = []
-        self._bodies: list[Buffer] = []
-        self._kafka: KafkaColumns | None = None
-
-    def accepts(self, header: BatchHeader) -> bool:
-        return not self._bodies if header.codec & CODEC_KAFKA else self._kafka is None
-
-    def add(self, header: BatchHeader, body: Buffer) -> None:
-        deltas: Sequence[int] = range(header.record_count)
-        if header.codec & CODEC_KAFKA:
-            self._add_kafka(header, body)
-        else:
-            deltas, data = plain_body(header, body)
-            check_count(len(deltas), data)
-            self._bodies.append(data)
-            self.size_bytes += len(data)
-        if isinstance(deltas, range):
-            self._offsets += range(header.base_offset, header.next_offset)
-        else:
-            self._offsets += [header.base_offset + delta for delta in deltas]
-        self._timestamps_ms += [header.timestamp_ms] * len(deltas)
-
-    def columns(self, start: int, end: int) -> RecordColumns:
-        records = self._kafka or b"".join(self._bodies)
-        return RecordColumns(records, self._offsets, self._timestamps_ms, start, end)
-
-    def _add_kafka(self, header: BatchHeader, body: Buffer) -> None:
-        # Every client imports this module, and most never meet such a body.
-        from quorumlog.log.format.kafka.columns import columns_of
-        from quorumlog.log.format.kafka.layout import fields_of
-
-        fields = fields_of(body)
-        if fields.record_count != header.record_count:
-            raise InvalidBatch(
-                f"the batch header says {header.record_count} records, but the body has "
-                f"{fields.record_count}"
-            )
-        data = at_once(inflate(body, header.codec, Work()))
-        self.size_bytes += len(data)
-        columns = columns_of(data, fields)
-        if self._kafka is None:
-            self._kafka = columns
-        else:
-            self._kafka.values.extend(columns.values)
-            self._kafka.keys.extend(columns.keys)
-            self._kafka.headers.extend(columns.headers)
-            self._kafka.times.extend(columns.times)
+    kafka = KafkaColumns([], [], [], [])
+    stop, size_bytes = first, 0
+    while stop < len(page.heads) and size_bytes < MAX_DECODED_BYTES:
+        size_bytes += add_records(kafka, page.bodies[stop], codecs[stop], page.counts[stop])
+        stop += 1
+    offsets, timestamps_ms = page.places(first, stop, size_bytes)
+    end = page.offset_of(stop)
+    wanted = wanted_among(offsets, start, end)
+    return RecordColumns(Joined(b"", offsets, timestamps_ms, wanted, end), kafka)
 
 
 def _values(messages: Sequence[Record]) -> Sequence[bytes | None]:

@@ -5,16 +5,22 @@ records (``check.py``), and the consumer their checksum. So this only makes sure
 add up. Varints are decoded inline, as in ``translation.py``, because this runs for every record.
 """
 
+import struct
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from quorumlog.errors import InvalidBatch
-from quorumlog.log.format.kafka.layout import NULL, BodyFields, read_varint
-from quorumlog.types import NO_HEADERS
+from quorumlog.log.format.compression import UNCOMPRESSED_KAFKA, inflate
+from quorumlog.log.format.kafka.layout import FIELDS, NULL, fields_of, read_varint
+from quorumlog.log.format.kafka.work import Work, at_once
+from quorumlog.types import NO_HEADERS, Buffer
+
+_TIME_AND_COUNT: Final = struct.Struct(">6xq22xi")
+"""``base_time_ms`` and ``record_count`` of ``FIELDS``."""
 
 
 class KafkaColumns(NamedTuple):
-    """The fields of the records of a batch, each in the order of their offsets."""
+    """The fields of the records of some batches, each in the order of their offsets."""
 
     values: list[bytes | None]
     keys: list[bytes | None]
@@ -22,30 +28,40 @@ class KafkaColumns(NamedTuple):
     times: list[int]
 
 
-def columns_of(data: bytes, fields: BodyFields) -> KafkaColumns:
-    """Decode ``data``, the decompressed records of the batch with ``fields``.
+def add_records(columns: KafkaColumns, body: Buffer, codec: int, record_count: int) -> int:
+    """Add the records of a stored batch to ``columns``. Returns their size without compression.
 
     Raises:
-        InvalidBatch: ``data`` does not have the number of records that ``fields`` state.
+        InvalidBatch: the body does not have ``record_count`` records, or cannot be decompressed.
+        CodecUnavailable: the library of the codec is not installed.
     """
+    if len(body) < FIELDS.size:
+        fields_of(body)  # raises the error
+    base_time_ms, count = _TIME_AND_COUNT.unpack_from(body)
+    if count != record_count:
+        raise InvalidBatch(
+            f"the batch header says {record_count} records, but the body has {count}"
+        )
+    if codec in UNCOMPRESSED_KAFKA:
+        data, at = bytes(body), FIELDS.size
+    else:
+        data, at = at_once(inflate(body, codec, Work())), 0
     try:
-        columns, end = _decode(data, fields.record_count, fields.base_time_ms)
+        end = _decode(columns, data, at, count, base_time_ms)
     except (IndexError, UnicodeDecodeError) as error:
-        raise _mismatch(fields) from error
+        raise _mismatch(count) from error
     if end != len(data):
-        raise _mismatch(fields)
-    return columns
+        raise _mismatch(count)
+    return end - at
 
 
-def _decode(data: bytes, count: int, base_time_ms: int) -> tuple[KafkaColumns, int]:
-    """Return ``count`` records, and the byte position after them. Varints are decoded inline,
-    because calls would double the time. The lengths of records and their offsets are skipped."""
-    values: list[bytes | None] = []
-    times: list[int] = []
-    keys: list[bytes | None] = [None] * min(count, len(data))
-    headers: list[Mapping[str, bytes]] = [NO_HEADERS] * len(keys)
-    at, last_time, time_ms = 0, 0, base_time_ms
-    for index in range(count):
+def _decode(columns: KafkaColumns, data: bytes, at: int, count: int, base_time_ms: int) -> int:
+    """Add the ``count`` records from byte ``at`` on, and return their end. Varints are decoded
+    inline, because calls would double the time. The lengths of records and their offsets are
+    skipped."""
+    values, keys, headers, times = columns
+    last_time, time_ms = 0, base_time_ms
+    for _ in range(count):
         # The length and the attributes.
         while data[at] > 0x7F:
             at += 1
@@ -67,9 +83,11 @@ def _decode(data: bytes, count: int, base_time_ms: int) -> tuple[KafkaColumns, i
             at += 2
         else:
             number, at = read_varint(data, at + 1)
-        if number != NULL:
+        if number == NULL:
+            keys.append(None)
+        else:
             end = at + (number >> 1)
-            keys[index] = data[at:end]
+            keys.append(data[at:end])
             at = end
 
         # The value.
@@ -85,10 +103,12 @@ def _decode(data: bytes, count: int, base_time_ms: int) -> tuple[KafkaColumns, i
         values.append(None if number == NULL else data[at:end])
 
         if data[end]:
-            headers[index], at = _headers(data, end)
+            of_record, at = _headers(data, end)
+            headers.append(of_record)
         else:
+            headers.append(NO_HEADERS)
             at = end + 1
-    return KafkaColumns(values, keys, headers, times), at
+    return at
 
 
 def _headers(data: bytes, at: int) -> tuple[Mapping[str, bytes], int]:
@@ -107,5 +127,5 @@ def _headers(data: bytes, at: int) -> tuple[Mapping[str, bytes], int]:
     return headers or NO_HEADERS, at
 
 
-def _mismatch(fields: BodyFields) -> InvalidBatch:
-    return InvalidBatch(f"the body does not have {fields.record_count} complete records")
+def _mismatch(count: int) -> InvalidBatch:
+    return InvalidBatch(f"the body does not have {count} complete records")
