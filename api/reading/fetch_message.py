@@ -38,7 +38,7 @@ class FetchMessage:
     def of(fetch: Fetch, offset: int, topic_partitions: int = 0) -> "FetchMessage":
         """Return the response to a request for the records from ``offset`` on."""
         return FetchMessage(
-            without_holes(fetch.data, offset, fetch.next_offset),
+            fetch.data if fetch.is_plain else without_holes(fetch.data, offset, fetch.next_offset),
             fetch.next_offset,
             fetch.log_start_offset,
             fetch.high_watermark,

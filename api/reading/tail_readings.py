@@ -333,7 +333,7 @@ class TailReadings:
             return False
         if has_records or is_heartbeat:
             fetch = self._broker.read_local(led, reading.offset, source.max_bytes)
-            if needs_translation(fetch.data, source.methods):
+            if needs_translation(fetch, source.methods):
                 reading.is_translated = True
                 return False
             partitions = self._broker.metadata.partition_count(source.topic)

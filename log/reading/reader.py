@@ -22,11 +22,8 @@ from quorumlog.log.format.batch import (
     HEADER_SIZE,
     Batch,
     BatchHeader,
-    Kind,
     check_body,
-    decode_header,
     header_of,
-    join_batches,
 )
 from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.segments.cipher import SegmentCipher
@@ -52,10 +49,14 @@ class Fetched(NamedTuple):
     The first batch may begin before the requested offset. Bodies are not checked:
     ``iterate_batches`` compares them with the checksum of the producer. This is a tuple, because
     each fetch creates one.
+
+    ``is_plain`` promises that they cover each offset up to ``next_offset``, and have no codec and
+    no flag. Then the node can send them without looking at any batch again.
     """
 
     data: Buffer
     next_offset: Offset
+    is_plain: bool = False
 
 
 @fast_dataclass(frozen=True, slots=True)
@@ -220,19 +221,9 @@ def _records_in(opened: OpenSegment, data: bytes, begin: int, span: Span) -> Fet
     cipher, end = opened.cipher, span.end
     next_offset = Offset(span.next_offset)
     if cipher is not None:
-        batches = _decrypted(cipher, opened.path, begin, data, _headers_to(data, end))
-        kept = [batch for batch in batches if batch.header.kind is Kind.RECORDS]
-        return Fetched(join_batches(kept), next_offset)
-    return Fetched(_without(data, end, span.others), next_offset)
-
-
-def _headers_to(data: bytes, end: int) -> Iterator[BatchHeader]:
-    """The headers of the batches in ``data`` up to ``end``, which were already checked."""
-    at = 0
-    while at < end:
-        header = decode_header(data, at)
-        yield header
-        at += header.size_bytes
+        plain = cipher.decrypt_records(data, end, opened.path, begin)
+        return Fetched(plain, next_offset, span.is_plain)
+    return Fetched(_without(data, end, span.others), next_offset, span.is_plain)
 
 
 def _decrypted(

@@ -10,13 +10,15 @@ appends, and while old segments are deleted. So most methods have the same two s
 Batches are numbered by *index*, and their records by *offset*.
 """
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import IndexOutOfRange, OffsetOutOfRange
-from quorumlog.log.format.batch import Batch, BatchHeader, Kind, join_batches
+from quorumlog.log.format.batch import Batch, BatchHeader, Kind
 from quorumlog.log.memory.state import LogState
 from quorumlog.log.reading.lookup import Lookup
 from quorumlog.log.reading.reader import Fetched, Range, read_batches, read_headers, read_records
@@ -24,13 +26,16 @@ from quorumlog.log.segments.cipher import encrypted_size, plain_header
 from quorumlog.log.segments.segment import DATA_START, header_before
 from quorumlog.log.segments.segment_files import SegmentFiles
 from quorumlog.log.segments.sparse_index import SparseIndex
-from quorumlog.types import Index, Offset, Term
+from quorumlog.types import Buffer, Index, Offset, Term
 
 if TYPE_CHECKING:
     from quorumlog.log.filtering.scanner import Scanner
 
 STREAM_BYTES: Final = 1024 * 1024
 """Size of the lists of batches when a whole log is read."""
+
+_BASE_OFFSET: Final = attrgetter("header.base_offset")
+_NEXT_OFFSET: Final = attrgetter("header.next_offset")
 
 
 class LogView:
@@ -185,7 +190,8 @@ class LogView:
         if batches[0].size_bytes > room_bytes:
             return fetched
         rest = _fetched(batches, end_offset, None)
-        return Fetched(b"".join((fetched.data, rest.data)), rest.next_offset)
+        data = b"".join((fetched.data, rest.data))
+        return Fetched(data, rest.next_offset, fetched.is_plain and rest.is_plain)
 
     def index_of_offset(self, offset: int) -> Index:
         """See :meth:`quorumlog.log.reading.readable.ReadableLog.index_of_offset`."""
@@ -393,15 +399,21 @@ class LogView:
 
 def _fetched(batches: list[Batch], end_offset: int, max_records: int | None) -> Fetched:
     """As :func:`quorumlog.log.reading.reader.read_records`, for batches in memory."""
-    taken: list[Batch] = []
-    record_count = 0
+    last = batches[-1].header
+    if max_records is not None:
+        full_offset = batches[0].header.base_offset + max_records
+        batches = batches[: bisect_right(batches, full_offset, lo=1, key=_NEXT_OFFSET)]
+    if last.base_offset >= end_offset:
+        batches = batches[: bisect_left(batches, end_offset, lo=1, key=_BASE_OFFSET)]
+    parts: list[Buffer] = []
+    is_plain = True
     for batch in batches:
-        record_count += batch.header.record_count
-        if taken and (
-            batch.header.base_offset >= end_offset
-            or (max_records is not None and record_count > max_records)
-        ):
-            break
-        taken.append(batch)
-    kept = [batch for batch in taken if batch.header.kind is Kind.RECORDS]
-    return Fetched(join_batches(kept), taken[-1].header.next_offset)
+        header = batch.header
+        if header.kind or header.codec or header.flags:  # the kind RECORDS is 0
+            if header.record_count:
+                is_plain = False
+            if header.kind:
+                continue
+        parts.append(batch.head)
+        parts.append(batch.body)
+    return Fetched(b"".join(parts), batches[-1].header.next_offset, is_plain)

@@ -39,9 +39,11 @@ from quorumlog.log.format.batch import (
     ENCRYPTED,
     ENCRYPTION_OVERHEAD_BYTES,
     HEADER_SIZE,
+    MAX_COPIED_BYTES,
     Batch,
     BatchHeader,
     Kind,
+    verified_header,
 )
 from quorumlog.log.segments.segment_header import SALT_BYTES, KeyStamp, SegmentHeader
 from quorumlog.types import Buffer
@@ -62,6 +64,14 @@ _BIG_BODY_BYTES: Final = 128 * 1024
 copy."""
 
 _CRC = struct.Struct("<I")
+_STORED: Final = struct.Struct("<4s4xI56sBsB5s4x")
+"""A stored header: the magic, body_length, the fields up to the kind, the kind, the codec, the
+flags, and the fields after them."""
+_PLAIN: Final = struct.Struct("<4s4sI56sBsB5s")
+"""The same with ``body_crc``, and without the checksum of the header."""
+_LENGTH_AND_KIND: Final = struct.Struct("<8xI56xB11x")
+_RECORDS: Final = int(Kind.RECORDS)
+_GAP: Final = int(Kind.GAP)
 # The byte positions of fields in the encoded header of a batch.
 _BODY_CRC_AT: Final = 4
 _BODY_LENGTH_AT: Final = 8
@@ -162,7 +172,7 @@ class SegmentCipher:
         head = bytearray(batch.head)
         _CRC.pack_into(head, _BODY_LENGTH_AT, body_length)
         head[_FLAGS_AT] = flags
-        body = self._encrypted(_CRC.pack(header.body_crc), batch.body, _associated(head))
+        body = self._encrypted(_CRC.pack(header.body_crc), batch.body, _associated(bytes(head)))
         body_crc = crc32c(body)
         stored = _with(header, body_crc, body_length, flags)
         return Batch(stored, _finished(head, body_crc), body)
@@ -179,31 +189,56 @@ class SegmentCipher:
         Raises:
             Corrupt: the batch was not encrypted with this key for this place of the log.
         """
-        # Not at the top of the file, because a log without keys works without this library.
-        from cryptography.exceptions import InvalidTag
-
         header = stored.header
         if header.kind == Kind.GAP:
             return stored
-        expected = f"batch {header.index}, encrypted with key {self.key_id!r}"
-        body_length = header.body_length - ENCRYPTION_OVERHEAD_BYTES
-        if not header.flags & ENCRYPTED or body_length < 0:
-            raise Corrupt(path, byte_position, expected, "a batch that is not encrypted")
-        body = memoryview(stored.body)
+        head, body = self._decrypted(bytes(stored.head), stored.body, path, byte_position)
+        return Batch(verified_header(head), head, body)
+
+    def decrypt_records(self, data: bytes, end: int, path: str, byte_position: int) -> bytes:
+        """As :meth:`decrypt`, for all batches in ``data[:end]``, whose headers were checked.
+        Returns the encoded RECORDS batches among them."""
+        parts: list[Buffer] = []
+        view, at = memoryview(data), 0
+        while at < end:
+            body_at = at + HEADER_SIZE
+            head = data[at:body_at]
+            length, kind = _LENGTH_AND_KIND.unpack(head)
+            next_at = body_at + length
+            if kind != _GAP:
+                body = (data if length <= MAX_COPIED_BYTES else view)[body_at:next_at]
+                plain = self._decrypted(head, body, path, byte_position + at)
+                if kind == _RECORDS:
+                    parts += plain
+            at = next_at
+        return b"".join(parts)
+
+    def _decrypted(
+        self, head: bytes, body: Buffer, path: str, byte_position: int
+    ) -> tuple[bytes, Buffer]:
+        """The plain header and body of a batch that is no GAP."""
+        magic, length, place, kind, codec, flags, rest = _STORED.unpack(head)
+        length -= ENCRYPTION_OVERHEAD_BYTES
+        if not flags & ENCRYPTED or length < 0:
+            raise self._corrupt(head, path, byte_position, "a batch that is not encrypted")
+        if length > MAX_COPIED_BYTES:
+            body = memoryview(body)
         try:
-            plain = self._aead.decrypt(
-                body[:NONCE_BYTES], body[NONCE_BYTES:], _associated(stored.head)
+            plain: Buffer = self._aead.decrypt(
+                body[:NONCE_BYTES], body[NONCE_BYTES:], _associated(head)
             )
-        except InvalidTag as error:
-            raise Corrupt(
-                path, byte_position, expected, "bytes that fail authentication"
-            ) from error
-        (body_crc,) = _CRC.unpack_from(plain)
-        head = bytearray(stored.head)
-        _CRC.pack_into(head, _BODY_LENGTH_AT, body_length)
-        flags = head[_FLAGS_AT] = header.flags & ~ENCRYPTED
-        opened = _with(header, body_crc, body_length, flags)
-        return Batch(opened, _finished(head, body_crc), memoryview(plain)[_CRC.size :])
+        except _invalid_tag() as error:
+            found = "bytes that fail authentication"
+            raise self._corrupt(head, path, byte_position, found) from error
+        body_crc = plain[: _CRC.size]
+        if length > MAX_COPIED_BYTES:
+            plain = memoryview(plain)
+        fields = _PLAIN.pack(magic, body_crc, length, place, kind, codec, flags ^ ENCRYPTED, rest)
+        return fields + _CRC.pack(crc32c(fields)), plain[_CRC.size :]
+
+    def _corrupt(self, head: bytes, path: str, byte_position: int, found: str) -> Corrupt:
+        expected = f"batch {verified_header(head).index}, encrypted with key {self.key_id!r}"
+        return Corrupt(path, byte_position, expected, found)
 
     def seal(self, plain: Buffer, place: bytes) -> bytes:
         """Encrypt bytes that are no batch, such as a block of an object in a bucket.
@@ -218,12 +253,10 @@ class SegmentCipher:
     def unseal(self, sealed: Buffer, place: bytes) -> bytes:
         """Return the plain bytes. Raises ValueError unless :meth:`seal` has returned ``sealed``
         for ``place``."""
-        from cryptography.exceptions import InvalidTag
-
         view = memoryview(sealed)
         try:
             return self._aead.decrypt(view[:NONCE_BYTES], view[NONCE_BYTES:], place)
-        except InvalidTag as error:
+        except _invalid_tag() as error:
             raise ValueError("the bytes fail authentication") from error
 
     def _encrypted(self, body_crc: bytes, body: Buffer, associated: bytes) -> Buffer:
@@ -301,6 +334,13 @@ def _library() -> tuple[ModuleType, ModuleType]:
     return aead, algorithms
 
 
+def _invalid_tag() -> type[Exception]:
+    # Not at the top of the file, because a log without keys works without this library.
+    from cryptography.exceptions import InvalidTag
+
+    return InvalidTag
+
+
 def _with(header: BatchHeader, body_crc: int, body_length: int, flags: int) -> BatchHeader:
     """``header`` with other fields. As ``dataclasses.replace``, at half the cost."""
     return BatchHeader(
@@ -321,13 +361,12 @@ def _with(header: BatchHeader, body_crc: int, body_length: int, flags: int) -> B
     )
 
 
-def _associated(head: Buffer) -> bytes:
+def _associated(head: bytes) -> bytes:
     """Return the part of the stored header that is authenticated with the body.
 
     The two checksums are left out, because they are computed from the result of the encryption.
     """
-    view = memoryview(head)
-    return b"".join((view[:_BODY_CRC_AT], view[_BODY_LENGTH_AT:_HEADER_CRC_AT]))
+    return head[:_BODY_CRC_AT] + head[_BODY_LENGTH_AT:_HEADER_CRC_AT]
 
 
 def _finished(head: bytearray, body_crc: int) -> bytes:

@@ -8,11 +8,20 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import Corrupt, ProtocolError
 from quorumlog.log.format.batch import (
+    CODEC_SHIFT,
     ENCRYPTED,
+    FLAGS_SHIFT,
+    GAP_SHAPE,
     HEADER_SIZE,
+    INDEX_COUNT_SHIFT,
+    INTACT_CRC,
+    LOW_SHAPE_BITS,
     MAGIC,
     MAX_BODY_BYTES,
     MAX_RECORDS_PER_BATCH,
+    PLAIN_SHAPE,
+    SPARSE,
+    TRANSACTIONAL,
     BatchHeader,
     Fields,
     check_body,
@@ -22,11 +31,12 @@ from quorumlog.log.format.batch import (
 )
 from quorumlog.ports import File, Readable
 
-_PLACE: Final = struct.Struct("<I4xIIQ8xQ28xBxHI4x")
-"""Of a batch header: magic, body_length, record_count, index, base_offset, kind, flags,
-index_count."""
-_INTACT: Final = 0x48674BC7
-"""Any data that is followed by its own CRC-32C has this CRC-32C. So does an intact header."""
+_PLACE: Final = struct.Struct("<I4xIIQ8xQ28xQ4x")
+"""Of a batch header: magic, body_length, record_count, index, base_offset and the shape."""
+_ENCRYPTED_BIT: Final = ENCRYPTED << FLAGS_SHIFT
+_RECORDS_BITS: Final = 0xFF << CODEC_SHIFT | (SPARSE | TRANSACTIONAL) << FLAGS_SHIFT
+"""The bits in which the shape of a RECORDS batch can differ from the plain one."""
+_KIND_BITS: Final = 0xFF
 
 _NO_END: Final = 2**64
 
@@ -124,6 +134,8 @@ class Span(NamedTuple):
     next_offset: int
     others: Sequence[tuple[int, int]]
     """Beginning and end of the batches that are not of kind RECORDS."""
+    is_plain: bool
+    """No batch is a GAP, or has a codec or another flag than ENCRYPTED."""
 
 
 def check_headers(
@@ -141,8 +153,9 @@ def check_headers(
     """The batches from ``index`` on in ``data``, which was read at ``byte_position`` of the file.
 
     Returns batches up to ``last_index`` that end before ``limit`` of ``data``, begin before
-    ``end_offset``, and have at most ``max_records`` in total. But always at least one. Takes 0.3
-    microseconds per plain RECORDS batch. This and the read itself are the cost of a fetch.
+    ``end_offset``, and have at most ``max_records`` in total. But always at least one. This and
+    the read itself are the cost of a fetch, so the loop accepts RECORDS and GAP batches without a
+    call. ``fields_at`` decides about all others.
 
     Raises:
         Corrupt: a header is damaged, has another index, or is encrypted without ``is_encrypted``.
@@ -150,46 +163,59 @@ def check_headers(
     if len(data) < HEADER_SIZE:
         fields_at(data, 0, path, byte_position, index)
     unpack, checksum = _PLACE.unpack, crc32c
+    encrypted_bit = _ENCRYPTED_BIT if is_encrypted else 0
+    plain_shape = PLAIN_SHAPE | encrypted_bit
+    fixed_bits = ~(_RECORDS_BITS | encrypted_bit)
     others: list[tuple[int, int]] = []
-    at = end = 0
+    is_plain = True
+    at = 0
     last_at = limit - HEADER_SIZE
-    # Batches before sure_offset are within the limits. The first batch determines it.
+    # Batches that end before sure_offset are within the limits. The first batch determines it.
     sure_offset = full_offset = -1
     while True:
         body_at = at + HEADER_SIZE
         head = data[at:body_at]
-        magic, length, record_count, found, base_offset, kind, flags, index_count = unpack(head)
-        if (
-            checksum(head) != _INTACT
-            or magic != MAGIC
-            or found != index
-            or kind  # Another one than RECORDS.
-            or flags
-            or index_count != 1
-            or length > MAX_BODY_BYTES
-            or not record_count
-            or record_count > MAX_RECORDS_PER_BATCH
+        magic, length, record_count, found, base_offset, shape = unpack(head)
+        if not (
+            checksum(head) == INTACT_CRC
+            and magic == MAGIC
+            and found == index
+            and (
+                (
+                    (shape == plain_shape or shape & fixed_bits == PLAIN_SHAPE)
+                    and length <= MAX_BODY_BYTES
+                    and 0 < record_count <= MAX_RECORDS_PER_BATCH
+                )
+                or (shape & LOW_SHAPE_BITS == GAP_SHAPE and shape > GAP_SHAPE and not length)
+            )
         ):
             fields_at(data, at, path, byte_position + at, index)
-            if flags & ENCRYPTED and not is_encrypted:
+            if shape & _ENCRYPTED_BIT and not is_encrypted:
                 raise Corrupt(path, byte_position + at, "a plain batch", "an encrypted one")
         next_at = body_at + length
         behind = base_offset + record_count
-        if next_at > limit or behind > sure_offset:
-            if not end:
+        if next_at > limit or behind >= sure_offset:
+            if not at:
                 full_offset = base_offset + max_records
                 sure_offset = min(end_offset, full_offset)
             elif next_at > limit or base_offset >= end_offset or behind > full_offset:
                 break
-        if kind:
-            others.append((at, next_at))
-        at = end = next_at
+            if behind >= end_offset:
+                last_index = index
+        if shape == plain_shape:
+            index += 1
+        else:
+            index += shape >> INDEX_COUNT_SHIFT
+            if shape & _KIND_BITS:
+                others.append((at, next_at))
+            if record_count:
+                is_plain = False
+        at = next_at
         next_offset = behind
-        index += index_count
         # Data after the end may be truncated and overwritten at this moment, so it is not read.
-        if index > last_index or at > last_at or behind >= end_offset:
+        if index > last_index or at > last_at:
             break
-    return Span(end, index, next_offset, others)
+    return Span(at, index, next_offset, others, is_plain)
 
 
 def header_at(chunk: bytes, at: int, path: str, byte_position: int, index: int) -> BatchHeader:

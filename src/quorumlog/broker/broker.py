@@ -664,7 +664,7 @@ class Broker:
         if aborted is not None:
             fetch = self._without_aborted(fetch, offset, aborted)
         # Before the traffic is counted, because a translation may end earlier.
-        if needs_translation(fetch.data, methods):
+        if needs_translation(fetch, methods):
             fetch = await self._translated(fetch, methods, max_bytes)
         # The topic may have been deleted while this call waited.
         if (machine := self._controller.partitions.get(info.group)) is not None:
@@ -674,6 +674,8 @@ class Broker:
     def _without_aborted(self, fetch: Fetch, offset: int, aborted: "AbortedRanges") -> Fetch:
         """Every read of a partition with transactions passes this method, unless it has
         ``Isolation.ALL``. Readers that got the same ``fetch`` share the result."""
+        if fetch.is_plain:
+            return fetch
         shared = self._stable_fetches.get(id(fetch))
         if shared is None:
             result = replace(fetch, data=aborted.for_readers(fetch.data))
@@ -797,8 +799,8 @@ class Broker:
         key = (replica, offset, max_bytes, start, end)
         fetch = self._fetches.get(key)
         if fetch is None:
-            data, next_offset = replica.log.fetch(offset, max_bytes, end)
-            fetch = self._fetches.put(key, Fetch(data, next_offset, start, end))
+            data, next_offset, is_plain = replica.log.fetch(offset, max_bytes, end)
+            fetch = self._fetches.put(key, Fetch(data, next_offset, start, end, False, is_plain))
         return fetch
 
     def select(

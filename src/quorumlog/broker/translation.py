@@ -26,7 +26,6 @@ from quorumlog.log.format.compression import for_any_reader
 from quorumlog.log.format.kafka.work import BATCH, Work
 from quorumlog.log.format.libraries import METHOD_MASK, NAMES
 from quorumlog.runtime.time_slices import TimeSlices
-from quorumlog.types import Buffer
 
 NO_METHODS: Final = 0
 ALL_METHODS: Final = (1 << len(NAMES)) - 1
@@ -35,12 +34,11 @@ _LENGTH_AND_CODEC: Final = struct.Struct("<8xI57xB")
 """``body_length`` and ``codec`` of a header, which the log has checked."""
 
 
-def needs_translation(data: Buffer, methods: int) -> bool:
-    """Whether ``data``, the result of a fetch, has a batch that a reader of ``methods`` cannot
-    decode."""
-    if methods == ALL_METHODS:
+def needs_translation(fetch: Fetch, methods: int) -> bool:
+    """Whether ``fetch`` has a batch that a reader of ``methods`` cannot decode."""
+    if methods == ALL_METHODS or fetch.is_plain:
         return False
-    at = 0
+    data, at = fetch.data, 0
     while at + HEADER_SIZE <= len(data):
         body_length, codec = _LENGTH_AND_CODEC.unpack_from(data, at)
         if codec > CODEC_ZSTD and not _can_read(codec, methods):
@@ -59,7 +57,7 @@ async def translated(fetch: Fetch, methods: int, max_bytes: int) -> Fetch:
         CodecUnavailable: this node lacks the library too.
         ProtocolError, InvalidBatch: a batch is damaged.
     """
-    if not needs_translation(fetch.data, methods):
+    if not needs_translation(fetch, methods):
         return fetch
     data = memoryview(fetch.data)
     slices, work = TimeSlices(), Work()

@@ -104,6 +104,7 @@ class Fetch:
     log. The first batch may begin before the requested offset. The next request must begin at
     ``next_offset``, which also skips batches without records. ``high_watermark`` is where the
     partition ends for this reader (:class:`Isolation`). That may be before ``next_offset``.
+    ``is_plain`` is the promise of ``Fetched``.
     """
 
     data: Buffer
@@ -111,6 +112,7 @@ class Fetch:
     log_start_offset: int
     high_watermark: int
     is_filtered: bool = False
+    is_plain: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,16 +1,20 @@
 """The fast check of headers against an obviously correct one."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import product
 from random import Random
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorumlog.errors import Corrupt
+from quorumlog.errors import Corrupt, ProtocolError
 from quorumlog.log.format.batch import (
     ENCRYPTED,
+    ENCRYPTION_OVERHEAD_BYTES,
     HEADER_SIZE,
+    MAX_BODY_BYTES,
+    MAX_RECORDS_PER_BATCH,
     SPARSE,
     Batch,
     BatchHeader,
@@ -98,7 +102,11 @@ def _check_slowly(data: bytes, limits: _Limits) -> Span:
         taken.append(header)
         at = end
         index = header.next_index
-    return Span(at, taken[-1].next_index, taken[-1].next_offset, others)
+    is_plain = not any(
+        each.kind is Kind.GAP or (each.record_count and (each.codec or each.flags))
+        for each in taken
+    )
+    return Span(at, taken[-1].next_index, taken[-1].next_offset, others, is_plain)
 
 
 _SHAPES = st.lists(
@@ -147,7 +155,7 @@ def test_a_span_equals_the_result_of_checking_single_headers(
 def test_each_limit_ends_a_span(limits: _Limits) -> None:
     data = join_batches(_batches([(Kind.RECORDS, 2, 20, 0)] * 4))
     assert len(data) == 400
-    assert _check(data, limits) == Span(200, _FIRST_INDEX + 2, _FIRST_OFFSET + 4, [])
+    assert _check(data, limits) == Span(200, _FIRST_INDEX + 2, _FIRST_OFFSET + 4, [], True)
 
 
 @given(_SHAPES, st.integers(0, 10_000))
@@ -164,6 +172,25 @@ def test_a_flipped_bit_in_any_header_is_corruption(
     with pytest.raises(Corrupt) as raised:
         _check(bytes(data), limits)
     assert raised.value.position == _POSITION + begin
+
+
+def test_a_span_refuses_the_same_headers_as_the_decoder_of_single_headers() -> None:
+    usual = _batch((Kind.RECORDS, 1, 0, 0), _FIRST_INDEX, _FIRST_OFFSET).header
+    lengths = [0, 1, MAX_BODY_BYTES + ENCRYPTION_OVERHEAD_BYTES + 1]
+    counts = [0, 1, MAX_RECORDS_PER_BATCH + 1]
+    limits = _Limits(_FIRST_INDEX, HEADER_SIZE, 2**63, 2**63)
+    for length, count, kind, flags, index_count in product(
+        lengths, counts, range(6), [0, 1, 2, 4, 8, 256], [0, 1, 2]
+    ):
+        changed = replace(usual, body_length=length, record_count=count, kind=kind, flags=flags)
+        head = replace(changed, index_count=index_count).encode()
+        try:
+            header = decode_header(head)
+        except ProtocolError:
+            with pytest.raises(Corrupt):
+                _check(head, limits, is_encrypted=True)
+        else:
+            assert _check(head, limits, is_encrypted=True).next_index == header.next_index
 
 
 def test_a_batch_with_a_wrong_index_is_corrupt() -> None:
@@ -183,7 +210,7 @@ def test_a_span_includes_the_first_batch_even_if_its_body_is_incomplete() -> Non
     (batch,) = _batches([(Kind.RECORDS, 3, 50, 0)])
     data = join_batches([batch])[:HEADER_SIZE]
     span = _check(data, _Limits(_FIRST_INDEX, 1, _FIRST_OFFSET, 1))
-    assert span == Span(batch.size_bytes, _FIRST_INDEX + 1, _FIRST_OFFSET + 3, [])
+    assert span == Span(batch.size_bytes, _FIRST_INDEX + 1, _FIRST_OFFSET + 3, [], True)
 
 
 def test_an_encrypted_batch_is_corrupt_in_a_plain_segment_only() -> None:
