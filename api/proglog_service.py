@@ -13,7 +13,7 @@ from functools import partial
 from time import perf_counter
 from typing import Final
 
-from quorumlog.api.reading.topic_reader import records_of
+from quorumlog.api.reading.topic_reader import fetched_slices
 from quorumlog.api.writing.append_queue import AppendQueue
 from quorumlog.api.writing.pipeline import ProducePipeline, Submission
 from quorumlog.broker.access.callers import Caller
@@ -92,9 +92,10 @@ class ProglogService:
         topic_id = await self._ensure_topic()
         fetch = await self._fetch(offset, 1, 0.0, topic_id)
         while True:
-            record = next(_records(fetch, offset), None)
-            if record is not None:
-                return proglog_pb2.ConsumeResponse(record=record)
+            # The first attempt decodes no other record of the batch.
+            for end in (offset + 1, None):
+                if (response := next(_responses(fetch, offset, end), None)) is not None:
+                    return response
             offset = fetch.next_offset
             if offset >= fetch.high_watermark:
                 raise OffsetOutOfRange(offset, fetch.log_start_offset, fetch.high_watermark)
@@ -112,8 +113,8 @@ class ProglogService:
         topic_id = self._broker.metadata.topic_id(DEFAULT_TOPIC)
         while True:
             fetch = await self._fetch_from(offset, topic_id)
-            for record in _records(fetch, offset):
-                yield proglog_pb2.ConsumeResponse(record=record)
+            for response in _responses(fetch, offset):
+                yield response
             # A long run of removed records has no response, and must not block other tasks.
             await asyncio.sleep(0)
             offset = max(offset, fetch.next_offset)
@@ -207,6 +208,13 @@ class ProglogService:
             await asyncio.sleep(_POLL_S)
 
 
-def _records(fetch: Fetch, start: int) -> Iterator[proglog_pb2.Record]:
-    for record in records_of(fetch, start):
-        yield proglog_pb2.Record(value=record.value or b"", offset=record.offset)
+def _responses(
+    fetch: Fetch, start: int, end: int | None = None
+) -> Iterator[proglog_pb2.ConsumeResponse]:
+    for records in fetched_slices(fetch, start, end):
+        for offset, value in zip(records.offsets, records.columns().values(), strict=True):
+            response = proglog_pb2.ConsumeResponse()
+            record = response.record  # passing a message to the constructor would copy it
+            record.offset = offset
+            record.value = value or b""
+            yield response

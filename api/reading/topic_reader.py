@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, Iterator
-from itertools import chain
 from typing import Final
 
 from quorumlog.broker.broker import Broker
@@ -11,21 +10,16 @@ from quorumlog.broker.limits import Limits
 from quorumlog.broker.values import At, Earliest, Fetch, Latest, Since, Start
 from quorumlog.errors import InvalidArgument, PartitionOutOfRange
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.format.batch import Kind, iterate_batches
-from quorumlog.log.format.records import decode_records
+from quorumlog.log.format.batch import without_holes
+from quorumlog.log.format.page import pages_of
+from quorumlog.log.format.page_slices import PageSlice, slices_of
+from quorumlog.log.format.records import parse_plain
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.types import Record
 
 _MESSAGE_BYTES: Final = 1024 * 1024
-"""Maximum size of a response, unless a single record is larger. The default limit of gRPC clients
-is 4 MiB."""
-
-_HEADER_FRAMING_BYTES: Final = 6
-
-_MESSAGE_RECORDS: Final = 2000
-"""Maximum number of records of a response. They take some milliseconds to encode, without a turn
-for other tasks."""
+"""Maximum size of the records of a response, unless a single one is larger. The default limit of
+gRPC clients is 4 MiB."""
 
 _FETCHED_BYTES: Final = 8 * 1024 * 1024
 """Approximate size of the data that is read ahead for one call, for all partitions together."""
@@ -120,8 +114,8 @@ class TopicReader:
                 topic_id,
                 self._wanted,
             )
-            for response in _messages(fetch, partition, offset, end):
-                yield response
+            for records in fetched_slices(fetch, offset, end):
+                yield _response(records, partition)
             # A long run of removed records has no response, and must not block other tasks.
             await asyncio.sleep(0)
             offset = fetch.next_offset if end is None else min(fetch.next_offset, end)
@@ -166,52 +160,28 @@ def _starts(
     }
 
 
-def records_of(fetch: Fetch, start: int) -> Iterator[Record]:
-    """Iterate over the fetched records from offset ``start`` on."""
-    return chain.from_iterable(
-        decode_records(batch.header, batch.body, start)
-        for batch in iterate_batches(fetch.data)
-        # The response of another node can have GAP batches.
-        if batch.header.kind is Kind.RECORDS
-    )
+def fetched_slices(fetch: Fetch, start: int, end: int | None = None) -> Iterator[PageSlice]:
+    """Iterate over the fetched records ``[start, end)``, in slices that fit into a response."""
+    data = fetch.data if fetch.is_plain else without_holes(fetch.data, start, fetch.next_offset)
+    for page in pages_of(bytes(data), start, end):
+        yield from slices_of(page, _MESSAGE_BYTES, page.next_offset)
 
 
-def _messages(
-    fetch: Fetch, partition: int, start: int, end: int | None
-) -> Iterator[pb.ReadResponse]:
-    """Iterate over responses with the records from ``start`` until before ``end``, each small
-    enough for every client."""
-    response = pb.ReadResponse()
-    size_bytes = 0
-    for record in records_of(fetch, start):
-        if end is not None and record.offset >= end:
-            break
-        size_bytes += _size_of(record)
-        if response.records and (
-            size_bytes > _MESSAGE_BYTES or len(response.records) == _MESSAGE_RECORDS
-        ):
-            yield response
-            response = pb.ReadResponse()
-            size_bytes = _size_of(record)
-        message = response.records.add(
-            key=record.key,
-            value=record.value,
-            headers=record.headers,
-            partition=partition,
-            offset=record.offset,
-            timestamp_ms=record.timestamp_ms,
-        )
-        if type(record) is not Record:  # its producer gave a time
-            message.event_time_ms = record.event_time_ms
-    if response.records:
-        yield response
-
-
-def _size_of(record: Record) -> int:
-    size_bytes = len(record.value or b"") + len(record.key or b"")
-    if record.headers:
-        size_bytes += sum(
-            len(name.encode()) + len(value) + _HEADER_FRAMING_BYTES
-            for name, value in record.headers.items()
-        )
-    return size_bytes
+def _response(records: PageSlice, partition: int) -> pb.ReadResponse:
+    """Parse the stored records as a response, whose fields have the same numbers, and add where
+    each record is. So no Python code copies keys, values or headers."""
+    body, offsets, timestamps_ms = records
+    stored = parse_plain(body, len(offsets))
+    stored.ClearField("key_versions")
+    response = pb.ReadResponse.FromString(stored.SerializeToString())
+    size_bytes = response.ByteSize()
+    response.DiscardUnknownFields()
+    if response.ByteSize() < size_bytes:
+        # A Kafka header with a null value has a third field, so it has not become a map entry.
+        for record, original in zip(response.records, stored.records, strict=True):
+            record.headers.update({header.key: header.value for header in original.headers})
+    for record, offset, timestamp_ms in zip(response.records, offsets, timestamps_ms, strict=True):
+        record.partition = partition
+        record.offset = offset
+        record.timestamp_ms = timestamp_ms
+    return response

@@ -3,10 +3,13 @@
 import asyncio
 import base64
 import json
+import random
 import shutil
 import tracemalloc
 import uuid
+from contextlib import closing
 from datetime import UTC, datetime
+from http.client import HTTPConnection
 from urllib.parse import quote
 
 import pytest
@@ -14,13 +17,18 @@ import pytest_asyncio
 
 from quorumlog import AsyncClient, InvalidArgument, NotLeader, OutcomeUnknown, Producer, RecordData
 from quorumlog.cli.main import run
-from quorumlog.client.consuming.fetch_calls import FetchCalls
+from quorumlog.client.consuming.fetch_calls import FetchCalls, FetchedPages
 from quorumlog.client.keyed import KeyedCalls
+from quorumlog.client.reports.documents import as_base64, record_document
 from quorumlog.http import events, limits, reading
 from quorumlog.http.routes import ROUTES, reads
+from quorumlog.log._pb.record_pb2 import RecordBatch
+from quorumlog.log.format.batch import Draft, join_batches
 from quorumlog.net.http_server.capacity import Memory
 from quorumlog.runtime.time_slices import SharedTimeSlices
+from support.compacted_batches import compacted
 from support.http_calls import Api
+from support.mixed_batches import decoded_singly, mixed_drafts, stamped
 from support.scrapes import node_in
 from support.waiting import until
 
@@ -381,6 +389,51 @@ async def test_a_search_stops_at_its_limit_and_continues(api, topic, monkeypatch
 
     assert await search("text=a.*b") == [11]
     assert await search("text=a.*b&ignore_case&in=key&in=headers") == [3, 6]
+
+
+async def serve(client, topic, batches, monkeypatch):
+    """Let each fetch from ``topic`` find ``batches``."""
+
+    def replaced(request, response, metrics):
+        response.batches = join_batches(batches)
+        return verified(request, response, metrics)
+
+    async with client.producer(topic) as producer:
+        await producer.send_many([b""] * batches[-1].header.next_offset)
+    verified = FetchedPages.of
+    monkeypatch.setattr(FetchedPages, "of", replaced)
+
+
+async def test_mixed_batches_are_read_and_followed(api, client, topic, monkeypatch):
+    monkeypatch.setattr("quorumlog.log.format.page.PAGE_RECORDS", 15)
+    batches = compacted(stamped(mixed_drafts(random.Random(1), 30)), [3, 20, 21, 22, 40])
+    await serve(client, topic, batches, monkeypatch)
+    records = decoded_singly(batches, 2, topic=topic)
+    found, page = [], {"at_end": False}
+    while not page["at_end"]:
+        start = f"cursor={page['cursor']}" if found else "from=2"
+        page = await api(f"GET /topics/{topic}/records?limit=17&{start}")
+        found += page["records"]
+    assert found == list(map(record_document, records))
+    async with api.open(f"GET /topics/{topic}/follow?from=2&encoding=base64") as stream:
+        opened = await stream.block()
+        for record in records:
+            event = await stream.event()
+            assert event.data == record_document(record, as_base64, as_base64)
+            assert event.id == opened.id.replace("_0.2_", f"_0.{record.offset + 1}_")
+
+
+async def test_a_time_that_javascript_would_round_is_a_string(node, client, topic, monkeypatch):
+    def get():  # without `Api`, whose schema has only the times that a producer can give
+        with closing(HTTPConnection(node.http_address, timeout=30)) as connection:
+            connection.request("GET", f"/v1/topics/{topic}/records")
+            return json.load(connection.getresponse())
+
+    times = [2**53 - 1, 2**53, -(2**53)]
+    body = RecordBatch(records=[{"event_time_ms": each} for each in times]).SerializeToString()
+    await serve(client, topic, stamped([Draft.of(body, len(times))]), monkeypatch)
+    page = await asyncio.to_thread(get)
+    assert [each["event_time_ms"] for each in page["records"]] == [times[0], *map(str, times[1:])]
 
 
 async def test_follow_continues_after_any_event(api, client, name, waiting):

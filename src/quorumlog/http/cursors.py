@@ -37,6 +37,10 @@ class ReadCursor(NamedTuple):
         positions = "_".join([f"{at}.{offset}" for at, offset in self.positions.items()])
         return f"{text_of(self.topic_id)}_{positions}{_ALL.decode() * self.has_all}"
 
+    def around_last_offset(self) -> tuple[str, str]:
+        """Return the text before and after the offset of the last partition."""
+        return str(self).rpartition(".")[0] + ".", _ALL.decode() * self.has_all
+
 
 def _read_cursor(text: bytes) -> ReadCursor:
     topic_id, *pairs = text.removesuffix(_ALL).split(b"_", MAX_READ_PARTITIONS)

@@ -45,7 +45,10 @@ class Events:
         await self._exchange.begin_stream(Response(HTTPStatus.OK, first, EVENT_STREAM, headers))
 
     async def add(self, id: str, document: object) -> None:
-        self._pending += b"id: %s\ndata: %s\n\n" % (id.encode(), encode(document))
+        await self.add_encoded(id, encode(document))
+
+    async def add_encoded(self, id: str, data: bytes) -> None:
+        self._pending += b"id: %s\ndata: %s\n\n" % (id.encode(), data)
         if len(self._pending) >= _FLUSH_BYTES:
             await self.flush()
 

@@ -9,11 +9,11 @@ positions to the stops, and :meth:`Reading.wait` moves the stops when new record
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Sequence
-from itertools import chain
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from typing import Final, NamedTuple, Self
 
-from quorumlog.client.models import ConsumedRecord, in_partition
+from quorumlog.client.consuming.consumed import LazyRecords
+from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.paged_calls import FetchedPages
 from quorumlog.errors import InvalidArgument, OffsetOutOfRange
 from quorumlog.http.cursors import ReadCursor
@@ -21,14 +21,16 @@ from quorumlog.http.limits import MAX_READ_PARTITIONS
 from quorumlog.http.parameters import TOPIC, BeforeEnd
 from quorumlog.http.route import Call
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.format.batch import CODEC_NONE
-from quorumlog.log.format.records import decode_records
+from quorumlog.log.format.batch import CODEC_AT
+from quorumlog.log.format.page_slices import slices_of
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.types import MAX_BATCH_BYTES, Start
 
 Place = Start | BeforeEnd
 
 _FETCH_BYTES: Final = 256 * 1024
+_SLICE_BYTES: Final = 128 * 1024
+"""So much is decoded without a pause. It can be thousands of headers."""
 SCAN_S: Final = 1.0
 """A read with a filter ends after this time, even if no record has matched."""
 _HOLD_S: Final = 10.0
@@ -58,6 +60,8 @@ class Reading:
         self._call = call
         self._topic = call[TOPIC]
         self._stops: dict[int, int] = {}
+        self._around_offset: tuple[str, str] | None = None
+        """The text of the cursor without the offset of the partition that is being read."""
         self._waiters: dict[int, asyncio.Task[int]] = {}
         self._counted = 0
         """The number of partitions that this request has taken of the node's limit for waiting
@@ -150,28 +154,32 @@ class Reading:
                 # This moves the partition to the end of the cursor, so that the others come first
                 # if the page ends here.
                 offset = positions[partition] = positions.pop(partition)
+                self._around_offset = None
                 await call.reserve(kept_bytes + MAX_BATCH_BYTES)
-                page = await call.pages.batches(
+                fetched = await call.pages.batches(
                     self._topic, partition, offset, _FETCH_BYTES, self.cursor.topic_id, wanted
                 )
-                await call.reserve(kept_bytes + _memory_of(page))
+                await call.reserve(kept_bytes + _memory_of(fetched))
                 stop = self._stops[partition]
-                # Earlier records are skipped here, because the decoder cannot pause.
-                batches = (batch.batch for batch in page.batches)
-                for record in chain.from_iterable(
-                    decode_records(b.header, b.body) for b in batches
-                ):
-                    await call.slices.pause_if_due()
-                    if record.offset >= stop:
-                        break
-                    if record.offset >= offset:
+                for records in _decoded(fetched, stop):
+                    for record in records:
+                        await call.slices.pause_if_due()
                         positions[partition] = record.offset + 1
-                        yield in_partition(record, self._topic, partition)
-                positions[partition] = min(page.next_offset, stop)
-                if page.next_offset == offset and (wanted is None or page.high_watermark <= offset):
+                        yield record
+                positions[partition] = min(fetched.next_offset, stop)
+                is_empty = fetched.next_offset == offset
+                if is_empty and (wanted is None or fetched.high_watermark <= offset):
                     self._stops[partition] = offset  # instead of asking again and again
                 if wanted is not None and now_s() >= end_s:
                     return
+
+    def cursor_after(self, record: ConsumedRecord) -> str:
+        """Return ``str(self.cursor)`` for the record that :meth:`records` has just returned,
+        without formatting all partitions again."""
+        if self._around_offset is None:
+            self._around_offset = self.cursor.around_last_offset()
+        before, after = self._around_offset
+        return f"{before}{record.offset + 1}{after}"
 
     async def check_permission(self) -> None:
         """Raise unless the caller may read. Finding the offsets needs less."""
@@ -213,10 +221,18 @@ class Reading:
         return await pages.wait_at(self._topic, partition, offset, wait_s, self.cursor.topic_id)
 
 
-def _memory_of(page: FetchedPages) -> int:
-    """Estimate the memory for decoding a page. The plain size of a compressed batch is
+def _decoded(fetched: FetchedPages, stop: int) -> Iterator[Iterator[ConsumedRecord]]:
+    """Iterate over the records before offset ``stop``, decoding one slice at a time."""
+    for page in fetched.pages:
+        for records in slices_of(page, _SLICE_BYTES, stop):
+            yield LazyRecords.of(records.columns(), fetched.topic, fetched.partition)
+
+
+def _memory_of(fetched: FetchedPages) -> int:
+    """Estimate the memory for decoding a response. The plain size of a compressed batch is
     not known."""
-    if any(batch.batch.header.codec != CODEC_NONE for batch in page.batches):
+    heads = (head for page in fetched.pages if not page.is_plain for head in page.heads)
+    if any(head[CODEC_AT] for head in heads):
         return MAX_BATCH_BYTES
     # Decoding copies a batch.
-    return min(2 * sum(batch.batch.size_bytes for batch in page.batches), MAX_BATCH_BYTES)
+    return min(2 * sum(page.size_bytes for page in fetched.pages), MAX_BATCH_BYTES)

@@ -30,7 +30,7 @@ async def fetch_compacted(fetch, *arguments, **options):
     found = await fetch(*arguments, **options)
     batches = compacted([*iterate_batches(found.data)], set(range(END)) - set(KEPT))
     kept = [each for each in batches if each.header.kind is Kind.RECORDS]
-    return replace(found, data=join_batches(kept))
+    return replace(found, data=join_batches(kept), is_plain=False)
 
 
 @pytest.fixture

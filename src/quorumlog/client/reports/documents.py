@@ -59,8 +59,7 @@ def record_json(record: "ConsumedRecord", member: BytesMember = text_or_base64) 
     """Return :func:`record_document` as JSON. Replays use this, because ``json.dumps`` takes
     several times as long as reading the record."""
     offset, value, key, headers, timestamp_ms, topic, partition = record
-    key_json = '"key": null' if key is None else _members_json(member("key", key))
-    value_json = '"value": null' if value is None else _members_json(member("value", value))
+    key_json, value_json = _member_json("key", key, member), _member_json("value", value, member)
     headers_json = _members_json(_headers_document(headers, member)) if headers else ""
     time_ms = given_time_ms(record)
     time_json = "" if time_ms is None else f', "event_time_ms": {time_ms}'
@@ -78,12 +77,17 @@ def _headers_document(headers: Mapping[str, bytes], member: BytesMember) -> Docu
     return document
 
 
+def _member_json(name: str, data: bytes | None, member: BytesMember) -> str:
+    if data is None:
+        return f'"{name}": null'
+    if member is text_or_base64 and data.isascii():
+        return f'"{name}": {quoted(data.decode())}'
+    return _members_json(member(name, data))
+
+
 def _members_json(texts: Mapping[str, str]) -> str:
     """Encode an object of strings, without its braces."""
-    encoded = ""
-    for name, text in texts.items():
-        encoded += f", {quoted(name)}: {quoted(text)}"
-    return encoded[2:]
+    return ", ".join([f"{quoted(name)}: {quoted(text)}" for name, text in texts.items()])
 
 
 def last_offsets_document(offsets: Mapping[int, int | None]) -> Document:

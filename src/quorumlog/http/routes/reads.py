@@ -9,13 +9,13 @@ is looked for here, because the response shows where it was found.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import aclosing
 from operator import itemgetter
 from typing import Final, NoReturn
 
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.client.reports.documents import Document, record_document
+from quorumlog.client.reports.documents import Document, record_document, record_json
 from quorumlog.errors import InvalidArgument, NotFound, OffsetOutOfRange
 from quorumlog.http import events
 from quorumlog.http.cursors import READ_CURSOR
@@ -24,6 +24,7 @@ from quorumlog.http.parameters import (
     BYTES,
     FORM,
     LIMIT,
+    MAX_VALUE_BYTES,
     PARTITION_NUMBER,
     PLACE,
     RAW,
@@ -39,11 +40,12 @@ from quorumlog.http.parameters import (
     with_default,
 )
 from quorumlog.http.reading import Reading
-from quorumlog.http.responses import PAGE_BYTES, Page, raw_response
+from quorumlog.http.responses import PAGE_BYTES, Page, encode, raw_response
 from quorumlog.http.route import Call, route
 from quorumlog.http.schemas import (
     BOOLEAN,
     INTEGER,
+    MAX_EXACT,
     RECORD,
     STRING,
     array_of,
@@ -142,6 +144,7 @@ async def read(call: Call) -> object:
     page = Page(call[LIMIT])
     now = asyncio.get_running_loop().time
     end_s = now() + call[_WAIT]
+    encoded = _encoder(call)
     has_waited = False
     has_records = False
     while True:
@@ -154,7 +157,7 @@ async def read(call: Call) -> object:
         async with aclosing(reading.records(PAGE_BYTES, wanted)) as records:
             async for record in records:
                 has_records = True
-                page.add(_document(call, record))
+                page.add_encoded(encoded(record))
                 if page.is_full:
                     break
         # Records that do not match do not end the wait.
@@ -197,19 +200,23 @@ async def search(call: Call) -> object:
                 start = fold(part).find(text)
                 if start >= 0:
                     match = {"in": place} | _excerpt(call, part, start, start + len(text))
+            scanned += 1
             if match is not None:
                 page.add(_document(call, record) | {"match": match})
-            scanned += 1
-            if page.is_full or scanned_bytes >= SEARCH_BYTES or now() >= end_s:
+                if page.is_full:
+                    break
+            if scanned_bytes >= SEARCH_BYTES or now() >= end_s:
                 break
     return page.as_member("records", **_progress(reading), scanned=scanned)
 
 
-def _parts(record: ConsumedRecord) -> Iterator[tuple[str, bytes]]:
-    yield "key", record.key or b""
-    yield "value", record.value or b""
-    for name, value in record.headers.items():
-        yield "headers", b"%s:%s" % (name.encode(), value)
+def _parts(record: ConsumedRecord) -> list[tuple[str, bytes]]:
+    parts = [("key", record.key or b""), ("value", record.value or b"")]
+    if record.headers:
+        parts += [
+            ("headers", b"%s:%s" % (it.encode(), data)) for it, data in record.headers.items()
+        ]
+    return parts
 
 
 def _excerpt(call: Call, part: bytes, start: int, end: int) -> Document:
@@ -253,6 +260,20 @@ def _document(call: Call, record: ConsumedRecord) -> Document:
     return record_document(record, call.member, call.value_member)
 
 
+def _encoder(call: Call) -> Callable[[ConsumedRecord], bytes]:
+    """Return a function that encodes :func:`_document`, but builds none for a usual record."""
+    member, limit_bytes = call.member, call[MAX_VALUE_BYTES]
+
+    def encoded(record: ConsumedRecord) -> bytes:
+        is_cut = limit_bytes is not None and len(record.value or b"") > limit_bytes
+        largest = max(record.offset, record.timestamp_ms, abs(record.event_time_ms))
+        if is_cut or largest > MAX_EXACT:
+            return encode(_document(call, record))
+        return record_json(record, member)
+
+    return encoded
+
+
 def _progress(reading: Reading) -> Document:
     """Return the members of a page that say how far the reading has come."""
     positions = reading.cursor.positions
@@ -283,10 +304,11 @@ async def follow(call: Call) -> NoReturn:
     await call.open_events(str(reading.cursor))
     now = asyncio.get_running_loop().time
     heartbeat_s = now() + events.HEARTBEAT_S
+    encoded = _encoder(call)
     while True:
         async with aclosing(reading.records(wanted=wanted)) as records:
             async for record in records:
-                await call.events.add(str(reading.cursor), _document(call, record))
+                await call.events.add_encoded(reading.cursor_after(record), encoded(record))
         await call.events.flush()
         await reading.wait(heartbeat_s - now())
         if now() >= heartbeat_s:
