@@ -36,6 +36,9 @@ def parts(cursor: Cursor, end: int | None, log_end: int) -> Iterator[list[Part]]
     it is given, and at the latest at ``log_end``."""
     start = cursor.offset
     limit = log_end if end is None else min(end, log_end)
+    for found in cursor.pages(limit):
+        yield [Part(page, page.start, page.next_offset) for page in found.pages if page.heads]
+        cursor.advance(found)
     for batches in cursor.lists(limit):
         yield [Part(page, start, limit) for page in _pages(batches)]
         # No record is decoded here, which would move the cursor.
