@@ -64,10 +64,14 @@ def paged(
     with suppress(Corrupt, ProtocolError):
         for fetched, next_index in source.stream_records(index, limit, first_bytes):
             data = without_holes(fetched.data, offset, fetched.next_offset)
-            pages = list(pages_of(bytes(data), offset, limit))
+            end = min(fetched.next_offset, limit)
+            # A view is the beginning of what was read. The pages stop before the rest, so a large
+            # batch need not be copied.
+            stored = data.obj if isinstance(data, memoryview) else data
+            pages = list(pages_of(bytes(stored), offset, end))
             if any(map(_has_transactional, pages)):
                 return
-            offset = min(fetched.next_offset, limit)
+            offset = end
             is_whole = offset == fetched.next_offset
             yield Paged(pages, offset, next_index if is_whole else None, len(data))
             if offset == limit:
