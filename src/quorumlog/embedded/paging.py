@@ -13,7 +13,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from quorumlog.errors import Corrupt, ProtocolError
-from quorumlog.log.format.batch import TRANSACTIONAL, without_holes
+from quorumlog.log.format.batch import FLAGS_AT, TRANSACTIONAL, without_holes
 from quorumlog.log.reading.reader import Fetched
 from quorumlog.types import NO_HEADERS, Index, Record, with_event_time
 
@@ -63,7 +63,9 @@ def paged(
 
     with suppress(Corrupt, ProtocolError):
         for fetched, next_index in source.stream_records(index, limit, first_bytes):
-            data = without_holes(fetched.data, offset, fetched.next_offset)
+            data = fetched.data
+            if not fetched.is_plain:
+                data = without_holes(data, offset, fetched.next_offset)
             end = min(fetched.next_offset, limit)
             # A view is the beginning of what was read. The pages stop before the rest, so a large
             # batch need not be copied.
@@ -79,7 +81,7 @@ def paged(
 
 
 def _has_transactional(page: "Page") -> bool:
-    return not page.is_plain and any(it.header.flags & TRANSACTIONAL for it in page.batches())
+    return not page.is_plain and any([head[FLAGS_AT] & TRANSACTIONAL for head in page.heads])
 
 
 def records_of(page: "Page") -> Iterator[Iterator[Record]]:
