@@ -104,6 +104,10 @@ class EncodedRecords(Sequence[VersionedRecord]):
 
     def _add_joined(self, page: "Page", start: int) -> int:
         """Add the records of at least one batch, and return the offset after them."""
+        if len(page) == 1:  # a large batch, or the end of the log: there is nothing to join
+            batch = page.batch(0)
+            self._add_batch(batch.header, batch.body, start, page.next_offset)
+            return page.next_offset
         joined = page.joined(start)
         part = _part_of(joined)
         if part is not None:
