@@ -66,6 +66,29 @@ def test_librdkafka_reads_what_native_producers_write(cluster):
     ]
 
 
+@pytest.mark.parametrize("writer", ["native", "kafka"])
+def test_librdkafka_replays_batches_of_one_record_with_their_times(cluster, writer):
+    topic, servers = f"single-{writer}", {"bootstrap.servers": cluster.kafka_servers}
+    with cluster.client() as client:
+        client.create_topic(topic, fsync="interval")
+        if writer == "native":
+            kind = confluent_kafka.TIMESTAMP_LOG_APPEND_TIME
+            with client.producer(topic) as producer:
+                for value in VALUES:
+                    producer.send(value)
+        else:
+            kind = confluent_kafka.TIMESTAMP_CREATE_TIME
+            producer = confluent_kafka.Producer(servers | {"batch.num.messages": 1})
+            for n, value in enumerate(VALUES):
+                producer.produce(topic, value, timestamp=JULY_MS + n)
+            assert producer.flush(60) == 0
+    messages = read_with_librdkafka(servers | {"check.crcs": True}, topic, len(VALUES))
+    assert [(it.offset(), it.value(), it.timestamp()) for it in messages] == [
+        (it.offset, it.value, (kind, it.event_time_ms)) for it in stored(cluster, topic)
+    ]
+    assert len(messages) == len(VALUES)
+
+
 async def test_aiokafka_writes_reads_and_searches(cluster):
     servers, partition = cluster.kafka_servers, aiokafka.TopicPartition("aio", 0)
     options = {"enable_idempotence": True, "compression_type": "snappy"}

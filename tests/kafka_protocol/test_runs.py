@@ -7,7 +7,7 @@ import pytest
 
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import InvalidBatch, ProtocolError
-from quorumlog.kafka.batches import incoming, outgoing, runs
+from quorumlog.kafka.batches import incoming, outgoing
 from quorumlog.log.format.batch import (
     CODEC_ZSTD,
     SPARSE,
@@ -36,6 +36,10 @@ def of_kafka(records, compression="none", form=incoming.AS_SENT):
     return finished(incoming.draft_of(built(records, compression), Limits(), form))
 
 
+def with_headers(*headers):
+    return of_kafka([Sent(headers=headers)], form=incoming.PLAIN)
+
+
 def value(rng):
     return encode_fields(content(rng), None, None)
 
@@ -59,6 +63,8 @@ USUAL = {
     "several values": lambda rng: native(*[value(rng) for _ in range(rng.randrange(1, 4))]),
     "any record": lambda rng: native(any_record(rng)),
     "any records": lambda rng: native(*[any_record(rng) for _ in range(rng.randrange(1, 4))]),
+    "null header": lambda rng: with_headers(("a", rng.choice([None, b"", b"1"]))),
+    "repeated header": lambda rng: with_headers(("a", b"1"), (rng.choice("ab"), b"2")),
     "kafka": lambda rng: of_kafka([Sent(content(rng))] * rng.randrange(1, 3)),
     "compressed": lambda rng: of_kafka([Sent(bytes(99))], rng.choice(["none", "lz4", "zstd"])),
 }
@@ -68,8 +74,6 @@ UNUSUAL = {
     "zstd": replace(Draft.of(compress(encode_fields(bytes(99), None, None)), 1), codec=CODEC_ZSTD),
     "sparse": replace(Draft.of(encode_sparse_body([(1, b"\x0a\x00")]), 3), flags=SPARSE),
     "no records": Draft.of(b"", 0, Kind.NOOP),
-    "null header": of_kafka([Sent(headers=(("a", None),))], form=incoming.PLAIN),
-    "repeated header": of_kafka([Sent(headers=(("a", b"1"), ("a", b"2")))], form=incoming.PLAIN),
     "far future": native(b"\x0a\x0b\x48" + varint(2**64 - 2)),
     "value first": native(b"\x0a\x06\x12\x01v\x0a\x01k\x78\x01"),
     "two values": native(b"\x0a\x06\x12\x01v\x12\x01w", b"\x0a\x00"),
@@ -103,7 +107,7 @@ def checked(monkeypatch):
 
     def translate(data, **options):
         with monkeypatch.context() as patch:
-            patch.setattr(runs, "MIN_BYTES", 1 << 40)
+            patch.setattr(outgoing, "MIN_RUN_BYTES", 1 << 40)
             expected = translated(data, **options)
         assert translated(data, **options) == expected
         return expected
@@ -134,6 +138,18 @@ def test_an_unusual_batch_among_small_ones_is_translated_as_it_is_alone(checked,
     drafts[40] = UNUSUAL[name]
     _, end = checked(stored(drafts, rng))
     assert end >= 99
+
+
+@pytest.mark.parametrize(
+    "draft", [native(*[b"\x0a\x00"] * 25), with_headers(*[(name, b"1") for name in "abcde" * 5])]
+)
+def test_batches_with_many_records_or_headers_get_shorter_runs(checked, draft):
+    data = stored([draft] * 200, Random(1))
+    checked(data)
+    with counted_calls() as calls:
+        pauses = list(outgoing.translate(data, 0, 1 << 20, log_start=0, takes_zstd=True))
+    assert len(pauses) >= 4
+    assert not calls["_convert"]
 
 
 def test_a_result_that_is_larger_than_the_stored_batches_keeps_to_the_limit(checked):

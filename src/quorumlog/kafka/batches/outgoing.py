@@ -33,7 +33,7 @@ from google.protobuf.message import DecodeError
 from quorumlog.broker.metadata.levels import LEVEL_0_4
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import InvalidBatch
-from quorumlog.kafka.batches import runs
+from quorumlog.kafka.batches.runs import MIN_RUN_BYTES, Runs
 from quorumlog.log._pb.record_pb2 import Record
 from quorumlog.log.format.batch import (
     CODEC_KAFKA,
@@ -110,23 +110,20 @@ def translate(
     view = memoryview(data)
     parts: list[Buffer] = []
     work = Work()
-    next_at = run_from = 0
+    runs = Runs(data, takes_zstd, work)
+    next_at = 0
     while next_at < len(view) and (max_bytes >= layout.HEADER_SIZE or not parts):
         at = next_at
         body_crc, length, count, term, base_offset, codec = _STORED.unpack_from(view, at)
         next_at = at + HEADER_SIZE + length
-        may_begin_run = length <= MAX_COPIED_BYTES and run_from <= at <= len(view) - runs.MIN_BYTES
-        if may_begin_run and base_offset >= max(offset, log_start):
-            run = runs.run_at(data, at, max_bytes, takes_zstd)
-            batches, end = runs.translate(data, run, work)
-            if 0 < len(batches) <= max_bytes:
-                parts.append(batches)
-                next_at, offset, max_bytes = run.end, end, max_bytes - len(batches)
-                if work.ends_slice(0):
-                    yield
+        may_begin_run = length <= MAX_COPIED_BYTES and at <= len(view) - MIN_RUN_BYTES
+        if may_begin_run and at >= runs.search_from and base_offset >= max(offset, log_start):
+            run = yield from runs.translate(at, max_bytes)
+            if run is not None:
+                parts.append(run.batches)
+                next_at, offset = run.next_at, run.next_offset
+                max_bytes -= len(run.batches)
                 continue
-            # If the kinds of batches alternate, a search at each would cost more than the batch.
-            run_from = run.end + runs.MIN_BYTES
         body = view[at + HEADER_SIZE : next_at]
         if work.ends_slice(_STORED_COST + length // _CHECKED_BYTES_PER_COST):
             yield

@@ -10,7 +10,7 @@ all records of a batch the same time.
 """
 
 import struct
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Generator, Iterable, Mapping, Sequence
 from itertools import accumulate, compress, repeat
 from operator import add, gt
 from typing import Final, Literal, NamedTuple
@@ -36,18 +36,19 @@ from quorumlog.log.format.kafka.layout import Encodings, zigzag
 from quorumlog.log.format.kafka.work import HEADER, RECORD, Work
 from quorumlog.log.format.libraries import NAMES, ZSTD
 from quorumlog.log.format.record_columns import RecordColumns
+from quorumlog.log.format.records import parse_body
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 from quorumlog.types import Buffer
 
 _MIN_BATCHES: Final = 32
-MIN_BYTES: Final = _MIN_BATCHES * HEADER_SIZE
+MIN_RUN_BYTES: Final = _MIN_BATCHES * HEADER_SIZE
 """Fewer batches are translated faster one by one."""
 
 _MAX_BYTES: Final = 256 * 1024
 _MAX_BATCHES: Final = 1000
-_MAX_RECORDS: Final = 4096
-_MAX_HEADERS: Final = 4096
-"""A run has no pauses. These limits keep it at 1 or 2 ms, and at a few more with tiny records."""
+_MAX_RECORDS: Final = 2000
+_MAX_HEADERS: Final = 2000
+"""A run has no pauses. These limits keep it at a few milliseconds."""
 
 _LENGTH_AND_SHAPE: Final = struct.Struct("<8xI56xI")
 """``body_length`` of a stored header, and its *shape*: kind, codec and flags as one number."""
@@ -68,7 +69,6 @@ _ATTRIBUTES: Final = Field(0, 2)
 _TIMES: Final = (Field(6, 8), Field(14, 8))
 
 _ZIGZAG: Final = Encodings(zigzag)
-_NO_HEADERS: Final = zigzag(0)
 _FIRST_RECORD: Final = Encodings(lambda tail_bytes: zigzag(3 + tail_bytes) + bytes(3))
 """What precedes the tail of a batch's first record: its length, no attributes and two deltas of 0.
 The *tail* of a record is its key, its value and its headers."""
@@ -90,45 +90,78 @@ _KAFKA_WITHOUT_ZSTD: Final = _kafka_shapes(set(range(len(NAMES))) - {ZSTD})
 
 
 class Run(NamedTuple):
-    """The batches in the bytes ``[start, end)`` of a fetch, and the ``lengths`` of the bodies."""
+    """The Kafka batches for a run, and the byte and the offset after it."""
 
-    start: int
-    end: int
-    lengths: list[int]
-    is_native: bool
-
-
-def run_at(data: Buffer, start: int, max_bytes: int, takes_zstd: bool) -> Run:
-    """Find the run that begins at byte ``start``, with about ``max_bytes`` at most. It may be
-    empty."""
-    unpack = _LENGTH_AND_SHAPE.unpack_from
-    is_native = unpack(data, start)[1] in _NATIVE
-    shapes = _KAFKA if takes_zstd else _KAFKA_WITHOUT_ZSTD
-    if is_native:
-        shapes = _NATIVE
-    lengths = []
-    at, stop = start, min(len(data), start + _MAX_BYTES, start + max_bytes)
-    for _ in range(_MAX_BATCHES):
-        length, shape = unpack(data, at)
-        if length > MAX_COPIED_BYTES or shape not in shapes:
-            break
-        lengths.append(length)
-        at += HEADER_SIZE + length
-        if at >= stop:
-            break
-    return Run(start, at, lengths, is_native)
+    batches: bytes
+    next_at: int
+    next_offset: int
 
 
-def translate(data: Buffer, run: Run, work: Work) -> tuple[bytes, int]:
-    """Return the Kafka batches for ``run``, and the offset after them. Adds its cost to ``work``.
+class Runs:
+    """Finds and translates the runs in ``data``, the result of a fetch.
 
-    The result is empty if the batches have to be translated one by one. That also raises the error
-    for a corrupt one.
+    Attributes:
+        search_from: the byte before which a search for a run is not worth its time.
     """
-    count = len(run.lengths)
-    if count < _MIN_BATCHES or run.end > len(data):
-        return b"", 0
-    cut = struct.Struct(b"".join(map(_CUT.__getitem__, run.lengths))).unpack_from(data, run.start)
+
+    __slots__ = ("_data", "_kafka_shapes", "_max_batches", "_work", "search_from")
+
+    def __init__(self, data: Buffer, takes_zstd: bool, work: Work) -> None:
+        self.search_from = 0
+        self._data = data
+        self._kafka_shapes = _KAFKA if takes_zstd else _KAFKA_WITHOUT_ZSTD
+        self._work = work
+        self._max_batches = _MAX_BATCHES
+
+    def translate(self, start: int, max_bytes: int) -> Generator[None, None, Run | None]:
+        """Translate the run at byte ``start``, into at most ``max_bytes``.
+
+        None: the next batches have to be translated one by one. That also raises the error for a
+        corrupt one.
+        """
+        is_native = _LENGTH_AND_SHAPE.unpack_from(self._data, start)[1] in _NATIVE
+        lengths = self._lengths(start, max_bytes, _NATIVE if is_native else self._kafka_shapes)
+        while True:
+            end = start + HEADER_SIZE * len(lengths) + sum(lengths)
+            if len(lengths) < _MIN_BATCHES or end > len(self._data):
+                break
+            batches, next_offset = _translate(self._data, start, lengths, is_native, self._work)
+            if self._work.ends_slice(0):
+                yield
+            if 0 < len(batches) <= max_bytes:
+                return Run(batches, end, next_offset)
+            if len(lengths) < 2 * _MIN_BATCHES:
+                break
+            # It has too many records or headers, or an unusual batch. So may the next runs.
+            self._max_batches = len(lengths) // 2
+            del lengths[self._max_batches :]
+        # If the kinds of batches alternate, a search at each would cost more than the batch.
+        self.search_from = end + MIN_RUN_BYTES
+        return None
+
+    def _lengths(self, at: int, max_bytes: int, shapes: frozenset[int]) -> list[int]:
+        """The lengths of the bodies from byte ``at`` on, while their batches have ``shapes``."""
+        data, unpack = self._data, _LENGTH_AND_SHAPE.unpack_from
+        stop = min(len(data), at + _MAX_BYTES, at + max_bytes)
+        lengths = []
+        for _ in range(self._max_batches):
+            length, shape = unpack(data, at)
+            if length > MAX_COPIED_BYTES or shape not in shapes:
+                break
+            lengths.append(length)
+            at += HEADER_SIZE + length
+            if at >= stop:
+                break
+        return lengths
+
+
+def _translate(
+    data: Buffer, start: int, lengths: list[int], is_native: bool, work: Work
+) -> tuple[bytes, int]:
+    """Return the Kafka batches for a run, and the offset after them. The result is empty if a batch
+    is corrupt or unusual, or the run is too much work."""
+    count = len(lengths)
+    cut = struct.Struct(b"".join(map(_CUT.__getitem__, lengths))).unpack_from(data, start)
     heads = b"".join(cut[::2])
     bodies: Sequence[bytes] = cut[1::2]
     work.done += count * RECORD
@@ -139,12 +172,11 @@ def translate(data: Buffer, run: Run, work: Work) -> tuple[bytes, int]:
     prefixes = Rows(_PREFIX, count)
     prefixes.copy(_BASE_OFFSET, heads, _BASE_OFFSET_AT)
     prefixes.copy(_LEADER_EPOCH, heads, _TERM_AT)
-    lengths: Iterable[int] = run.lengths
-    if run.is_native:
+    if is_native:
         bodies = _kafka_bodies(heads, bodies, work)
         if not bodies:
             return b"", 0
-        lengths = map(len, bodies)
+        lengths = list(map(len, bodies))
         prefixes.put(_CRC, list(map(crc32c, bodies)))
     else:
         prefixes.copy(_CRC, heads, _BODY_CRC_AT)
@@ -164,7 +196,7 @@ def _column(heads: bytes, at: int, code: Literal["I", "Q"]) -> tuple[int, ...]:
 
 
 def _kafka_bodies(heads: bytes, bodies: Sequence[bytes], work: Work) -> list[bytes]:
-    """Translate the bodies of native batches. The result is empty if one is unusual."""
+    """Translate the bodies of native batches. The result is empty as for :func:`_translate`."""
     counts = _column(heads, _RECORD_COUNT_AT, "I")
     total = sum(counts)
     decoded = _decode(b"".join(bodies), total, work) if total <= _MAX_RECORDS else None
@@ -187,7 +219,7 @@ def _kafka_bodies(heads: bytes, bodies: Sequence[bytes], work: Work) -> list[byt
 
 def _decode(body: bytes, count: int, work: Work) -> tuple[list[bytes], Sequence[int | None]] | None:
     """The tails of the ``count`` records in a plain body, and their event times, or no times if no
-    record has one. None: a record is unusual, or the body is invalid."""
+    record has one. None: the body is invalid, or has too many headers or a time out of range."""
     try:
         header_count = len(MergedBatch.FromString(body).records.headers)
         if header_count > _MAX_HEADERS:
@@ -200,13 +232,7 @@ def _decode(body: bytes, count: int, work: Work) -> tuple[list[bytes], Sequence[
     given = list(filter(None, times))
     if given and not MIN_TIME_MS <= min(given) <= max(given) <= MAX_TIME_MS:
         return None
-    encoded_headers: Iterable[bytes] = repeat(_NO_HEADERS)
-    if header_count:
-        # A mapping has neither repeated names, nor the difference between null and empty.
-        contents = [content for mapping in headers for content in mapping.values()]
-        if len(contents) < header_count or not all(contents):
-            return None
-        encoded_headers = map(_headers, headers)
+    encoded_headers = _headers(body, headers, header_count)
     columns = *_with_lengths(keys), *_with_lengths(values), encoded_headers
     return list(map(b"".join, zip(*columns, strict=False))), times
 
@@ -223,11 +249,26 @@ def _with_lengths(column: Sequence[bytes | None]) -> tuple[Iterable[bytes], ...]
     return map(_ZIGZAG.__getitem__, lengths), column  # type: ignore[return-value]
 
 
-def _headers(headers: Mapping[str, bytes]) -> bytes:
+def _headers(body: bytes, mappings: Sequence[Mapping[str, bytes]], count: int) -> Iterable[bytes]:
+    """Kafka's encoding for the headers of each record of ``body``, which has ``count`` in all."""
+    if not count:
+        return repeat(_ZIGZAG[0])
+    contents = [content for mapping in mappings for content in mapping.values()]
+    if len(contents) == count and all(contents):
+        return [_encoded(mapping.items()) for mapping in mappings]
+    # A mapping has neither repeated names, nor the difference between null and empty.
+    return [
+        _encoded([(it.key, it.value or (None if it.is_null else b"")) for it in record.headers])
+        for record in parse_body(body).records
+    ]
+
+
+def _encoded(headers: Collection[tuple[str, bytes | None]]) -> bytes:
     parts = [_ZIGZAG[len(headers)]]
-    for name, content in headers.items():
+    for name, content in headers:
         raw_name = name.encode()
-        parts += _ZIGZAG[len(raw_name)], raw_name, _ZIGZAG[len(content)], content
+        length = -1 if content is None else len(content)
+        parts += _ZIGZAG[len(raw_name)], raw_name, _ZIGZAG[length], content or b""
     return b"".join(parts)
 
 
