@@ -39,6 +39,9 @@ def parts(cursor: Cursor, end: int | None, log_end: int) -> Iterator[list[Part]]
     for found in cursor.pages(limit):
         yield [Part(page, page.start, page.next_offset) for page in found.pages if page.heads]
         cursor.advance(found)
+    for found in cursor.pages(limit):
+        yield [Part(page, start, limit) for page in found.pages if page]
+        cursor.advance(found)
     for batches in cursor.lists(limit):
         yield [Part(page, start, limit) for page in _pages(batches)]
         # No record is decoded here, which would move the cursor.
@@ -47,7 +50,8 @@ def parts(cursor: Cursor, end: int | None, log_end: int) -> Iterator[list[Part]]
 
 
 def _pages(batches: list[Batch]) -> Iterator["Page"]:
-    """The RECORDS batches among ``batches``, which the log has verified, as pages."""
+    """The RECORDS batches among ``batches`` as pages. The log returns single batches, which it has
+    verified, for a filter, a short read, and from a transaction or corruption on."""
     # Not at the top, because a program that only appends does not need it.
     from quorumlog.log.format.page import PAGE_RECORDS, Page
 

@@ -79,12 +79,17 @@ class RecordPage(CursorPage[ConsumedRecord[V]]):
         """The records from ``offset`` to the end of their batch, and the position after them."""
         page = self.page
         number = page.number_at(offset)
-        batch, start = page.batch(number), max(offset, page.start)
-        end = self.end if self.end < batch.header.next_offset else None
+        start = offset if offset > page.start else page.start
+        end, after = None, self.end
+        if number + 1 < len(page.base_offsets):
+            after = page.base_offsets[number + 1]
+        elif after < page.base_offsets[number] + page.counts[number]:
+            end = after
+        batch = page.batch(number)
         consumed = ConsumedBatch(self.topic, self.partition, start, batch, end, self._codec)
         if self._shared is not None:
             self._shared.lend_to(consumed)
-        return consumed, page.offset_of(number + 1)
+        return consumed, after
 
     def batches(self) -> Iterator[ConsumedBatch[V]]:
         """The batches from the position on, which does not move."""
@@ -139,7 +144,8 @@ class RecordCursor(Cursor[ConsumedRecord[V], RecordPage[V]]):
             return None
         page.rest, page.held = NO_ITEMS, None
         batch, after = page.batch_at(page.position.returned)
-        object.__setattr__(batch, "_handling", handling)
+        if handling is not None:
+            object.__setattr__(batch, "_handling", handling)
         page.position.returned = after
         return batch
 
