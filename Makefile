@@ -214,7 +214,7 @@ mutants: setup ## Put known bugs back: the simulators and tests have to find eac
 	$(PYTEST) -q -n $(JOBS) --dist worksteal --timeout 1800 -m mutants
 
 .PHONY: bench
-bench: setup ## Measure, and write docs/benchmarks.md: ONLY=steady, compressed, transactions, soak, reading, storage, eventstore, directory, replay, objects, subscriptions, eventsourcing, replicated, client, tls, permissions, quotas, coordination, groups, partitions, workers, consumers, discovery, metrics or peers
+bench: setup ## Measure, and write docs/benchmarks.md: ONLY=steady, compressed, transactions, soak, reading, readers, storage, eventstore, directory, replay, objects, subscriptions, eventsourcing, replicated, client, tls, permissions, quotas, coordination, groups, partitions, workers, consumers, discovery, metrics or peers
 	@# What cannot be installed is skipped, with a message.
 	-$(if $(filter steady transactions reading peers eventsourcing,$(or $(ONLY),peers)),$(BIN)/python -m pip install --quiet --group bench)
 	$(BIN)/python -m bench $(ONLY) $(if $(ROUNDS),--rounds $(ROUNDS))

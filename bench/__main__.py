@@ -29,6 +29,7 @@ from bench.peers import measure_peers
 from bench.permissions import measure_permissions
 from bench.quotas import measure_quotas
 from bench.reading.comparison import measure_reading
+from bench.reading.readers import measure_readers
 from bench.replay import measure_replay
 from bench.replicated import measure_replicated
 from bench.report import Report, publish, render
@@ -57,6 +58,7 @@ PARTS: Final[dict[str, Callable[[Path, Scale], Report]]] = {
     "transactions": measure_transactions,
     "soak": measure_soak,
     "reading": measure_reading,
+    "readers": measure_readers,
     "storage": _table_of(measure_storage),
     "eventstore": _table_of(measure_eventstore),
     "aggregates": _table_of(measure_aggregates),

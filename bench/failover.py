@@ -169,18 +169,18 @@ async def _latencies_until(
 ) -> tuple[list[float], float]:
     """The seconds of each record until ``follower`` has ``end`` records, and of all together."""
     started = time.perf_counter()
-    caught_up = asyncio.create_task(_caught_up(follower, topic, end))
+    catching_up = asyncio.create_task(caught_up(follower, topic, end))
     latencies_s: list[float] = []
     async with client.producer(topic) as producer:
-        while not caught_up.done():
+        while not catching_up.done():
             sent = time.perf_counter()
             await producer.send(bytes(256))
             latencies_s.append(time.perf_counter() - sent)
-    await caught_up
+    await catching_up
     return latencies_s, time.perf_counter() - started
 
 
-async def _caught_up(follower: NodeProcess, topic: str, end: int) -> None:
+async def caught_up(follower: NodeProcess, topic: str, end: int) -> None:
     """Return when ``follower`` itself knows ``end`` records of the topic to be committed."""
     connection = GrpcConnector().connect(follower.listen)
     request = pb.DescribeTopicRequest(name=topic)

@@ -2,13 +2,26 @@
 
 import asyncio
 import json
+import os
 import struct
+import zlib
+from contextlib import ExitStack
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from bench.figures import QUICK
-from bench.reading import consumers, kafka_topics, writing
+from bench.reading import (
+    consumers,
+    event_readers,
+    growth,
+    kafka_topics,
+    readers,
+    stored_topics,
+    topic_readers,
+    writing,
+)
 from bench.reading.comparison import Row, report_of
 from bench.reading.records import (
     RECORD_BYTES,
@@ -17,7 +30,8 @@ from bench.reading.records import (
     check_values,
     make_values,
 )
-from bench.reading.timings import Timing
+from bench.reading.site import Sites
+from bench.reading.timings import Timing, measure
 from bench.report import publish
 from examples.local_cluster import LocalCluster
 from quorumlog import Client, RecordData
@@ -75,6 +89,50 @@ def test_the_page_gets_the_fastest_way_and_its_ratios(tmp_path):
         "met with 0.50",
         "MISSED with 0.20",
     ]
+
+
+def test_the_page_gets_each_reader_and_the_ratios_of_the_long_topic(tmp_path):
+    timing = Timing("Arrow", "3 nodes", 1, float, [300], [1000])
+    runs = {1000: [growth.Run(0.5, 60, 80)], 10_000: [growth.Run(4.5, 66, 80)]}
+    report = readers.report_of([timing], runs, ["a note"], QUICK)
+    page = copy_pages(tmp_path) / "docs" / "benchmarks.md"
+    publish("readers", report, page)
+
+    (_, rates), (_, costs) = tables_of(section_of(page, "readers"))
+    assert list(rates.values()) == ["3 nodes", "300/s", "1,000/s", "0.30"]
+    assert [cell for (row, _), cell in costs.items() if row == "ratio"] == ["9.00", "1.10", "1.00"]
+
+
+@pytest.mark.cluster
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "group",
+    [
+        topic_readers.on_cluster,
+        event_readers.in_directory,
+        event_readers.embedded,
+        stored_topics.encrypted,
+        stored_topics.compacted,
+    ],
+    ids=lambda group: group.__name__,
+)
+def test_each_reader_gets_all_records(tmp_path, group):
+    with asyncio.Runner() as runner, ExitStack() as stack:
+        timings = list(group(Sites(tmp_path, make_values(200), runner, stack)))
+        measure(timings, rounds=1)
+    assert timings
+    assert all(timing.share_of_large > 0 for timing in timings)
+
+
+@pytest.mark.cluster
+@pytest.mark.slow
+def test_a_new_client_reports_its_time_and_memory(tmp_path, monkeypatch):
+    root = Path(__file__).parents[2]
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(root), str(root / "src")]))
+    with LocalCluster(tmp_path, 1) as node, Client(*node.servers) as client:
+        client.create_topic("t")
+        client.append_at("t", 0, 0, [b"a", b"b"])
+        assert min(growth.run(node, "t", zlib.crc32(b"ab"))) > 0
 
 
 def stored_batches(data):
