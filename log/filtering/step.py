@@ -25,18 +25,18 @@ from quorumlog.log.filtering.matching import (
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import (
+    CODEC_AT,
     CODEC_NONE,
     Batch,
     decode_header,
     verified_header,
     without_holes,
 )
-from quorumlog.log.format.compression import first_batches, method_of
-from quorumlog.log.format.page import MAX_DECODED_BYTES, Joined, Page, pages_of
+from quorumlog.log.format.compression import MAX_DECODED_BYTES, first_batches, method_of
+from quorumlog.log.format.page import Joined, Page, pages_of
 from quorumlog.log.format.records import parse_plain
 from quorumlog.types import Buffer
 
-CODEC_AT: Final = 69
 _MAX_JOINED_RECORDS: Final = 8
 """Batches with more records on average are filtered one by one: most of them match in part, and
 would be parsed twice."""

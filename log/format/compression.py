@@ -62,8 +62,8 @@ _METHOD_OF: Final = {
 UNCOMPRESSED_KAFKA: Final = (CODEC_KAFKA | CODEC_BOUNDED, CODEC_KAFKA)
 
 DEFAULT_LEVEL: Final = 3
-_MAX_EXPANDED_BYTES: Final = 16 * 1024 * 1024
-""":func:`first_batches` stops when the compressed batches have this size after decompression."""
+MAX_DECODED_BYTES: Final = 4 * 1024 * 1024
+"""A reader decodes compressed batches together until their records have this size."""
 
 MAX_LEVEL: Final = 22
 """Levels are 1 (fastest) to 22 (smallest, with many times the memory and time)."""
@@ -244,7 +244,7 @@ def first_batches(batches: Iterable[Batch]) -> list[Batch]:
         taken.append(batch)
         if method_of(batch.header.codec) != UNCOMPRESSED:
             size_bytes += _plain_size(batch)
-            if size_bytes >= _MAX_EXPANDED_BYTES:
+            if size_bytes >= MAX_DECODED_BYTES:
                 break
     return taken
 

@@ -9,7 +9,7 @@ fills a list for each header field, and the bodies are joined and parsed in one 
 import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import chain, repeat
+from itertools import accumulate, chain, repeat
 from operator import add
 from typing import Final, NamedTuple
 
@@ -35,8 +35,16 @@ from quorumlog.log.format.batch import (
     iterate_batches,
     verified_header,
 )
-from quorumlog.log.format.compression import decompress
+from quorumlog.log.format.compression import MAX_DECODED_BYTES, decompress
 from quorumlog.log.format.records import parse_records, plain_body
+from quorumlog.log.format.runs import (
+    BASE_OFFSET_AT,
+    MIN_RUN_BYTES,
+    RETRY_BYTES,
+    TIMESTAMP_AT,
+    Run,
+    find_run,
+)
 from quorumlog.types import Buffer
 
 PAGE_RECORDS: Final = 500
@@ -46,9 +54,6 @@ _NO_END: Final = 1 << 65
 _FIELDS: Final = struct.Struct("<IIII16xQQ20xQ4x")
 """Magic, body_crc, body_length, record_count, base_offset, timestamp_ms, and the shape."""
 _WITHOUT_CODEC: Final = ~(0xFF << CODEC_SHIFT)
-
-MAX_DECODED_BYTES: Final = 4 * 1024 * 1024
-"""Compressed batches of a page are decoded together until their records have this size."""
 
 
 class Joined(NamedTuple):
@@ -252,6 +257,7 @@ def _fill(page: Page, data: bytes, at: int, end: int) -> int:
     base_offsets, timestamps_ms = page.base_offsets, page.timestamps_ms
     unpack, checksum, view, size_bytes = _FIELDS.unpack, crc32c, memoryview(data), len(data)
     offset, room = page.start, PAGE_RECORDS
+    run_from, last_run_at = at, size_bytes - MIN_RUN_BYTES
     try:
         while at < size_bytes:
             body_at = at + HEADER_SIZE
@@ -289,10 +295,42 @@ def _fill(page: Page, data: bytes, at: int, end: int) -> int:
             room -= count
             if room <= 0 or offset >= end:
                 break
+            if run_from <= at <= last_run_at and length <= MAX_COPIED_BYTES:
+                # More batches like this one probably follow.
+                max_records = min(room, end - offset)
+                run = None
+                if shape & _WITHOUT_CODEC == PLAIN_SHAPE:
+                    run = find_run(
+                        data, at, size_bytes, max_records // count, {shape}, with_bodies=True
+                    )
+                added = 0 if run is None else _add_run(page, run, offset, max_records)
+                if not added:
+                    run_from = at + RETRY_BYTES
+                    continue
+                at += HEADER_SIZE * added + sum(map(len, bodies[-added:]))
+                room -= base_offsets[-1] + counts[-1] - offset
+                offset = base_offsets[-1] + counts[-1]
+                if room <= 0 or offset >= end:
+                    break
     finally:
         page.next_offset = min(offset, end)
         page.start = page.offset_of(0)
     return at
+
+
+def _add_run(page: Page, run: Run, offset: int, max_records: int) -> int:
+    """Add the batches of ``run`` that begin within ``max_records`` from ``offset``. Returns their
+    number, which is 0 unless they cover all offsets from there on."""
+    base_offsets = run.column(BASE_OFFSET_AT, "Q")
+    if base_offsets != list(accumulate(run.counts[:-1], initial=offset)):
+        return 0
+    count = bisect_left(base_offsets, offset + max_records)
+    page.heads += run.heads[:count]
+    page.bodies += run.bodies[:count]
+    page.counts += run.counts[:count]
+    page.base_offsets += base_offsets[:count]
+    page.timestamps_ms += run.column(TIMESTAMP_AT, "Q")[:count]
+    return count
 
 
 def _has_records_by_header(shape: int, body_length: int, record_count: int) -> bool | None:

@@ -19,7 +19,8 @@ from quorumlog.errors import CodecUnavailable, InvalidBatch
 from quorumlog.log._pb.columns_pb2 import Columns, MergedBatch
 from quorumlog.log._pb.record_pb2 import Record, RecordBatch
 from quorumlog.log.format.batch import CODEC_AT, CODEC_KAFKA, BatchHeader
-from quorumlog.log.format.page import MAX_DECODED_BYTES, Joined, Page, wanted_among
+from quorumlog.log.format.compression import MAX_DECODED_BYTES
+from quorumlog.log.format.page import Joined, Page, wanted_among
 from quorumlog.log.format.records import parse_plain, time_of
 from quorumlog.types import NO_HEADERS, Buffer
 

@@ -28,7 +28,7 @@ from google.protobuf.message import DecodeError
 from quorumlog.errors import CodecUnavailable, InvalidBatch
 from quorumlog.log._pb.columns_pb2 import EncodedBatch
 from quorumlog.log.format.batch import SPARSE, Batch, BatchHeader, Draft
-from quorumlog.log.format.compression import decompress
+from quorumlog.log.format.compression import MAX_DECODED_BYTES, decompress
 from quorumlog.log.format.records import decode_records, parse_record
 from quorumlog.types import (
     NO_HEADERS,
@@ -55,9 +55,6 @@ EncodedRecord = tuple[bytes, int, int, int]
 _MAX_PARSED_BYTES: Final = 32 * 1024 * 1024
 """A page also ends when the batches of its records have this size. A thousand small records in as
 many large batches would take longer than a client waits."""
-
-_MAX_SPLIT_BYTES: Final = 16 * 1024 * 1024
-"""The limit of :func:`records_in`. One MiB of compressed batches can have gigabytes of records."""
 
 _NO_VERSION: Final = -1
 
@@ -93,7 +90,7 @@ class EncodedRecords(Sequence[VersionedRecord]):
         try:
             for page in pages:
                 while page.heads and offset < page.next_offset:
-                    if self._size_bytes >= _MAX_SPLIT_BYTES:
+                    if self._size_bytes >= MAX_DECODED_BYTES:
                         return offset
                     offset = self._add_joined(page, offset)
                 offset = max(offset, page.next_offset)

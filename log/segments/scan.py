@@ -18,6 +18,7 @@ from quorumlog.log.format.batch import (
     LOW_SHAPE_BITS,
     MAGIC,
     MAX_BODY_BYTES,
+    MAX_COPIED_BYTES,
     MAX_RECORDS_PER_BATCH,
     PLAIN_SHAPE,
     SPARSE,
@@ -28,7 +29,9 @@ from quorumlog.log.format.batch import (
     decode_fields,
     decode_header,
     header_of,
+    verified_header,
 )
+from quorumlog.log.format.runs import INDEX_AT, MIN_RUN_BYTES, RETRY_BYTES, Run, find_run
 from quorumlog.ports import File, Readable
 
 _PLACE: Final = struct.Struct("<I4xIIQ8xQ28xQ4x")
@@ -154,8 +157,8 @@ def check_headers(
 
     Returns batches up to ``last_index`` that end before ``limit`` of ``data``, begin before
     ``end_offset``, and have at most ``max_records`` in total. But always at least one. This and
-    the read itself are the cost of a fetch, so the loop accepts RECORDS and GAP batches without a
-    call. ``fields_at`` decides about all others.
+    the read itself are the cost of a fetch, so small batches are checked in runs, and the loop
+    accepts other RECORDS and GAP batches without a call. ``fields_at`` decides about the rest.
 
     Raises:
         Corrupt: a header is damaged, has another index, or is encrypted without ``is_encrypted``.
@@ -168,8 +171,8 @@ def check_headers(
     fixed_bits = ~(_RECORDS_BITS | encrypted_bit)
     others: list[tuple[int, int]] = []
     is_plain = True
-    at = 0
-    last_at = limit - HEADER_SIZE
+    at = run_from = 0
+    last_at, last_run_at = limit - HEADER_SIZE, limit - MIN_RUN_BYTES
     # Batches that end before sure_offset are within the limits. The first batch determines it.
     sure_offset = full_offset = -1
     while True:
@@ -215,7 +218,23 @@ def check_headers(
         # Data after the end may be truncated and overwritten at this moment, so it is not read.
         if index > last_index or at > last_at:
             break
+        if run_from <= at <= last_run_at and length <= MAX_COPIED_BYTES and not shape & _KIND_BITS:
+            # More batches like this one probably follow. The last one is left to this loop.
+            max_batches = min(last_index - index, (sure_offset - behind - 1) // record_count)
+            run = find_run(data, at, last_at, max_batches, {shape}, with_bodies=False)
+            end = None if run is None else _end_of_run(run, index, sure_offset)
+            if run is None or end is None:
+                run_from = at + RETRY_BYTES
+            else:
+                at, index, next_offset = run.end, index + len(run.heads), end
     return Span(at, index, next_offset, others, is_plain)
+
+
+def _end_of_run(run: Run, index: int, before_offset: int) -> int | None:
+    """The offset after ``run``, if it begins with ``index`` and ends before ``before_offset``."""
+    end = verified_header(run.heads[-1]).next_offset
+    has_indexes = run.column(INDEX_AT, "Q") == list(range(index, index + len(run.heads)))
+    return end if has_indexes and end < before_offset else None
 
 
 def header_at(chunk: bytes, at: int, path: str, byte_position: int, index: int) -> BatchHeader:

@@ -11,7 +11,6 @@ from quorumlog.api import admin_service, permissions_service
 from quorumlog.api.admin import cluster_status
 from quorumlog.broker.access.call_rules import RULES
 from quorumlog.eventstore import NewEvent
-from quorumlog.log.format import compression
 from quorumlog.log.key_index import reading
 from quorumlog.net.channels import open_blocking_channel
 from quorumlog.net.rpc_status import status_of
@@ -227,7 +226,8 @@ def test_an_error_that_quotes_a_long_argument_keeps_its_status(channel, characte
 @pytest.mark.parametrize("chosen", [{}, {"prefix": "a"}], ids=str)
 @pytest.mark.parametrize("place", ["embedded", "node"])
 def test_compressed_events_are_not_all_expanded_at_once(client, topic, place, chosen, monkeypatch):
-    monkeypatch.setattr(compression, "_MAX_EXPANDED_BYTES", 25_000)
+    for module in ("format.compression", "format.page", "key_index.reading"):
+        monkeypatch.setattr(f"quorumlog.log.{module}.MAX_DECODED_BYTES", 25_000)
     with open_event_store(None, compression="zstd") as embedded:
         store = client.event_store(topic) if place == "node" else embedded
         subscription = store.subscribe(**chosen)

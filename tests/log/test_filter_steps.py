@@ -141,7 +141,7 @@ def test_a_step_ends_before_its_batches_get_too_large_to_decompress():
     draft = replace(Draft.of(body, 1), codec=CODEC_ZSTD)
     step = Step(join_batches([draft.stamp(at + 1, 1, at, 0) for at in range(100)]), 0, 100)
     step.add_matches(ReadFilter(), matches := Matches())
-    assert step.end == len(matches.batches()) == 32
+    assert step.end == len(matches.batches()) == 8
 
 
 @pytest.mark.parametrize(

@@ -19,8 +19,8 @@ from quorumlog.log.format.batch import (
     iterate_batches,
     join_batches,
 )
-from quorumlog.log.format.compression import compress
-from quorumlog.log.format.page import MAX_DECODED_BYTES, pages_of
+from quorumlog.log.format.compression import MAX_DECODED_BYTES, compress
+from quorumlog.log.format.page import pages_of
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import decode_records, encode_record, encode_sparse_body
 from quorumlog.types import RecordData

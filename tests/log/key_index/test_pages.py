@@ -82,7 +82,7 @@ def test_an_invalid_body_costs_no_other_batch():
 
 
 def test_highly_compressed_batches_are_taken_in_parts(monkeypatch):
-    monkeypatch.setattr(reading, "_MAX_SPLIT_BYTES", 1_000_000)
+    monkeypatch.setattr(reading, "MAX_DECODED_BYTES", 1_000_000)
     body, codec = shrink(encode_record(RecordData(bytes(1_000_000))), 3)
     draft = replace(Draft.of(body, 1), codec=codec)
     data = join_batches([draft.stamp(1, 1, offset, 0) for offset in range(100)])

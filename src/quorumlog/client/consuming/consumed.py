@@ -11,14 +11,14 @@ from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
 from quorumlog.errors import InvalidBatch, UndecodableValue
 from quorumlog.log.format.batch import Batch
-from quorumlog.log.format.page import Page
-from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.key_index.reading import decode_versioned, records_in
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import V, VersionedRecord, given_time_ms, timed_class, with_event_time
 
 if TYPE_CHECKING:
     from quorumlog.client.consuming.handling import Handling
+    from quorumlog.log.format.page import Page
+    from quorumlog.log.format.record_columns import RecordColumns
 
 _MAX_SHARED_RECORDS: Final = 16
 """Batches that have more records on average are decoded faster alone."""
@@ -118,7 +118,10 @@ class ConsumedBatch(_Watchable, Generic[V]):
         shared: SharedRecords | None = getattr(self, "_shared", None)
         return None if shared is None else shared.between(self.start, self.next_offset)
 
-    def _columns(self) -> RecordColumns:
+    def _columns(self) -> "RecordColumns":
+        # Every client imports this module, and many only write.
+        from quorumlog.log.format.record_columns import RecordColumns
+
         batch = self.batch
         return RecordColumns.of_batch(batch.header, batch.body, self.start, self.next_offset)
 
@@ -129,14 +132,14 @@ class SharedRecords:
 
     __slots__ = ("_decoded", "_page", "_partition", "_topic")
 
-    def __init__(self, topic: str, partition: int, page: Page) -> None:
+    def __init__(self, topic: str, partition: int, page: "Page") -> None:
         self._topic = topic
         self._partition = partition
         self._page = page
         self._decoded: tuple[Sequence[int], list[ConsumedRecord], int] | None = None
 
     @staticmethod
-    def of(topic: str, partition: int, page: Page) -> "SharedRecords | None":
+    def of(topic: str, partition: int, page: "Page") -> "SharedRecords | None":
         """None: sharing saves nothing, or the records may be much larger than the page."""
         has_small_batches = len(page) > 1 and page.offset_count <= _MAX_SHARED_RECORDS * len(page)
         if not has_small_batches or not page.is_plain:
@@ -158,6 +161,8 @@ class SharedRecords:
         return records[bisect_left(offsets, start) : bisect_left(offsets, end)]
 
     def _decode(self) -> tuple[Sequence[int], list[ConsumedRecord], int]:
+        from quorumlog.log.format.record_columns import RecordColumns
+
         try:
             columns = RecordColumns.of_page(self._page, self._page.start)
         except InvalidBatch:
@@ -166,7 +171,7 @@ class SharedRecords:
         return columns.offsets, records, columns.end
 
 
-def consumed_batches(topic: str, partition: int, page: Page) -> list[ConsumedBatch]:
+def consumed_batches(topic: str, partition: int, page: "Page") -> list[ConsumedBatch]:
     """The batches of a page that does not end inside a batch."""
     starts = [page.start, *page.base_offsets[1:]]
     batches: list[ConsumedBatch] = [
@@ -190,7 +195,7 @@ class LazyRecords(map):  # type: ignore[type-arg]  # `map` takes no argument at 
     _offsets: Iterator[int]
 
     @classmethod
-    def of(cls, columns: RecordColumns, topic: str, partition: int) -> Iterator[ConsumedRecord]:
+    def of(cls, columns: "RecordColumns", topic: str, partition: int) -> Iterator[ConsumedRecord]:
         offsets = iter(columns.offsets)
         values, keys, headers, times = columns.fields()
         fields = zip(
@@ -226,7 +231,7 @@ def decoded_value(codec: Codec[V], record: ConsumedRecord, version: int) -> V:
     return next(_Decoded([record], codec, {record.offset: version})).value
 
 
-def versions_for(codec: Codec[Any], page: Page, start: int, end: int) -> Mapping[int, int]:
+def versions_for(codec: Codec[Any], page: "Page", start: int, end: int) -> Mapping[int, int]:
     """The versions of at least the records ``[start, end)`` by offset, if ``codec`` needs them."""
     versions: dict[int, int] = {}
     while start < end and isinstance(codec, RecordCodec):

@@ -14,13 +14,13 @@ from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.log.filtering.matching import filtered_response
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.compression import readable_methods
-from quorumlog.log.format.page import Page
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.types import Start
 
 if TYPE_CHECKING:
     from quorumlog.client.consuming.offset_lists import OffsetLists
+    from quorumlog.log.format.page import Page
 
 _LONGEST_WAIT_S: Final = 3600.0
 """Limit of ``max_wait_s``: the field of the request has a maximum of 49 days."""
@@ -33,7 +33,7 @@ class FetchedPages(NamedTuple):
 
     topic: str
     partition: int
-    pages: list[Page]
+    pages: "list[Page]"
     next_offset: int
     high_watermark: int
 

@@ -33,7 +33,7 @@ from google.protobuf.message import DecodeError
 from quorumlog.broker.metadata.levels import LEVEL_0_4
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import InvalidBatch
-from quorumlog.kafka.batches.runs import MIN_RUN_BYTES, Runs
+from quorumlog.kafka.batches.runs import Runs
 from quorumlog.log._pb.record_pb2 import Record
 from quorumlog.log.format.batch import (
     CODEC_KAFKA,
@@ -53,6 +53,7 @@ from quorumlog.log.format.kafka.work import BATCH, HEADER, RECORD, SLICE, Work
 from quorumlog.log.format.libraries import METHOD_MASK, UNCOMPRESSED, ZSTD
 from quorumlog.log.format.record_cut import KEY_TAG, RECORD_TAG, VALUE_TAG, Unusual, cut_time
 from quorumlog.log.format.records import parse_body, plain_body, time_of
+from quorumlog.log.format.runs import MIN_RUN_BYTES
 from quorumlog.protocol.topic_config import AS_PRODUCED
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 from quorumlog.types import Buffer

@@ -1,4 +1,4 @@
-"""Translates a *run* of small stored batches together, with little Python code for each.
+"""Translates a run of small stored batches (``log/format/runs.py``) together.
 
 A service appends one record at a time, and a consumer that replays such a topic takes about 1 µs
 for a batch. So the batches of a run are cut into columns, and each step handles a whole column in
@@ -13,7 +13,7 @@ import struct
 from collections.abc import Collection, Generator, Iterable, Mapping, Sequence
 from itertools import accumulate, compress, repeat
 from operator import add, gt
-from typing import Final, Literal, NamedTuple
+from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 from google.protobuf.message import DecodeError
@@ -25,8 +25,9 @@ from quorumlog.log.format.batch import (
     CODEC_BOUNDED,
     CODEC_KAFKA,
     CODEC_NONE,
-    HEADER_SIZE,
-    MAX_COPIED_BYTES,
+    CODEC_SHIFT,
+    FLAGS_SHIFT,
+    PLAIN_SHAPE,
     TRANSACTIONAL,
     Draft,
     verified_header,
@@ -37,12 +38,18 @@ from quorumlog.log.format.kafka.work import HEADER, RECORD, Work
 from quorumlog.log.format.libraries import NAMES, ZSTD
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import parse_body
+from quorumlog.log.format.runs import (
+    BASE_OFFSET_AT,
+    BODY_CRC_AT,
+    MIN_BATCHES,
+    RETRY_BYTES,
+    TERM_AT,
+    TIMESTAMP_AT,
+    Run,
+    find_run,
+)
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 from quorumlog.types import Buffer
-
-_MIN_BATCHES: Final = 32
-MIN_RUN_BYTES: Final = _MIN_BATCHES * HEADER_SIZE
-"""Fewer batches are translated faster one by one."""
 
 _MAX_BYTES: Final = 256 * 1024
 _MAX_BATCHES: Final = 1000
@@ -50,13 +57,7 @@ _MAX_RECORDS: Final = 2000
 _MAX_HEADERS: Final = 2000
 """A run has no pauses. These limits keep it at a few milliseconds."""
 
-_LENGTH_AND_SHAPE: Final = struct.Struct("<8xI56xI")
-"""``body_length`` of a stored header, and its *shape*: kind, codec and flags as one number."""
-_BODY_CRC_AT: Final = 4
-_RECORD_COUNT_AT: Final = 12
-_TERM_AT: Final = 24
-_BASE_OFFSET_AT: Final = 32
-_TIMESTAMP_AT: Final = 40
+_SHAPE: Final = struct.Struct("<68xQ")
 
 _PREFIX: Final = layout.PREFIX.pack(0, 0, 0, layout.MAGIC, 0)
 _BASE_OFFSET: Final = Field(0, 8)
@@ -72,12 +73,14 @@ _ZIGZAG: Final = Encodings(zigzag)
 _FIRST_RECORD: Final = Encodings(lambda tail_bytes: zigzag(3 + tail_bytes) + bytes(3))
 """What precedes the tail of a batch's first record: its length, no attributes and two deltas of 0.
 The *tail* of a record is its key, its value and its headers."""
-_CUT: Final = Encodings(lambda body_bytes: b"%ds%ds" % (HEADER_SIZE, body_bytes))
-"""The format with which ``struct`` cuts out the header and the body of a batch."""
 
 
 def _shapes(codecs: Iterable[int]) -> frozenset[int]:
-    return frozenset(codec << 8 | flags << 16 for codec in codecs for flags in (0, TRANSACTIONAL))
+    return frozenset(
+        PLAIN_SHAPE | codec << CODEC_SHIFT | flags << FLAGS_SHIFT
+        for codec in codecs
+        for flags in (0, TRANSACTIONAL)
+    )
 
 
 def _kafka_shapes(methods: Iterable[int]) -> frozenset[int]:
@@ -89,7 +92,7 @@ _KAFKA: Final = _kafka_shapes(range(len(NAMES)))
 _KAFKA_WITHOUT_ZSTD: Final = _kafka_shapes(set(range(len(NAMES))) - {ZSTD})
 
 
-class Run(NamedTuple):
+class Translated(NamedTuple):
     """The Kafka batches for a run, and the byte and the offset after it."""
 
     batches: bytes
@@ -113,104 +116,70 @@ class Runs:
         self._work = work
         self._max_batches = _MAX_BATCHES
 
-    def translate(self, start: int, max_bytes: int) -> Generator[None, None, Run | None]:
+    def translate(self, start: int, max_bytes: int) -> Generator[None, None, Translated | None]:
         """Translate the run at byte ``start``, into at most ``max_bytes``.
 
         None: the next batches have to be translated one by one. That also raises the error for a
         corrupt one.
         """
-        is_native = _LENGTH_AND_SHAPE.unpack_from(self._data, start)[1] in _NATIVE
-        lengths = self._lengths(start, max_bytes, _NATIVE if is_native else self._kafka_shapes)
-        while True:
-            end = start + HEADER_SIZE * len(lengths) + sum(lengths)
-            if len(lengths) < _MIN_BATCHES or end > len(self._data):
-                break
-            batches, next_offset = _translate(self._data, start, lengths, is_native, self._work)
+        if not isinstance(self._data, bytes):
+            self._data = bytes(self._data)  # the slices of a view are slower to check and to join
+        data = self._data
+        is_native = _SHAPE.unpack_from(data, start)[0] in _NATIVE
+        shapes = _NATIVE if is_native else self._kafka_shapes
+        limit = min(len(data), start + _MAX_BYTES, start + max_bytes)
+        while run := find_run(data, start, limit, self._max_batches, shapes, with_bodies=True):
+            batches = _translate(run, is_native, self._work)
             if self._work.ends_slice(0):
                 yield
             if 0 < len(batches) <= max_bytes:
-                return Run(batches, end, next_offset)
-            if len(lengths) < 2 * _MIN_BATCHES:
+                return Translated(batches, run.end, verified_header(run.heads[-1]).next_offset)
+            if len(run.heads) < 2 * MIN_BATCHES:
                 break
             # It has too many records or headers, or an unusual batch. So may the next runs.
-            self._max_batches = len(lengths) // 2
-            del lengths[self._max_batches :]
-        # If the kinds of batches alternate, a search at each would cost more than the batch.
-        self.search_from = end + MIN_RUN_BYTES
+            self._max_batches = len(run.heads) // 2
+        self.search_from = start + RETRY_BYTES
         return None
 
-    def _lengths(self, at: int, max_bytes: int, shapes: frozenset[int]) -> list[int]:
-        """The lengths of the bodies from byte ``at`` on, while their batches have ``shapes``."""
-        data, unpack = self._data, _LENGTH_AND_SHAPE.unpack_from
-        stop = min(len(data), at + _MAX_BYTES, at + max_bytes)
-        lengths = []
-        for _ in range(self._max_batches):
-            length, shape = unpack(data, at)
-            if length > MAX_COPIED_BYTES or shape not in shapes:
-                break
-            lengths.append(length)
-            at += HEADER_SIZE + length
-            if at >= stop:
-                break
-        return lengths
 
-
-def _translate(
-    data: Buffer, start: int, lengths: list[int], is_native: bool, work: Work
-) -> tuple[bytes, int]:
-    """Return the Kafka batches for a run, and the offset after them. The result is empty if a batch
-    is corrupt or unusual, or the run is too much work."""
-    count = len(lengths)
-    cut = struct.Struct(b"".join(map(_CUT.__getitem__, lengths))).unpack_from(data, start)
-    heads = b"".join(cut[::2])
-    bodies: Sequence[bytes] = cut[1::2]
+def _translate(run: Run, is_native: bool, work: Work) -> bytes:
+    """Return the Kafka batches for a run. The result is empty if a batch is unusual, or the run is
+    too much work."""
+    count, bodies = len(run.heads), run.bodies
     work.done += count * RECORD
-    checksums = tuple(map(crc32c, bodies))
-    if checksums != _column(heads, _BODY_CRC_AT, "I"):
-        return b"", 0
-
     prefixes = Rows(_PREFIX, count)
-    prefixes.copy(_BASE_OFFSET, heads, _BASE_OFFSET_AT)
-    prefixes.copy(_LEADER_EPOCH, heads, _TERM_AT)
+    prefixes.copy(_BASE_OFFSET, run.table, BASE_OFFSET_AT)
+    prefixes.copy(_LEADER_EPOCH, run.table, TERM_AT)
     if is_native:
-        bodies = _kafka_bodies(heads, bodies, work)
+        bodies = _kafka_bodies(run, work)
         if not bodies:
-            return b"", 0
-        lengths = list(map(len, bodies))
+            return b""
         prefixes.put(_CRC, list(map(crc32c, bodies)))
     else:
-        prefixes.copy(_CRC, heads, _BODY_CRC_AT)
-    prefixes.put(_LENGTH, list(map(add, lengths, repeat(layout.PREFIX_REST_BYTES))))
+        prefixes.copy(_CRC, run.table, BODY_CRC_AT)
+    prefixes.put(_LENGTH, list(map(add, map(len, bodies), repeat(layout.PREFIX_REST_BYTES))))
 
     parts = [b""] * (2 * count)
     parts[::2], parts[1::2] = prefixes.split(), bodies
-    return b"".join(parts), verified_header(cut[-2]).next_offset
+    return b"".join(parts)
 
 
-def _column(heads: bytes, at: int, code: Literal["I", "Q"]) -> tuple[int, ...]:
-    """The number at byte ``at`` of each stored header. ``code`` is its format in ``struct``."""
-    size_bytes = struct.calcsize(code)
-    numbers = memoryview(heads).cast(code)[at // size_bytes :: HEADER_SIZE // size_bytes]
-    # The cast only selects the bytes, because it has the byte order of the machine.
-    return struct.unpack(f"<{len(numbers)}{code}", numbers.tobytes())
-
-
-def _kafka_bodies(heads: bytes, bodies: Sequence[bytes], work: Work) -> list[bytes]:
+def _kafka_bodies(run: Run, work: Work) -> list[bytes]:
     """Translate the bodies of native batches. The result is empty as for :func:`_translate`."""
-    counts = _column(heads, _RECORD_COUNT_AT, "I")
+    counts = run.counts
     total = sum(counts)
-    decoded = _decode(b"".join(bodies), total, work) if total <= _MAX_RECORDS else None
+    decoded = _decode(b"".join(run.bodies), total, work) if total <= _MAX_RECORDS else None
     if decoded is None:
         return []
     tails, times = decoded
     if total == len(counts):
-        return _bodies_of_one(heads, tails, times)
+        return _bodies_of_one(run, tails, times)
 
     # Most batches probably have one record. The bodies of the others are replaced.
     starts = list(accumulate(counts[:-1], initial=0))
     first_times = list(map(times.__getitem__, starts)) if times else ()
-    results = _bodies_of_one(heads, list(map(tails.__getitem__, starts)), first_times)
-    append_times = _column(heads, _TIMESTAMP_AT, "Q")
+    results = _bodies_of_one(run, list(map(tails.__getitem__, starts)), first_times)
+    append_times = run.column(TIMESTAMP_AT, "Q")
     for number in compress(range(len(counts)), map(gt, counts, repeat(1))):
         records = slice(starts[number], starts[number] + counts[number])
         results[number] = _body_of_many(append_times[number], tails[records], times[records])
@@ -272,13 +241,13 @@ def _encoded(headers: Collection[tuple[str, bytes | None]]) -> bytes:
     return b"".join(parts)
 
 
-def _bodies_of_one(heads: bytes, tails: list[bytes], times: Sequence[int | None]) -> list[bytes]:
+def _bodies_of_one(run: Run, tails: list[bytes], times: Sequence[int | None]) -> list[bytes]:
     """The Kafka bodies of batches with one record each."""
     fields = Rows(_FIELDS_OF_ONE, len(tails))
-    source, source_at = heads, _TIMESTAMP_AT
+    source, source_at = run.table, TIMESTAMP_AT
     if times:
         fields.put(_ATTRIBUTES, [layout.LOG_APPEND_TIME if ms is None else 0 for ms in times])
-        both = zip(times, _column(heads, _TIMESTAMP_AT, "Q"), strict=True)
+        both = zip(times, run.column(TIMESTAMP_AT, "Q"), strict=True)
         chosen = [append_ms if event_ms is None else event_ms for event_ms, append_ms in both]
         source, source_at = struct.pack(f"<{len(chosen)}q", *chosen), 0
     for field in _TIMES:
