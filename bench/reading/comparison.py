@@ -40,6 +40,9 @@ _WARM_UP_S: Final = 30.0
 _SMALL_FETCHES: Final = {**kafka.CONSUMER_SETTINGS, "max.partition.fetch.bytes": 4096}
 """A JVM compiles a method fully after thousands of calls."""
 
+_BROKER: Final = {"replica.fetch.min.bytes": 2**20}
+"""Only shortens the filling: by default, the followers fetch after each batch."""
+
 _KAFKA: Final = "Kafka"
 _SHARE_OF_KAFKA: Final = 0.5
 _SHARE_AT_PORT: Final = 0.8
@@ -145,7 +148,7 @@ class _Systems:
     def kafka(self, warm_up_s: float) -> tuple[str, list[Row]]:
         version = f"Kafka {kafka.version()}, confluent-kafka {package_version('confluent-kafka')}."
         directory = self._directory / "kafka"
-        cluster = self._enter(kafka.run(kafka.DEFAULT_JVM, {}, directory))
+        cluster = self._enter(kafka.run(kafka.DEFAULT_JVM, _BROKER, directory))
         shapes = {_topic("kafka", *it): it for it in product(_PARTITIONS, BATCH_SIZES)}
         for topic, (partitions, batch) in shapes.items():
             say(f"filling {topic} at Kafka")
