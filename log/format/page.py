@@ -304,10 +304,10 @@ def _fill(page: Page, data: bytes, at: int, end: int) -> int:
                         data, at, size_bytes, max_records // count, {shape}, with_bodies=True
                     )
                 added = 0 if run is None else _add_run(page, run, offset, max_records)
-                if not added:
+                if run is None or not added:
                     run_from = at + RETRY_BYTES
                     continue
-                at += HEADER_SIZE * added + sum(map(len, bodies[-added:]))
+                at += HEADER_SIZE * added + sum(run.lengths[:added])
                 room -= base_offsets[-1] + counts[-1] - offset
                 offset = base_offsets[-1] + counts[-1]
                 if room <= 0 or offset >= end:

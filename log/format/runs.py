@@ -1,8 +1,8 @@
 """The run: consecutive small batches of the same kind, whose headers are checked together.
 
 A loop in Python has to find each batch, because only its header tells where the next one begins.
-All else is done for a whole run in C: the headers are joined into a table, whose columns are their
-fields. That takes half the time of checking each header in the loop.
+All else is done for a whole run in C: one call of ``struct`` cuts out the headers and the bodies,
+and the headers are joined into a table, whose columns are their fields.
 
 A run only saves time. Its callers take single batches wherever there is none, and so report what is
 wrong with a corrupt one.
@@ -11,7 +11,8 @@ wrong with a corrupt one.
 import struct
 import sys
 from array import array
-from collections.abc import Container
+from collections.abc import Container, Sequence
+from itertools import repeat
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -23,6 +24,7 @@ from quorumlog.log.format.batch import (
     MAX_COPIED_BYTES,
     MAX_RECORDS_PER_BATCH,
 )
+from quorumlog.types import Buffer
 
 MIN_BATCHES: Final = 32
 """Fewer batches are faster one by one."""
@@ -31,7 +33,7 @@ RETRY_BYTES: Final = 32 * 1024
 """After a search in vain, callers take this much as single batches. If the kinds of batches
 alternate, a search at each would cost more than the batch."""
 
-_LENGTH_AND_SHAPE: Final = struct.Struct("<8xI56xQ4x")
+_LENGTH_AND_SHAPE: Final = struct.Struct("<8xI56xQ")
 
 # The byte positions of fields in a header.
 BODY_CRC_AT: Final = 4
@@ -42,28 +44,50 @@ BASE_OFFSET_AT: Final = 32
 TIMESTAMP_AT: Final = 40
 
 
+class _Formats(dict[int, bytes]):
+    """The formats with which ``struct`` cuts a batch, by the length of its body."""
+
+    def __init__(self, body_code: bytes) -> None:
+        self._body_code = body_code
+
+    def __missing__(self, length: int) -> bytes:
+        self[length] = b"%ds%d%s" % (HEADER_SIZE, length, self._body_code)
+        return self[length]
+
+
+_WITH_BODY: Final = _Formats(b"s")
+_WITHOUT_BODY: Final = _Formats(b"x")
+
+
 class Run:
     """At least ``MIN_BATCHES`` RECORDS batches with intact headers.
 
     Attributes:
         table: the joined ``heads``.
         bodies: empty unless they were asked for. Then their checksums are verified.
+        lengths: of the bodies.
         counts: the number of offsets of each batch.
         end: the byte after the last batch.
     """
 
-    __slots__ = ("bodies", "counts", "end", "heads", "table")
+    __slots__ = ("_words", "bodies", "counts", "end", "heads", "lengths", "table")
 
-    def __init__(self, heads: list[bytes], bodies: list[bytes], end: int) -> None:
-        self.heads = heads
-        self.bodies = bodies
+    def __init__(
+        self, data: Buffer, at: int, lengths: list[int], end: int, with_bodies: bool
+    ) -> None:
+        formats = _WITH_BODY if with_bodies else _WITHOUT_BODY
+        parts = struct.Struct(b"".join(map(formats.__getitem__, lengths))).unpack_from(data, at)
+        self.heads: Sequence[bytes] = parts[::2] if with_bodies else parts
+        self.bodies: Sequence[bytes] = parts[1::2] if with_bodies else ()
+        self.lengths = lengths
         self.end = end
-        self.table = b"".join(heads)
+        self.table = b"".join(self.heads)
+        self._words = {code: array(code, self.table) for code in "IQ"}
         self.counts = self.column(_RECORD_COUNT_AT, "I")
 
     def column(self, at: int, code: str) -> list[int]:
         """The field at byte ``at`` of each header. ``code`` is "I" for 4 bytes, and "Q" for 8."""
-        words = array(code, self.table)
+        words = self._words[code]
         numbers = words[at // words.itemsize :: HEADER_SIZE // words.itemsize]
         if sys.byteorder == "big":
             numbers.byteswap()
@@ -87,7 +111,13 @@ _MAGIC_BYTES: Final = tuple(enumerate(MAGIC.to_bytes(4, "little")))
 
 
 def find_run(
-    data: bytes, at: int, limit: int, max_batches: int, shapes: Container[int], *, with_bodies: bool
+    data: Buffer,
+    at: int,
+    limit: int,
+    max_batches: int,
+    shapes: Container[int],
+    *,
+    with_bodies: bool,
 ) -> Run | None:
     """The run from byte ``at`` on that ends by byte ``limit``, which must be within ``data``.
 
@@ -98,24 +128,19 @@ def find_run(
     Returns:
         None if there are too few such batches, or one of them is corrupt.
     """
-    heads: list[bytes] = []
-    bodies: list[bytes] = []
-    unpack = _LENGTH_AND_SHAPE.unpack
-    try:
-        for _ in range(max_batches):
-            body_at = at + HEADER_SIZE
-            head = data[at:body_at]
-            length, shape = unpack(head)
-            next_at = body_at + length
-            if next_at > limit or length > MAX_COPIED_BYTES or shape not in shapes:
-                break
-            heads.append(head)
-            if with_bodies:
-                bodies.append(data[body_at:next_at])
-            at = next_at
-    except struct.error:
-        pass  # the data ends before or inside this header
-    if len(heads) < MIN_BATCHES:
+    lengths: list[int] = []
+    unpack, end, last_at = _LENGTH_AND_SHAPE.unpack_from, at, limit - HEADER_SIZE
+    for _ in repeat(None, max_batches):
+        if end > last_at:
+            break
+        length, shape = unpack(data, end)
+        if length > MAX_COPIED_BYTES or shape not in shapes:
+            break
+        lengths.append(length)
+        end += HEADER_SIZE + length
+    if lengths and end > limit:
+        end -= HEADER_SIZE + lengths.pop()
+    if len(lengths) < MIN_BATCHES:
         return None
-    run = Run(heads, bodies, at)
+    run = Run(data, at, lengths, end, with_bodies)
     return run if run._is_intact() else None

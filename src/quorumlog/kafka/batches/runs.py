@@ -122,8 +122,6 @@ class Runs:
         None: the next batches have to be translated one by one. That also raises the error for a
         corrupt one.
         """
-        if not isinstance(self._data, bytes):
-            self._data = bytes(self._data)  # the slices of a view are slower to check and to join
         data = self._data
         is_native = _SHAPE.unpack_from(data, start)[0] in _NATIVE
         shapes = _NATIVE if is_native else self._kafka_shapes
@@ -145,7 +143,7 @@ class Runs:
 def _translate(run: Run, is_native: bool, work: Work) -> bytes:
     """Return the Kafka batches for a run. The result is empty if a batch is unusual, or the run is
     too much work."""
-    count, bodies = len(run.heads), run.bodies
+    count, bodies, lengths = len(run.heads), run.bodies, run.lengths
     work.done += count * RECORD
     prefixes = Rows(_PREFIX, count)
     prefixes.copy(_BASE_OFFSET, run.table, BASE_OFFSET_AT)
@@ -154,10 +152,11 @@ def _translate(run: Run, is_native: bool, work: Work) -> bytes:
         bodies = _kafka_bodies(run, work)
         if not bodies:
             return b""
+        lengths = list(map(len, bodies))
         prefixes.put(_CRC, list(map(crc32c, bodies)))
     else:
         prefixes.copy(_CRC, run.table, BODY_CRC_AT)
-    prefixes.put(_LENGTH, list(map(add, map(len, bodies), repeat(layout.PREFIX_REST_BYTES))))
+    prefixes.put(_LENGTH, list(map(add, lengths, repeat(layout.PREFIX_REST_BYTES))))
 
     parts = [b""] * (2 * count)
     parts[::2], parts[1::2] = prefixes.split(), bodies
