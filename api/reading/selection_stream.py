@@ -205,7 +205,7 @@ class SelectionStream:
         parts: list[Buffer] = []
         searches = 0
         for page in pages_of(data, offset):
-            while page.heads and offset < page.next_offset:
+            while page and offset < page.next_offset:
                 if searches == _MAX_SEARCHES:
                     return b"".join(parts), offset
                 if searches:

@@ -1,9 +1,9 @@
 """The page: consecutive batches of one log that a reader checks and decodes together.
 
 A service appends one record at a time, so most batches have one record. An object and a few calls
-for each batch would cost ten times as much as its record. So one loop verifies the checksums and
-fills a list for each header field, and the bodies are joined and parsed in one call
-(``record_columns.py``).
+for each batch would cost ten times as much as its record. So a page has a sequence for each header
+field, and its bodies are joined and parsed in one call (``record_columns.py``). Small batches are
+verified in runs (``runs.py``), and all others in one loop.
 """
 
 import struct
@@ -30,7 +30,6 @@ from quorumlog.log.format.batch import (
     PLAIN_SHAPE,
     SPARSE,
     Batch,
-    BatchHeader,
     Kind,
     iterate_batches,
     verified_header,
@@ -40,9 +39,9 @@ from quorumlog.log.format.records import parse_records, plain_body
 from quorumlog.log.format.runs import (
     BASE_OFFSET_AT,
     MIN_RUN_BYTES,
-    RETRY_BYTES,
     TIMESTAMP_AT,
     Run,
+    cut,
     find_run,
 )
 from quorumlog.types import Buffer
@@ -53,7 +52,8 @@ PAGE_RECORDS: Final = 500
 _NO_END: Final = 1 << 65
 _FIELDS: Final = struct.Struct("<IIII16xQQ20xQ4x")
 """Magic, body_crc, body_length, record_count, base_offset, timestamp_ms, and the shape."""
-_WITHOUT_CODEC: Final = ~(0xFF << CODEC_SHIFT)
+_DENSE_SHAPES: Final = frozenset(PLAIN_SHAPE | codec << CODEC_SHIFT for codec in range(256))
+"""The shapes of RECORDS batches without flags."""
 
 
 class Joined(NamedTuple):
@@ -76,8 +76,8 @@ class Joined(NamedTuple):
 class Page:
     """The verified batches that have the records ``[start, next_offset)``.
 
-    The lists have one entry for each batch, and each batch has a record in that range. The first
-    batch may begin before ``start``, and the last one may end after ``next_offset``.
+    The sequences have one entry for each batch, and each batch has a record in that range. The
+    first batch may begin before ``start``, and the last one may end after ``next_offset``.
 
     Attributes:
         heads: the encoded headers.
@@ -99,43 +99,46 @@ class Page:
     def __init__(self, offset: int) -> None:
         self.start = self.next_offset = offset
         self.is_plain = True
-        self.heads: list[bytes] = []
-        self.bodies: list[Buffer] = []
-        self.base_offsets: list[int] = []
-        self.counts: list[int] = []
-        self.timestamps_ms: list[int] = []
+        self.heads: Sequence[bytes] = ()
+        self.bodies: Sequence[Buffer] = ()
+        self.base_offsets: Sequence[int] = ()
+        self.counts: Sequence[int] = ()
+        self.timestamps_ms: Sequence[int] = ()
 
     @staticmethod
-    def of_batch(header: BatchHeader, body: Buffer, end: int) -> "Page":
-        """The page with the records before ``end`` of a batch that was verified."""
-        page = Page(header.base_offset)
+    def of_batches(batches: Sequence[Batch], end: int) -> "Page":
+        """The page with the records before ``end`` of some RECORDS batches that were verified."""
+        page = Page(batches[0].header.base_offset)
         page.next_offset = end
-        page.is_plain = not (header.codec or header.flags)
-        page.heads.append(header.encode())
-        page.bodies.append(body)
-        page.base_offsets.append(header.base_offset)
-        page.counts.append(header.record_count)
-        page.timestamps_ms.append(header.timestamp_ms)
+        rows = []
+        for batch in batches:
+            header = batch.header
+            if header.codec or header.flags & SPARSE:
+                page.is_plain = False
+            place = header.base_offset, header.record_count, header.timestamp_ms
+            rows.append((bytes(batch.head), batch.body, *place))
+        columns = zip(*rows, strict=True)
+        page.heads, page.bodies, page.base_offsets, page.counts, page.timestamps_ms = columns
         return page
 
     def __len__(self) -> int:
-        return len(self.heads)
+        return len(self.counts)
 
     @property
     def size_bytes(self) -> int:
-        return HEADER_SIZE * len(self.heads) + sum(map(len, self.bodies))
+        return HEADER_SIZE * len(self) + sum(map(len, self.bodies))
 
     @property
     def offset_count(self) -> int:
         """The offsets of its batches from ``start`` on, without the gaps between them."""
-        return sum(self.counts) - (self.start - self.base_offsets[0]) if self.heads else 0
+        return sum(self.counts) - (self.start - self.base_offsets[0]) if self.counts else 0
 
     def batch(self, number: int) -> Batch:
         head = self.heads[number]
         return Batch(verified_header(head), head, self.bodies[number])
 
     def batches(self) -> Iterator[Batch]:
-        return map(self.batch, range(len(self.heads)))
+        return map(self.batch, range(len(self)))
 
     def number_at(self, offset: int) -> int:
         """The number of the last batch that begins at or before ``offset``, or else 0."""
@@ -143,7 +146,7 @@ class Page:
 
     def offset_of(self, number: int) -> int:
         """Where a reader continues that has finished the batches before this one."""
-        if number == len(self.heads):
+        if number == len(self.counts):
             return self.next_offset
         return max(self.base_offsets[number], self.start)
 
@@ -155,7 +158,7 @@ class Page:
         """
         first = self.number_at(start)
         if self.is_plain:
-            return self._dense(b"".join(self.bodies[first:]), first, len(self), start)
+            return self._dense(self._bodies_from(first), first, len(self.counts), start)
         bodies: list[Buffer] = []
         sparse: dict[int, Sequence[int]] = {}
         size_bytes = 0
@@ -176,6 +179,9 @@ class Page:
         if sparse:
             return self._sparse(b"".join(bodies), range(first, first + len(bodies)), sparse, start)
         return self._dense(b"".join(bodies), first, first + len(bodies), start)
+
+    def _bodies_from(self, number: int) -> bytes:
+        return b"".join(self.bodies[number:])
 
     def _dense(self, body: bytes, first: int, stop: int, start: int) -> Joined:
         """``body`` has a record for each offset of the batches ``[first, stop)``."""
@@ -204,7 +210,7 @@ class Page:
             InvalidBatch: ``size_bytes``, the size of their records, is too small for so many.
         """
         counts, bases = self.counts[first:stop], self.base_offsets[first:stop]
-        timestamps_ms = self.timestamps_ms[first:stop]
+        timestamps_ms = list(self.timestamps_ms[first:stop])
         total = sum(counts)
         _check_count(total, size_bytes)
         if total == len(counts):
@@ -213,6 +219,38 @@ class Page:
         if len(offsets) > total:  # there are gaps between the batches
             offsets = list(chain.from_iterable(map(range, bases, map(add, bases, counts))))
         return offsets, list(chain.from_iterable(map(repeat, timestamps_ms, counts)))
+
+
+class _PackedPage(Page):
+    """A page of small plain batches, whose headers and bodies are already joined.
+
+    A consumer holds many pages, and most need no object for any batch. So ``heads`` and ``bodies``
+    are cut out only when they are first used. That halves the memory.
+    """
+
+    __slots__ = ("_joined_bodies", "_lengths", "_table")
+
+    def __init__(self, run: Run, numbers: slice) -> None:
+        self.is_plain = True
+        self._table = run.table[numbers.start * HEADER_SIZE : numbers.stop * HEADER_SIZE]
+        self._joined_bodies = b"".join(run.bodies[numbers])
+        self._lengths = run.lengths[numbers]
+
+    def __getattr__(self, name: str) -> Sequence[bytes]:
+        if name == "heads":
+            self.heads = cut(self._table, [HEADER_SIZE] * len(self))
+            return self.heads
+        if name == "bodies":
+            self.bodies = bodies = cut(self._joined_bodies, self._lengths)
+            return bodies
+        raise AttributeError(name)
+
+    @property
+    def size_bytes(self) -> int:
+        return len(self._table) + len(self._joined_bodies)
+
+    def _bodies_from(self, number: int) -> bytes:
+        return self._joined_bodies[sum(self._lengths[:number]) :]
 
 
 def wanted_among(offsets: Sequence[int], start: int, end: int) -> slice:
@@ -241,6 +279,14 @@ def pages_of(data: bytes, offset: int, end: int | None = None) -> Iterator[Page]
     end = _NO_END if end is None else end
     at = 0
     while at < len(data) and offset < end:
+        run = None
+        if len(data) - at >= MIN_RUN_BYTES:
+            max_batches = min(PAGE_RECORDS, end - offset)
+            run = find_run(data, at, len(data), max_batches, _DENSE_SHAPES, with_bodies=True)
+        if run is not None and (pages := _pages_of_run(run, offset, end)):
+            at, offset = run.end, pages[-1].next_offset
+            yield from pages
+            continue
         page = Page(offset)
         try:
             at = _fill(page, data, at, end)
@@ -251,13 +297,42 @@ def pages_of(data: bytes, offset: int, end: int | None = None) -> Iterator[Page]
         yield page
 
 
+def _pages_of_run(run: Run, offset: int, end: int) -> list[Page]:
+    """The pages with the offsets before ``end``. There are none unless the batches of ``run`` cover
+    all offsets from ``offset`` on."""
+    *expected, next_offset = accumulate(run.counts, initial=offset)
+    base_offsets = run.column(BASE_OFFSET_AT, "Q")
+    if base_offsets.tolist() != expected:
+        return []
+    timestamps_ms = run.column(TIMESTAMP_AT, "Q")
+    is_plain = not run.table[CODEC_AT::HEADER_SIZE].strip(b"\0")
+    pages, first = [], 0
+    while offset < min(next_offset, end):
+        numbers = slice(first, bisect_left(expected, min(offset + PAGE_RECORDS, end)))
+        if is_plain:
+            page: Page = _PackedPage(run, numbers)
+        else:
+            page = Page(offset)
+            page.is_plain, page.heads, page.bodies = False, run.heads[numbers], run.bodies[numbers]
+        page.base_offsets, page.counts = base_offsets[numbers], run.counts[numbers]
+        page.timestamps_ms = timestamps_ms[numbers]
+        page.start, page.next_offset = offset, min(page.base_offsets[-1] + page.counts[-1], end)
+        pages.append(page)
+        first, offset = numbers.stop, page.next_offset
+    return pages
+
+
 def _fill(page: Page, data: bytes, at: int, end: int) -> int:
     """Add the batches from byte ``at`` on until the page is full. Returns the next byte."""
-    heads, bodies, counts = page.heads, page.bodies, page.counts
-    base_offsets, timestamps_ms = page.base_offsets, page.timestamps_ms
+    heads: list[bytes] = []
+    bodies: list[Buffer] = []
+    counts: list[int] = []
+    base_offsets: list[int] = []
+    timestamps_ms: list[int] = []
+    page.heads, page.bodies, page.counts = heads, bodies, counts
+    page.base_offsets, page.timestamps_ms = base_offsets, timestamps_ms
     unpack, checksum, view, size_bytes = _FIELDS.unpack, crc32c, memoryview(data), len(data)
     offset, room = page.start, PAGE_RECORDS
-    run_from, last_run_at = at, size_bytes - MIN_RUN_BYTES
     try:
         while at < size_bytes:
             body_at = at + HEADER_SIZE
@@ -295,49 +370,17 @@ def _fill(page: Page, data: bytes, at: int, end: int) -> int:
             room -= count
             if room <= 0 or offset >= end:
                 break
-            if run_from <= at <= last_run_at and length <= MAX_COPIED_BYTES:
-                # More batches like this one probably follow.
-                max_records = min(room, end - offset)
-                run = None
-                if shape & _WITHOUT_CODEC == PLAIN_SHAPE:
-                    run = find_run(
-                        data, at, size_bytes, max_records // count, {shape}, with_bodies=True
-                    )
-                added = 0 if run is None else _add_run(page, run, offset, max_records)
-                if run is None or not added:
-                    run_from = at + RETRY_BYTES
-                    continue
-                at += HEADER_SIZE * added + sum(run.lengths[:added])
-                room -= base_offsets[-1] + counts[-1] - offset
-                offset = base_offsets[-1] + counts[-1]
-                if room <= 0 or offset >= end:
-                    break
     finally:
         page.next_offset = min(offset, end)
         page.start = page.offset_of(0)
     return at
 
 
-def _add_run(page: Page, run: Run, offset: int, max_records: int) -> int:
-    """Add the batches of ``run`` that begin within ``max_records`` from ``offset``. Returns their
-    number, which is 0 unless they cover all offsets from there on."""
-    base_offsets = run.column(BASE_OFFSET_AT, "Q")
-    if base_offsets != list(accumulate(run.counts[:-1], initial=offset)):
-        return 0
-    count = bisect_left(base_offsets, offset + max_records)
-    page.heads += run.heads[:count]
-    page.bodies += run.bodies[:count]
-    page.counts += run.counts[:count]
-    page.base_offsets += base_offsets[:count]
-    page.timestamps_ms += run.column(TIMESTAMP_AT, "Q")[:count]
-    return count
-
-
 def _has_records_by_header(shape: int, body_length: int, record_count: int) -> bool | None:
     """False for a valid GAP, and True for a valid batch with a codec. None for all others."""
     if shape & LOW_SHAPE_BITS == GAP_SHAPE and shape > GAP_SHAPE and not body_length:
         return False
-    if shape & _WITHOUT_CODEC == PLAIN_SHAPE and 0 < record_count <= MAX_RECORDS_PER_BATCH:
+    if shape in _DENSE_SHAPES and 0 < record_count <= MAX_RECORDS_PER_BATCH:
         return True
     return None
 

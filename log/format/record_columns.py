@@ -18,7 +18,7 @@ from google.protobuf.message import DecodeError
 from quorumlog.errors import CodecUnavailable, InvalidBatch
 from quorumlog.log._pb.columns_pb2 import Columns, MergedBatch
 from quorumlog.log._pb.record_pb2 import Record, RecordBatch
-from quorumlog.log.format.batch import CODEC_AT, CODEC_KAFKA, BatchHeader
+from quorumlog.log.format.batch import CODEC_AT, CODEC_KAFKA, Batch, BatchHeader
 from quorumlog.log.format.compression import MAX_DECODED_BYTES
 from quorumlog.log.format.page import Joined, Page, wanted_among
 from quorumlog.log.format.records import parse_plain, time_of
@@ -53,7 +53,7 @@ class RecordColumns:
 
     @staticmethod
     def of_batch(header: BatchHeader, body: Buffer, start: int, end: int) -> "RecordColumns":
-        return _columns(Page.of_batch(header, body, end), start)
+        return _columns(Page.of_batches([Batch(header, header.encode(), body)], end), start)
 
     @staticmethod
     def of_page(page: Page, start: int) -> "RecordColumns":
@@ -123,7 +123,7 @@ def _columns(page: Page, start: int) -> RecordColumns:
 
     kafka = KafkaColumns([], [], [], [])
     stop, size_bytes = first, 0
-    while stop < len(page.heads) and size_bytes < MAX_DECODED_BYTES:
+    while stop < len(codecs) and size_bytes < MAX_DECODED_BYTES:
         size_bytes += add_records(kafka, page.bodies[stop], codecs[stop], page.counts[stop])
         stop += 1
     offsets, timestamps_ms = page.places(first, stop, size_bytes)

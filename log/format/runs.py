@@ -11,7 +11,7 @@ wrong with a corrupt one.
 import struct
 import sys
 from array import array
-from collections.abc import Container, Sequence
+from collections.abc import Container, Iterable, Sequence
 from itertools import repeat
 from typing import Final
 
@@ -30,8 +30,8 @@ MIN_BATCHES: Final = 32
 """Fewer batches are faster one by one."""
 MIN_RUN_BYTES: Final = MIN_BATCHES * HEADER_SIZE
 RETRY_BYTES: Final = 32 * 1024
-"""After a search in vain, callers take this much as single batches. If the kinds of batches
-alternate, a search at each would cost more than the batch."""
+"""After a search in vain, callers take at least this much as single batches. If the kinds of
+batches alternate, a search at each would cost more than the batch."""
 
 _LENGTH_AND_SHAPE: Final = struct.Struct("<8xI56xQ")
 
@@ -45,18 +45,26 @@ TIMESTAMP_AT: Final = 40
 
 
 class _Formats(dict[int, bytes]):
-    """The formats with which ``struct`` cuts a batch, by the length of its body."""
+    """Formats of ``struct``, by the length that completes their template."""
 
-    def __init__(self, body_code: bytes) -> None:
-        self._body_code = body_code
+    def __init__(self, template: bytes) -> None:
+        self._template = template
 
     def __missing__(self, length: int) -> bytes:
-        self[length] = b"%ds%d%s" % (HEADER_SIZE, length, self._body_code)
+        self[length] = self._template % length
         return self[length]
 
 
-_WITH_BODY: Final = _Formats(b"s")
-_WITHOUT_BODY: Final = _Formats(b"x")
+_HEAD_AND_BODY: Final = _Formats(b"%ds%%ds" % HEADER_SIZE)
+_HEAD: Final = _Formats(b"%ds%%dx" % HEADER_SIZE)
+_WHOLE: Final = _Formats(b"%ds")
+
+
+def cut(
+    data: Buffer, lengths: Iterable[int], formats: _Formats = _WHOLE, at: int = 0
+) -> tuple[bytes, ...]:
+    """Cut consecutive parts of these small lengths out of ``data``, in one call."""
+    return struct.Struct(b"".join(map(formats.__getitem__, lengths))).unpack_from(data, at)
 
 
 class Run:
@@ -75,23 +83,22 @@ class Run:
     def __init__(
         self, data: Buffer, at: int, lengths: list[int], end: int, with_bodies: bool
     ) -> None:
-        formats = _WITH_BODY if with_bodies else _WITHOUT_BODY
-        parts = struct.Struct(b"".join(map(formats.__getitem__, lengths))).unpack_from(data, at)
+        parts = cut(data, lengths, _HEAD_AND_BODY if with_bodies else _HEAD, at)
         self.heads: Sequence[bytes] = parts[::2] if with_bodies else parts
         self.bodies: Sequence[bytes] = parts[1::2] if with_bodies else ()
         self.lengths = lengths
         self.end = end
         self.table = b"".join(self.heads)
         self._words = {code: array(code, self.table) for code in "IQ"}
-        self.counts = self.column(_RECORD_COUNT_AT, "I")
+        self.counts = self.column(_RECORD_COUNT_AT, "I").tolist()
 
-    def column(self, at: int, code: str) -> list[int]:
+    def column(self, at: int, code: str) -> "array[int]":
         """The field at byte ``at`` of each header. ``code`` is "I" for 4 bytes, and "Q" for 8."""
         words = self._words[code]
         numbers = words[at // words.itemsize :: HEADER_SIZE // words.itemsize]
         if sys.byteorder == "big":
             numbers.byteswap()
-        return numbers.tolist()
+        return numbers
 
     def _is_intact(self) -> bool:
         first, count = self.heads[0], len(self.heads)
@@ -104,7 +111,9 @@ class Run:
         counts = self.counts
         if counts.count(1) < count and not 0 < min(counts) <= max(counts) <= MAX_RECORDS_PER_BATCH:
             return False
-        return not self.bodies or list(map(crc32c, self.bodies)) == self.column(BODY_CRC_AT, "I")
+        if not self.bodies:
+            return True
+        return list(map(crc32c, self.bodies)) == self.column(BODY_CRC_AT, "I").tolist()
 
 
 _MAGIC_BYTES: Final = tuple(enumerate(MAGIC.to_bytes(4, "little")))

@@ -89,7 +89,7 @@ class EncodedRecords(Sequence[VersionedRecord]):
         offset = start
         try:
             for page in pages:
-                while page.heads and offset < page.next_offset:
+                while page and offset < page.next_offset:
                     if self._size_bytes >= MAX_DECODED_BYTES:
                         return offset
                     offset = self._add_joined(page, offset)

@@ -233,7 +233,7 @@ def check_headers(
 def _end_of_run(run: Run, index: int, before_offset: int) -> int | None:
     """The offset after ``run``, if it begins with ``index`` and ends before ``before_offset``."""
     end = verified_header(run.heads[-1]).next_offset
-    has_indexes = run.column(INDEX_AT, "Q") == list(range(index, index + len(run.heads)))
+    has_indexes = run.column(INDEX_AT, "Q").tolist() == list(range(index, index + len(run.heads)))
     return end if has_indexes and end < before_offset else None
 
 

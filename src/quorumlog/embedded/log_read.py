@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple
 
 from quorumlog.embedded.reading import Cursor
 from quorumlog.errors import InvalidArgument
-from quorumlog.log.format.batch import SPARSE, Batch, Kind
+from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.types import Record, V
 
 if TYPE_CHECKING:
@@ -37,9 +37,6 @@ def parts(cursor: Cursor, end: int | None, log_end: int) -> Iterator[list[Part]]
     start = cursor.offset
     limit = log_end if end is None else min(end, log_end)
     for found in cursor.pages(limit):
-        yield [Part(page, page.start, page.next_offset) for page in found.pages if page.heads]
-        cursor.advance(found)
-    for found in cursor.pages(limit):
         yield [Part(page, start, limit) for page in found.pages if page]
         cursor.advance(found)
     for batches in cursor.lists(limit):
@@ -59,16 +56,7 @@ def _pages(batches: list[Batch]) -> Iterator["Page"]:
     kept = [batch for batch in batches if batch.header.kind is records]
     for first in range(0, len(kept), PAGE_RECORDS):
         run = kept[first : first + PAGE_RECORDS]
-        headers = [batch.header for batch in run]
-        page = Page(headers[0].base_offset)
-        page.next_offset = headers[-1].next_offset
-        page.is_plain = not [header for header in headers if header.codec or header.flags & SPARSE]
-        page.heads = [bytes(batch.head) for batch in run]
-        page.bodies = [batch.body for batch in run]
-        page.base_offsets = [header.base_offset for header in headers]
-        page.counts = [header.record_count for header in headers]
-        page.timestamps_ms = [header.timestamp_ms for header in headers]
-        yield page
+        yield Page.of_batches(run, run[-1].header.next_offset)
 
 
 class LogRead(chain[Record[V]]):

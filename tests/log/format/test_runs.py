@@ -65,11 +65,17 @@ def outcomes(data, batches, rng):
         yield check_headers(data, "file", 0, 1, *limits, limit(10_000), is_encrypted=False)
     except Corrupt as error:
         yield str(error)
+    offset = rng.choice([0, limit(20)])
     try:
-        for page in pages_of(data, rng.choice([0, limit(20)]), limit(last.next_offset)):
-            yield [getattr(page, name) for name in page.__slots__]
+        for page in pages_of(data, offset, limit(last.next_offset)):
+            assert page.size_bytes == len(join_batches(list(page.batches())))
+            yield from zip(
+                page.batches(), page.base_offsets, page.counts, page.timestamps_ms, strict=True
+            )
+            offset = page.next_offset
     except ProtocolError as error:
         yield str(error)
+    yield offset
 
 
 @pytest.mark.parametrize("seed", range(60))
@@ -94,7 +100,7 @@ def test_each_flipped_bit_in_a_run_is_found():
 
     with counted_calls() as calls:
         assert (span_of(data).end, len(next(pages_of(data, 0)))) == (len(data), 40)
-    assert calls["_end_of_run"] == calls["_add_run"] == 1
+    assert calls["_end_of_run"] == calls["_pages_of_run"] == 1
     for bit in range(8 * size_bytes):
         flipped = bytearray(data)
         flipped[20 * size_bytes + bit // 8] ^= 1 << bit % 8
