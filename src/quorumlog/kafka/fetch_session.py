@@ -31,6 +31,7 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.watchers import Watchers
 from quorumlog.kafka.alarm import Alarm
 from quorumlog.kafka.errors import Refusal
+from quorumlog.kafka.read_ahead import ReadAhead, ReadAheadBudget
 from quorumlog.kafka.topic_ids import topic_with_uuid
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.fetch import (
@@ -72,10 +73,11 @@ def topic_key(topic: FetchTopic | ForgottenTopic, version: int) -> TopicKey:
 
 
 class FetchSessions:
-    """What the sessions of one node share: the limit of partitions, and the ids."""
+    """What the sessions of one node share: the limits, and the ids."""
 
     def __init__(self) -> None:
         self.partitions = 0
+        self.read_ahead = ReadAheadBudget()
         self._last_id = 0
 
     def new_id(self) -> int:
@@ -164,6 +166,7 @@ class FetchSession:
     def __init__(self, shared: FetchSessions) -> None:
         self.partitions: dict[tuple[TopicKey, int], Followed] = {}
         self.caught_up_s = -math.inf
+        self.read_ahead = ReadAhead(shared.read_ahead)
         self._shared = shared
         self._counted = 0
         """Its part of the partitions in ``_shared``."""
@@ -303,3 +306,4 @@ class FetchSession:
         self._id = _NO_SESSION
         self._has_long_name = False
         self._alarm.close()
+        self.read_ahead.close()

@@ -11,7 +11,8 @@ A request makes passes over the due partitions until it has enough bytes, or its
 pass never waits. What may take long, a read of the bucket or the confirmation of a leader, runs in
 a task, and a later pass takes its result. The tasks end with the request, but their work is not
 lost: a download continues into the cache of the node, and a confirmation renews the leader's lease.
-So the next request gets further (docs/decisions/0066).
+So the next request gets further (docs/decisions/0066). During a replay, the node also prepares the
+next batches between two requests (``read_ahead.py``).
 
 A *hole* is a run of offsets whose records are compacted or aborted. If a partition ends in one, a
 consumer would never reach its end. So newer clients get a *marker* at the last offset, which moves
@@ -21,14 +22,15 @@ they are told that the partition ends before the hole.
 
 import asyncio
 import math
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Hashable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final, NoReturn
 
 from quorumlog.broker.partition.leader import LedPartition
 from quorumlog.broker.values import At, Fetch, Isolation
-from quorumlog.errors import NotLeader, OffsetOutOfRange, QuorumlogError
-from quorumlog.kafka import holes
+from quorumlog.errors import InvariantViolation, NotLeader, OffsetOutOfRange, QuorumlogError
+from quorumlog.kafka import holes, read_ahead
 from quorumlog.kafka.batches import outgoing
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.fetch_session import Followed, TopicKey, is_full
@@ -249,6 +251,7 @@ class _Passes:
             await self._session.wait(max(remaining_s, _SHORTEST_WAIT_S))
         has_caught_up = self._size_bytes and not self._must_answer
         self._session.caught_up_s = now() if has_caught_up else -math.inf
+        self._read_ahead()
 
     def _pause_s(self, now_s: float) -> float:
         """How long the request waits before its first pass."""
@@ -263,14 +266,7 @@ class _Passes:
             followed.quiet_at = None
             self._session.make_due(followed)
         self._slow = []
-        conditions = (
-            self._broker.known_metadata.applied_index,
-            call.node.gate.version,
-            call.checked.principal,
-            call.version,
-            self._isolation,
-        )
-        for followed in self._session.take_due(conditions):
+        for followed in self._session.take_due(self._conditions()):
             read = self._reads.get(followed)
             if read is None:
                 read = self._reads[followed] = _Read.of(followed)
@@ -287,6 +283,17 @@ class _Passes:
                 self._must_answer = True
             elif read.is_slow:
                 self._slow.append(followed)
+
+    def _conditions(self) -> Hashable:
+        """All that decides the result for a partition, besides the partition itself."""
+        call = self._call
+        return (
+            self._broker.known_metadata.applied_index,
+            call.node.gate.version,
+            call.checked.principal,
+            call.version,
+            self._isolation,
+        )
 
     def _longest_wait_s(self) -> float:
         """How long the request may take, with what it has so far."""
@@ -306,6 +313,8 @@ class _Passes:
         The first batch of a response is added whatever its size, so that a consumer makes progress.
         """
         room_bytes = min(self._max_bytes - self._size_bytes, read.room_bytes)
+        if self._session.read_ahead and await self._add_prepared(read, room_bytes):
+            return
         # A fetch of 0 bytes only tells the range of the log. One of 1 byte returns a whole batch.
         step_bytes = max(room_bytes, 0 if self._size_bytes else 1)
         while True:
@@ -318,16 +327,7 @@ class _Passes:
                     # The response is full. Each further partition would read a batch in vain.
                     self._max_bytes = self._size_bytes
                 return  # this saves the translation of a batch that does not fit
-            takes_zstd = outgoing.takes_zstd(self._call.version, self._broker.metadata, read.topic)
-            parts, end = await self._call.node.in_slices(
-                outgoing.translate(
-                    fetched.data,
-                    read.offset,
-                    room_bytes,
-                    log_start=fetched.log_start_offset,
-                    takes_zstd=takes_zstd,
-                )
-            )
+            parts, end = await self._translate(read, fetched, room_bytes)
             if parts:
                 self._add(read, parts, end, room_bytes)
                 return
@@ -338,6 +338,18 @@ class _Passes:
             read.offset = fetched.next_offset
             step_bytes = max(step_bytes, holes.STEP_BYTES)
             await self._call.node.slices.pause_if_due()
+
+    async def _translate(self, read: _Read, fetched: Fetch, max_bytes: int) -> read_ahead.Batches:
+        takes_zstd = outgoing.takes_zstd(self._call.version, self._broker.metadata, read.topic)
+        return await self._call.node.in_slices(
+            outgoing.translate(
+                fetched.data,
+                read.offset,
+                max_bytes,
+                log_start=fetched.log_start_offset,
+                takes_zstd=takes_zstd,
+            )
+        )
 
     def _add(self, read: _Read, parts: list[Buffer], end: int, room_bytes: int) -> None:
         """Add batches that end before offset ``end``, if they fit or the response is
@@ -408,6 +420,54 @@ class _Passes:
             return None
         download = self._download(read, min(max_bytes, _MAX_DOWNLOAD_BYTES))
         return await self._start(read, download, is_download=True)
+
+    # -- reading ahead -------------------------------------------------------------------------
+
+    def _read_ahead(self) -> None:
+        """Prepare the next batches of the partitions that have more. If the response was too small
+        for one of them, the next response will have other partitions."""
+        work: dict[Hashable, read_ahead.Prepare] = {}
+        size_bytes = 0
+        behind = [read for read in self._reads.values() if read.has_more]
+        if all(sum(map(len, read.parts)) >= read_ahead.MIN_BYTES for read in behind):
+            for read in behind:
+                max_bytes = min(read.followed.asked.partition_max_bytes, self._max_bytes)
+                if size_bytes + max_bytes > self._max_bytes:
+                    break
+                size_bytes += max_bytes
+                work[self._key_of(read)] = partial(self._prepare, read, max_bytes)
+        self._session.read_ahead.begin(work, size_bytes)
+
+    def _key_of(self, read: _Read) -> Hashable:
+        return read.followed, read.offset, self._conditions()
+
+    async def _prepare(self, read: _Read, max_bytes: int) -> read_ahead.Batches:
+        await self._call.node.slices.pause_if_due()
+        try:
+            led = self._broker.led(read.topic, read.partition)
+            fetched = self._broker.read_local(led, read.offset, max_bytes, self._isolation)
+            if len(fetched.data) <= max_bytes:  # a larger batch would exceed the budget
+                return await self._translate(read, fetched, max_bytes)
+        except InvariantViolation:
+            raise
+        except QuorumlogError:
+            pass  # the next request reads by itself, and reports the error
+        return [], read.offset
+
+    async def _add_prepared(self, read: _Read, room_bytes: int) -> bool:
+        """Add the batches that were prepared for ``read``. False: there are none that fit."""
+        key = self._key_of(read)
+        task = self._session.read_ahead.take(key)
+        if task is None:
+            return False
+        parts, end = await task
+        if not 0 < sum(map(len, parts)) <= room_bytes:
+            return False
+        # This makes all checks of a read, and sets the range of the log.
+        if await self._fetch(read, 0) is None or key != self._key_of(read):
+            return False
+        self._add(read, parts, end, room_bytes)
+        return True
 
     # -- what may take long --------------------------------------------------------------------
 
