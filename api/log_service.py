@@ -18,11 +18,13 @@ from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
     AsyncIterator,
+    Awaitable,
+    Callable,
 )
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorumlog.api.convert import (
     checkpoint_move_of,
@@ -65,7 +67,7 @@ from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.runtime.turn_cache import TurnCache
-from quorumlog.types import MAX_GROUPED_APPENDS, MAX_LISTED_PARTITIONS, MAX_VERSION
+from quorumlog.types import MAX_GROUPED_APPENDS, MAX_LISTED_PARTITIONS, MAX_VERSION, PAGE_BYTES
 
 if TYPE_CHECKING:
     from quorumlog.api.reading.tail_readings import TailMessage, TailReadings
@@ -85,6 +87,9 @@ _RECREATION_CHECKS: Final = 20
 _RECREATION_CHECK_S: Final = 0.1
 """How often, and at which interval, the metadata is checked for a new topic with the name of a
 deleted one."""
+
+
+_Listed = TypeVar("_Listed", quorumlog_pb2.ListOffsetsResponse, quorumlog_pb2.Notes)
 
 
 class LogService:
@@ -255,26 +260,7 @@ class LogService:
     async def ListOffsets(
         self, request: quorumlog_pb2.ListOffsetsRequest, caller: Caller
     ) -> quorumlog_pb2.ListOffsetsResponse:
-        others = request.more_partitions
-        if not others:
-            return await self._list_offsets(request, request.partition)
-        if len(others) >= MAX_LISTED_PARTITIONS:
-            raise InvalidArgument(
-                f"a request may name {MAX_LISTED_PARTITIONS} partitions, not {len(others) + 1}"
-            )
-        # All at once, so that their read barriers share the messages to the other nodes.
-        response, *more = await asyncio.gather(
-            *(self._list_offsets(request, each) for each in (request.partition, *others)),
-            return_exceptions=True,
-        )
-        if isinstance(response, BaseException):
-            raise response
-        for partition, outcome in zip(others, more, strict=True):
-            if not isinstance(outcome, BaseException):
-                response.more[partition].CopyFrom(outcome)
-            elif not isinstance(outcome, QuorumlogError):
-                raise outcome
-        return response
+        return await _for_each_partition(request, partial(self._list_offsets, request))
 
     async def _list_offsets(
         self, request: quorumlog_pb2.ListOffsetsRequest, partition: int
@@ -343,9 +329,14 @@ class LogService:
     async def GetNotes(
         self, request: quorumlog_pb2.NotesRequest, caller: Caller
     ) -> quorumlog_pb2.Notes:
-        """Return the fencing token and the checkpoints of a partition."""
+        """Return the fencing token and the checkpoints of each partition."""
+        return await _for_each_partition(request, partial(self._notes, request))
+
+    async def _notes(
+        self, request: quorumlog_pb2.NotesRequest, partition: int
+    ) -> quorumlog_pb2.Notes:
         client_state = await self._broker.client_state(
-            request.topic, request.partition, TopicId(request.topic_id)
+            request.topic, partition, TopicId(request.topic_id)
         )
         return quorumlog_pb2.Notes(
             fencing_token=client_state.fencing_token,
@@ -555,3 +546,38 @@ class LogService:
             # With `fetch`, so that no other object gets its id.
             shared = self._messages.put(key, (fetch, message))
         return shared[1]
+
+
+async def _for_each_partition(
+    request: quorumlog_pb2.ListOffsetsRequest | quorumlog_pb2.NotesRequest,
+    respond: Callable[[int], Awaitable[_Listed]],
+) -> _Listed:
+    """The response for the partition of ``request``, with those for its ``more_partitions``. A
+    further one is left out if it fails, or if the response is full."""
+    others = request.more_partitions
+    if not others:
+        return await respond(request.partition)
+    if len(others) >= MAX_LISTED_PARTITIONS:
+        raise InvalidArgument(
+            f"a request may name {MAX_LISTED_PARTITIONS} partitions, not {len(others) + 1}"
+        )
+    more: dict[int, _Listed] = {}
+    size_bytes = 0
+
+    async def add(partition: int) -> None:
+        nonlocal size_bytes
+        with suppress(QuorumlogError):
+            response = await respond(partition)
+            size_bytes += response.ByteSize()
+            if size_bytes <= PAGE_BYTES:
+                more[partition] = response
+
+    # All at once, so that their read barriers share the messages to the other nodes.
+    first = asyncio.ensure_future(respond(request.partition))
+    for outcome in await asyncio.gather(first, *map(add, others), return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome
+    response = first.result()
+    for partition, other in more.items():
+        response.more[partition].CopyFrom(other)
+    return response

@@ -76,7 +76,7 @@ MAX_PACKED_BYTES = 64 * 1024
 node adds no further response to a message of Tail that has this size."""
 
 MAX_LISTED_PARTITIONS = 256
-"""Maximum number of partitions in one request of ListOffsets."""
+"""Maximum number of partitions in one request of ListOffsets or GetNotes."""
 
 MAX_SUBSCRIPTIONS = 4096
 """Maximum number of subscriptions in one stream of Tail, the call that reads many partitions."""

@@ -8,7 +8,7 @@ import pytest
 from quorumlog.api.log_service import LogService
 from quorumlog.api.table_service import TableService
 from quorumlog.client.consuming import tail
-from quorumlog.client.consuming.rotation import Rotation
+from quorumlog.client.consuming.rotation import FillFactor, Rotation
 from quorumlog.client.producing.identities import SHARED_S
 from quorumlog.client.producing.link import MAX_HOLD_S, MAX_ROUND_BATCHES
 from quorumlog.client.producing.partition_sender import STALL_CHECK_S
@@ -275,6 +275,31 @@ async def test_offsets_take_one_call_for_each_leader_unless_it_is_older(is_older
         offsets = await client.offsets("t")
     assert [(at, each.end) for at, each in offsets.items()] == [(at, at + 1) for at in range(6)]
     assert calls_of(cluster, "ListOffsets") == calls
+
+
+@pytest.mark.parametrize(("node", "calls"), [("new", 3), ("older", 6), ("full", 6)])
+@simulated
+async def test_a_checkpoint_takes_one_call_for_each_leader_if_possible(node, calls, monkeypatch):
+    cluster = HookedCluster()
+    for partition in cluster.add_topic("t", 6):
+        fill(partition, [b"a"] * 6)
+    if node == "older":
+        cluster.intercept("GetNotes", before=lambda _, each: each.ClearField("more_partitions"))
+    elif node == "full":
+        monkeypatch.setattr("quorumlog.api.log_service.PAGE_BYTES", -1)
+    async with client_of(cluster) as client:
+        await client.commit_checkpoint("t", "c", {at: at for at in range(1, 6)})
+        cluster.calls.clear()
+        async with client.consumer("t", checkpoint="c") as consumer:
+            assert [consumer.position(at) for at in range(6)] == [*range(6)]
+    assert calls_of(cluster, "GetNotes") == calls
+
+
+def test_a_program_gets_more_records_at_a_time_only_while_it_is_quick(monkeypatch):
+    times_s = iter([0, 0.01, 0.02, 0.03, 5, 5.01])
+    monkeypatch.setattr("quorumlog.client.consuming.rotation.monotonic", times_s.__next__)
+    factor = FillFactor()
+    assert [factor.next() for _ in range(6)] == [1, 2, 4, 4, 1, 2]
 
 
 @simulated

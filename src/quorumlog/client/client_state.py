@@ -4,7 +4,8 @@ each partition stores."""
 import asyncio
 import uuid
 import warnings
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 
 from quorumlog.client.arguments import checked_offset, count_of
 from quorumlog.client.routing.leader_calls import LeaderCalls
@@ -167,11 +168,10 @@ class ClientStateCalls:
         self, topic_id: TopicId, topic: str, name: str, partitions: Iterable[int]
     ) -> dict[int, int]:
         """Return the offset of checkpoint ``name`` in each of ``partitions`` that has it."""
-        numbers = tuple(partitions)
-        found = await asyncio.gather(*(self._fetch(topic, each, topic_id) for each in numbers))
+        found = await self._fetch_all(topic, partitions, topic_id)
         return {
             partition: state.checkpoints[name]
-            for partition, state in zip(numbers, found, strict=True)
+            for partition, state in found.items()
             if name in state.checkpoints
         }
 
@@ -180,10 +180,8 @@ class ClientStateCalls:
 
         async def work(layout: TopicLayout) -> dict[str, dict[int, int]]:
             found: dict[str, dict[int, int]] = {}
-            answers = await asyncio.gather(
-                *(self._fetch(topic, number, layout.id) for number in range(layout.partitions))
-            )
-            for partition, state in enumerate(answers):
+            answers = await self._fetch_all(topic, range(layout.partitions), layout.id)
+            for partition, state in answers.items():
                 for name, offset in state.checkpoints.items():
                     found.setdefault(name, {})[partition] = offset
             return dict(sorted(found.items()))
@@ -196,12 +194,25 @@ class ClientStateCalls:
         """Implement ``AsyncClient.fencing_token``."""
         return (await self._fetch(topic, count_of(partition, "partition"))).fencing_token
 
-    async def _fetch(self, topic: str, partition: int, topic_id: TopicId = ANY_TOPIC) -> pb.Notes:
+    async def _fetch_all(
+        self, topic: str, partitions: Iterable[int], topic_id: TopicId
+    ) -> dict[int, pb.Notes]:
+        fetch = partial(self._fetch, topic, topic_id=topic_id)
+        return await self._leader_calls.ask_leaders(topic, dict.fromkeys(partitions), fetch)
+
+    async def _fetch(
+        self,
+        topic: str,
+        partition: int,
+        more_partitions: Sequence[int] = (),
+        *,
+        topic_id: TopicId = ANY_TOPIC,
+    ) -> pb.Notes:
         return await self._leader_calls.call(
             topic,
             partition,
             LOG_SERVICE + "GetNotes",
-            pb.NotesRequest(topic=topic, partition=partition),
+            pb.NotesRequest(topic=topic, partition=partition, more_partitions=more_partitions),
             pb.Notes,
             self._request_timeout_s,
             topic_id=topic_id,

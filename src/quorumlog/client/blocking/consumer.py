@@ -18,6 +18,7 @@ from quorumlog.client.consuming.consumer import Consumer
 from quorumlog.client.consuming.handling import Handling
 from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
 from quorumlog.client.consuming.record_source import ArrowStream, RecordSource, in_time
+from quorumlog.client.consuming.rotation import FillFactor
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import Closed, WrongContext
 from quorumlog.runtime.background_loop import BackgroundLoop
@@ -64,6 +65,7 @@ class SyncRecordSource(Generic[V]):
         self._cursor = source._cursor
         self._handling = source._handling
         self._waiting_thread: int | None = None
+        self._fill_factor = FillFactor()
 
     def __enter__(self) -> Self:
         self._background.run(self._source.open())
@@ -183,6 +185,7 @@ class SyncRecordSource(Generic[V]):
         try:
             self._waiting_thread = thread
             self._handling.note_read(thread)
+            self._source._fill_factor = self._fill_factor.next()
             return self._background.run(self._source._fill(timeout_s))
         finally:
             self._waiting_thread = None

@@ -20,7 +20,7 @@ from quorumlog.client.arguments import seconds
 from quorumlog.client.blocking.consumer import Batches
 from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.consuming.record_source import in_time
-from quorumlog.client.consuming.rotation import FILL_RECORDS
+from quorumlog.client.consuming.rotation import FILL_RECORDS, FillFactor
 from quorumlog.client.groups.consumer import DEFAULT_MAX_RECORDS, GroupConsumer, no_batch
 from quorumlog.client.groups.member import Member, Rebalance
 from quorumlog.client.groups.models import TopicPartition
@@ -85,6 +85,7 @@ class SyncGroupConsumer(Generic[V]):
         self._background = background
         self._cursor = consumer._cursor
         self._handling = consumer._handling
+        self._fill_factor = FillFactor()
 
     def __enter__(self) -> Self:
         self.open()
@@ -188,9 +189,11 @@ class SyncGroupConsumer(Generic[V]):
         A loop around ``getmany`` checks it."""
         return self._cursor.is_stopped or self._member.is_at_end
 
-    def _step(self, timeout_s: float | None, max_records: int = FILL_RECORDS) -> bool | None:
+    def _step(self, timeout_s: float | None, max_records: int | None = None) -> bool | None:
         """Wait until the cursor has records. Returns False at the end, and None at the timeout."""
         member, run = self._member, self._background.run
+        if max_records is None:
+            max_records = self._fill_factor.next() * FILL_RECORDS
         self._handling.note_read(threading.get_ident())
         # If this call is interrupted, its step may run later. It must not find a new record that
         # it would count as processed.

@@ -553,15 +553,15 @@ class Consumer(RecordSource[V]):
 
     async def _next_pages(self) -> list[RecordPage[V]]:
         await self.open()
-        while not (pages := self._ready_pages()) and not self._has_ended:
+        while not (pages := self._ready_pages(self._fill_factor)) and not self._has_ended:
             await self._wakeup.wait()
         return pages
 
-    def _ready_pages(self) -> list[RecordPage[V]]:
+    def _ready_pages(self, fill_factor: int = 1) -> list[RecordPage[V]]:
         """Return the next pages that have arrived. Raises as iterating does."""
         if self._closed:
             raise Closed("this consumer is closed")
-        pages = self._rotation.next_pages(FILL_RECORDS, self._options.max_bytes)
+        pages = self._rotation.next_pages(fill_factor * FILL_RECORDS, self._options.max_bytes)
         if pages:
             return pages
         if (failed := self._rotation.failed_reader()) is not None:

@@ -305,7 +305,7 @@ class MultiTopicConsumer(RecordSource[V]):
     def _ready_pages(self) -> list[RecordPage[V]]:
         for consumer in self._rotation:
             try:
-                pages = consumer._ready_pages()
+                pages = consumer._ready_pages(self._fill_factor)
             except QuorumlogError as error:
                 self._drop_or_raise(consumer, error)
                 continue

@@ -46,6 +46,8 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         self._watcher = self._handling if has_checkpoint else None
         self._unconfirmed: ConsumedBatch[V] | None = None
         self._is_bounded = is_bounded
+        self._fill_factor = 1
+        """A synchronous consumer sets it (``FillFactor``)."""
         self._stream: object = None
         """The Arrow stream that has begun, until the program has got all its records."""
         self._streaming = asyncio.Lock()

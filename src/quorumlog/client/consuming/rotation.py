@@ -7,6 +7,8 @@ in only a few of them at a time, so only these are kept in order, and looked at.
 from bisect import insort
 from collections.abc import Iterator
 from itertools import count
+from math import inf
+from time import monotonic
 from typing import Final, Generic
 
 from quorumlog.client.consuming.head_start import HeadStart
@@ -17,6 +19,28 @@ from quorumlog.types import V
 FILL_RECORDS: Final = 1000
 """An iteration gets pages until they have this many records. A partition whose first record arrives
 later waits for those."""
+
+_MAX_FILL_FACTOR: Final = 4
+_QUICK_FILL_S: Final = 0.05
+
+
+class FillFactor:
+    """How many times ``FILL_RECORDS`` a synchronous consumer takes for one change of threads.
+
+    A change costs as much as a hundred records. So a program that finishes its pages within
+    milliseconds gets more at a time, which does not delay other partitions noticeably.
+    """
+
+    def __init__(self) -> None:
+        self._factor = 1
+        self._asked_s = -inf
+
+    def next(self) -> int:
+        """Call this whenever the program asks for more pages."""
+        before_s, self._asked_s = self._asked_s, monotonic()
+        is_quick = self._asked_s - before_s < _QUICK_FILL_S
+        self._factor = min(2 * self._factor, _MAX_FILL_FACTOR) if is_quick else 1
+        return self._factor
 
 
 class Rotation(Generic[V]):

@@ -18,7 +18,6 @@ from typing import Final, Literal, NamedTuple
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.consuming.offset_lists import PARALLEL_CALLS
 from quorumlog.client.groups.jobs import original
 from quorumlog.client.groups.joining import (
     PARTITIONS_PER_WRITE,
@@ -35,6 +34,7 @@ from quorumlog.client.groups.models import (
 )
 from quorumlog.client.groups.shared import delete_shared, find_shared, list_shared
 from quorumlog.client.groups.stored import StoredGroup
+from quorumlog.client.routing.leader_calls import PARALLEL_CALLS
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import (

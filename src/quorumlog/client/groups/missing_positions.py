@@ -39,7 +39,6 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from quorumlog.client.consuming.offset_lists import PARALLEL_CALLS
 from quorumlog.client.groups.joining import (
     PARTITIONS_PER_WRITE,
     GroupServices,
@@ -47,6 +46,7 @@ from quorumlog.client.groups.joining import (
     sources_of,
 )
 from quorumlog.client.groups.models import TopicPartition
+from quorumlog.client.routing.leader_calls import PARALLEL_CALLS
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.models import Entry

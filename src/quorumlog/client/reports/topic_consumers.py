@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.admin.cluster import topic_messages
-from quorumlog.client.consuming.offset_lists import PARALLEL_CALLS
 from quorumlog.client.groups.admin import TABLES, Kind, groups_among
 from quorumlog.client.groups.joining import position_key
 from quorumlog.client.groups.shared import list_shared
 from quorumlog.client.groups.stored import StoredGroup
 from quorumlog.client.models import OffsetRange
+from quorumlog.client.routing.leader_calls import PARALLEL_CALLS
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import QuorumlogError
 from quorumlog.permissions.rules import GROUP, question_about

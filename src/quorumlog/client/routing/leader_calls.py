@@ -16,10 +16,10 @@ A *topic id* tells a topic from an earlier one with the same name. ``ANY_TOPIC``
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from google.protobuf.message import Message
 
@@ -38,13 +38,19 @@ from quorumlog.errors import (
     UnknownGroup,
     UnknownTopic,
 )
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt, KnownEpochs
 from quorumlog.protocol.names import SHARED_GROUPS
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.calling_thread import enter_loop, is_in_loop, loop_time_s
+from quorumlog.types import MAX_LISTED_PARTITIONS
 
 T = TypeVar("T")
+_ListedT = TypeVar("_ListedT", pb.ListOffsetsResponse, pb.Notes)
+
+PARALLEL_CALLS: Final = 32
+"""How many calls are made at once. More would only delay the renewals of leases at the node."""
 
 
 @dataclass(slots=True, eq=False)
@@ -249,6 +255,43 @@ class LeaderCalls:
     def known_leader(self, topic: str, partition: int) -> str | None:
         """Return the address to which a call would go first, or None if that is not known."""
         return self._routes.known_leader(topic, partition)
+
+    async def ask_leaders(
+        self,
+        topic: str,
+        questions: Mapping[int, Hashable],
+        ask: Callable[[int, Sequence[int]], Awaitable[_ListedT]],
+    ) -> dict[int, _ListedT]:
+        """Return the response for each partition, in the order of ``questions``.
+
+        Partitions with the same leader and the same question share a call of ``ask``, which gets
+        the first of them and the others. The response leaves out those that have failed, and an
+        older node answers only for the first one. Each missing partition then gets a call of its
+        own, which finds its leader or raises its error.
+        """
+        found: dict[int, _ListedT] = {}
+
+        async def ask_for(partition: int, *others: int) -> None:
+            response = found[partition] = await ask(partition, others)
+            found.update(response.more)
+
+        async def ask_all(requests: Sequence[Sequence[int]]) -> None:
+            for first in range(0, len(requests), PARALLEL_CALLS):
+                some = requests[first : first + PARALLEL_CALLS]
+                await asyncio.gather(*(ask_for(*each) for each in some))
+
+        groups: dict[Hashable, list[int]] = {}
+        for partition, question in questions.items():
+            groups.setdefault((self.known_leader(topic, partition), question), []).append(partition)
+        await ask_all(
+            [
+                partitions[first : first + MAX_LISTED_PARTITIONS]
+                for partitions in groups.values()
+                for first in range(0, len(partitions), MAX_LISTED_PARTITIONS)
+            ]
+        )
+        await ask_all([[each] for each in questions if each not in found])
+        return {partition: found[partition] for partition in questions}
 
     async def topic_id(self, topic: str, timeout_s: float) -> TopicId:
         """Return the id of the topic, from the cache if possible. Raises as :meth:`identify`."""

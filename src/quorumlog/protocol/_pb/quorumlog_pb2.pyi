@@ -585,17 +585,19 @@ class ForgetCheckpointResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class NotesRequest(_message.Message):
-    __slots__ = ("topic", "partition", "topic_id")
+    __slots__ = ("topic", "partition", "topic_id", "more_partitions")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    MORE_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     topic_id: int
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., topic_id: _Optional[int] = ...) -> None: ...
+    more_partitions: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., topic_id: _Optional[int] = ..., more_partitions: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Notes(_message.Message):
-    __slots__ = ("fencing_token", "checkpoints")
+    __slots__ = ("fencing_token", "checkpoints", "more")
     class CheckpointsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -603,11 +605,20 @@ class Notes(_message.Message):
         key: str
         value: int
         def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    class MoreEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: Notes
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[_Union[Notes, _Mapping]] = ...) -> None: ...
     FENCING_TOKEN_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
     fencing_token: int
     checkpoints: _containers.ScalarMap[str, int]
-    def __init__(self, fencing_token: _Optional[int] = ..., checkpoints: _Optional[_Mapping[str, int]] = ...) -> None: ...
+    more: _containers.MessageMap[int, Notes]
+    def __init__(self, fencing_token: _Optional[int] = ..., checkpoints: _Optional[_Mapping[str, int]] = ..., more: _Optional[_Mapping[int, Notes]] = ...) -> None: ...
 
 class TopicConfig(_message.Message):
     __slots__ = ("fsync", "retention_ms", "retention_bytes", "retention_records", "segment_bytes", "cleanup", "key_index", "min_compaction_lag_ms", "max_compaction_lag_ms", "tombstone_retention_ms", "max_tombstone_retention_ms", "table", "protected", "local_retention_ms", "local_retention_bytes", "compression", "kafka_settings")
