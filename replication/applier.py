@@ -131,7 +131,10 @@ class Applier:
             batches = self._log.slice(first, self._read_bytes)
             machine = self._applies_runs
             if len(batches) >= _MIN_RUN and machine is not None and self._proposals.is_empty:
-                committed = batches[: bisect_right(batches, commit_index, key=_LAST_INDEX)]
+                room = 1 + (chunk_bytes - applied_bytes) // BATCH_COST_BYTES
+                committed = batches[
+                    : min(room, bisect_right(batches, commit_index, key=_LAST_INDEX))
+                ]
                 self._apply_in_runs(machine, committed)
                 applied_bytes += size_of(committed) + len(committed) * BATCH_COST_BYTES
             else:

@@ -13,7 +13,6 @@ from typing import Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.values import Fetch
-from quorumlog.log.format.batch import without_holes
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.heap import keep_freed_memory
 from quorumlog.types import MAX_PACKED_BYTES, Buffer
@@ -38,7 +37,7 @@ class FetchMessage:
     def of(fetch: Fetch, offset: int, topic_partitions: int = 0) -> "FetchMessage":
         """Return the response to a request for the records from ``offset`` on."""
         return FetchMessage(
-            fetch.data if fetch.is_plain else without_holes(fetch.data, offset, fetch.next_offset),
+            fetch.without_holes(offset),
             fetch.next_offset,
             fetch.log_start_offset,
             fetch.high_watermark,

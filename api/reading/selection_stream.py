@@ -27,7 +27,6 @@ from quorumlog.broker.limits import Limits
 from quorumlog.broker.partition.selections import Selections
 from quorumlog.broker.translation import NO_METHODS
 from quorumlog.errors import InvalidArgument, NotLeader
-from quorumlog.log.format.batch import without_holes
 from quorumlog.log.format.page import pages_of
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
@@ -187,35 +186,39 @@ class SelectionStream:
             # Checked after the fetch, whose error is better: it names the new leader.
             if self._is_interrupted:
                 raise NotLeader("this node's replica of the partition has changed")
-            data = bytes(without_holes(fetched.data, offset, fetched.next_offset))
-            batches, self._offset = await self._selected(data, offset)
-            is_last = self._offset >= end
-            if is_last:
-                self._answered = number
-            yield pb.ConsumeSelectedResponse(
-                batches=batches, next_offset=self._offset, number=self._answered
-            )
-            # Let other tasks run: the read and the send may both have finished without waiting.
-            await asyncio.sleep(0)
-            if is_last:
-                return
+            data = bytes(fetched.without_holes(offset))
+            async with aclosing(self._selected(data, offset)) as results:
+                async for batches, next_offset in results:
+                    self._offset = next_offset
+                    is_last = next_offset >= end
+                    if is_last:
+                        self._answered = number
+                    yield pb.ConsumeSelectedResponse(
+                        batches=batches, next_offset=next_offset, number=self._answered
+                    )
+                    # Let other tasks run: the read and the send may both have finished at once.
+                    await asyncio.sleep(0)
+                    if is_last:
+                        return
 
-    async def _selected(self, data: bytes, offset: int) -> tuple[bytes, int]:
-        """The selected batches among the first ones of ``data``, and the offset after those."""
+    async def _selected(self, data: bytes, offset: int) -> AsyncGenerator[tuple[bytes, int]]:
+        """The selected batches of ``data`` for each response, with the offset after those that
+        were searched. There is at least one."""
         parts: list[Buffer] = []
         searches = 0
         for page in pages_of(data, offset):
             while page and offset < page.next_offset:
                 if searches == _MAX_SEARCHES:
-                    return b"".join(parts), offset
-                if searches:
+                    yield b"".join(parts), offset
+                    parts, searches = [], 0
+                elif searches:
                     await asyncio.sleep(0)
                 searches += 1
                 numbers, offset = self._selectors.batches_in(page, offset)
                 for number in numbers:
                     parts += page.heads[number], page.bodies[number]
             offset = page.next_offset
-        return b"".join(parts), offset
+        yield b"".join(parts), offset
 
     def _skip_to(self, offset: int) -> None:
         """Move on to ``offset``, unless a selected batch may still be unread."""

@@ -10,7 +10,6 @@ from quorumlog.broker.limits import Limits
 from quorumlog.broker.values import At, Earliest, Fetch, Latest, Since, Start
 from quorumlog.errors import InvalidArgument, PartitionOutOfRange
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.format.batch import without_holes
 from quorumlog.log.format.page import pages_of
 from quorumlog.log.format.page_slices import PageSlice, slices_of
 from quorumlog.log.format.records import parse_plain
@@ -162,8 +161,7 @@ def _starts(
 
 def fetched_slices(fetch: Fetch, start: int, end: int | None = None) -> Iterator[PageSlice]:
     """Iterate over the fetched records ``[start, end)``, in slices that fit into a response."""
-    data = fetch.data if fetch.is_plain else without_holes(fetch.data, start, fetch.next_offset)
-    for page in pages_of(bytes(data), start, end):
+    for page in pages_of(bytes(fetch.without_holes(start)), start, end):
         yield from slices_of(page, _MESSAGE_BYTES, page.next_offset)
 
 

@@ -23,11 +23,11 @@ from threading import RLock
 from typing import Final, NamedTuple, Protocol
 
 from quorumlog.errors import (
+    Corrupt,
     IndexOutOfRange,
     OffsetOutOfRange,
     ProtocolError,
     QuorumlogError,
-    StorageError,
 )
 from quorumlog.log.filtering.read_filter import ReadFilter, TimeSpan
 from quorumlog.log.filtering.step import Matches, Step
@@ -85,8 +85,6 @@ class View(Protocol):
     def offset_before(self, end: int, max_bytes: int) -> int: ...
 
     def preceding_header(self, index: int) -> BatchHeader: ...
-
-    def batch_at(self, offset: int) -> Batch: ...
 
     def fetch(
         self, offset: int, max_bytes: int, end_offset: int, max_records: int | None
@@ -246,13 +244,20 @@ class Scanner:
         if stop <= start:
             raise OffsetOutOfRange(start, self._state.start_offset, stop)
         # A fetch from memory continues in the next segment.
-        while in_one_segment and self._segment_at(stop - 1).base_offset > start:
-            stop = self._segment_at(stop - 1).base_offset
+        while in_one_segment and self._lookup.segment_at(stop - 1).base_offset > start:
+            stop = self._lookup.segment_at(stop - 1).base_offset
         try:
             return Step(fetched.data, start, stop)
         except ProtocolError as error:
-            self._view.batch_at(start)  # raises Corrupt, with the file and the byte position
-            raise StorageError(f"{self._state.directory}: {error} in one of two reads") from error
+            raise self._corrupt_at(start, str(error)) from error
+
+    def _corrupt_at(self, offset: int, found: str) -> Corrupt:
+        """The error for the batch with ``offset``, with its file and byte position."""
+        opened, where = self._lookup.at_offset(offset)
+        with opened:
+            return Corrupt(
+                opened.path, where.entry.byte_position, f"batch {where.first_index}", found
+            )
 
     def _indexed_step(self, start: int, end: int, max_bytes: int) -> Step:
         """As :meth:`_step`, at an offset that its time index lacks. The batches become a range."""
@@ -268,7 +273,7 @@ class Scanner:
         last_index = self._view.index_of_offset(stop - 1)
         added = TimeRange(step.start, stop, *step.bounds(), size_bytes, last_index)
         is_complete = segment.is_sealed and (
-            stop == self._state.layout.end_offset or self._segment_at(stop) is not segment
+            stop == self._state.layout.end_offset or self._lookup.segment_at(stop) is not segment
         )
         with self._mutex:
             index.add(added)
@@ -276,14 +281,10 @@ class Scanner:
                 self._save(segment, index)
         return step
 
-    def _segment_at(self, offset: int) -> Segment:
-        segment, _ = self._lookup.segment_at(offset)
-        return segment
-
     def _index_at(self, offset: int) -> _IndexedSegment:
         """The segment with ``offset``. Its time index is loaded if necessary, and counts as used
         last."""
-        segment = self._segment_at(offset)
+        segment = self._lookup.segment_at(offset)
         with self._mutex:
             indexes = self._indexes
             index = indexes.pop(segment, None) or self._load(segment)

@@ -150,8 +150,10 @@ class Page:
             return self.next_offset
         return max(self.base_offsets[number], self.start)
 
-    def joined(self, start: int) -> Joined:
+    def joined(self, start: int, max_bytes: int | None = None) -> Joined:
         """The records from offset ``start`` on of as many batches as can be decoded together.
+
+        Decompression stops at ``max_bytes``, by default at ``MAX_DECODED_BYTES``.
 
         Raises:
             InvalidBatch, CodecUnavailable: the first of these batches cannot be decompressed.
@@ -174,7 +176,7 @@ class Page:
                 break
             bodies.append(plain)
             size_bytes += len(plain)
-            if size_bytes >= MAX_DECODED_BYTES:
+            if size_bytes >= (max_bytes or MAX_DECODED_BYTES):
                 break
         if sparse:
             return self._sparse(b"".join(bodies), range(first, first + len(bodies)), sparse, start)
@@ -197,7 +199,7 @@ class Page:
         timestamps_ms: list[int] = []
         for number in numbers:
             deltas = sparse.get(number, range(self.counts[number]))
-            _check_count(len(offsets) + len(deltas), len(body))
+            check_count(len(offsets) + len(deltas), len(body))
             offsets += map(add, deltas, repeat(self.base_offsets[number]))
             timestamps_ms += repeat(self.timestamps_ms[number], len(deltas))
         end = self.offset_of(numbers.stop)
@@ -212,7 +214,7 @@ class Page:
         counts, bases = self.counts[first:stop], self.base_offsets[first:stop]
         timestamps_ms = list(self.timestamps_ms[first:stop])
         total = sum(counts)
-        _check_count(total, size_bytes)
+        check_count(total, size_bytes)
         if total == len(counts):
             return bases, timestamps_ms
         offsets: Sequence[int] = range(bases[0], bases[-1] + counts[-1])
@@ -258,7 +260,7 @@ def wanted_among(offsets: Sequence[int], start: int, end: int) -> slice:
     return slice(bisect_left(offsets, start), bisect_left(offsets, end))
 
 
-def _check_count(record_count: int, size_bytes: int) -> None:
+def check_count(record_count: int, size_bytes: int) -> None:
     """Refuse an impossible count before lists of that length are built."""
     if record_count > size_bytes:
         raise InvalidBatch(

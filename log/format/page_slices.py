@@ -44,7 +44,7 @@ def slices_of(page: Page, max_bytes: int, end: int) -> Iterator[PageSlice]:
     """
     start, end = page.start, min(end, page.next_offset)
     while start < end:
-        run, after = _run_at(page, start)
+        run, after = _run_at(page, start, max_bytes)
         wanted = range(bisect_left(run.offsets, start), bisect_left(run.offsets, end))
         if 0 < len(wanted) == len(run.offsets) <= SLICE_RECORDS and len(run.body) <= max_bytes:
             yield run
@@ -53,11 +53,11 @@ def slices_of(page: Page, max_bytes: int, end: int) -> Iterator[PageSlice]:
         start = after
 
 
-def _run_at(page: Page, start: int) -> tuple[PageSlice, int]:
+def _run_at(page: Page, start: int, max_bytes: int) -> tuple[PageSlice, int]:
     """All records of the batch at ``start`` and perhaps of later ones, and the next offset."""
     if len(page) > 1 and page.counts[-1] <= SLICE_RECORDS:  # only the last batch can be large
         with suppress(InvalidBatch):  # then each batch is read alone, up to the invalid one
-            joined = page.joined(start)
+            joined = page.joined(start, max_bytes)
             parse_plain(joined.body, len(joined.offsets))
             return PageSlice(joined.body, joined.offsets, joined.timestamps_ms), joined.end
     number = page.number_at(start)

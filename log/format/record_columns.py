@@ -18,10 +18,10 @@ from google.protobuf.message import DecodeError
 from quorumlog.errors import CodecUnavailable, InvalidBatch
 from quorumlog.log._pb.columns_pb2 import Columns, MergedBatch
 from quorumlog.log._pb.record_pb2 import Record, RecordBatch
-from quorumlog.log.format.batch import CODEC_AT, CODEC_KAFKA, Batch, BatchHeader
+from quorumlog.log.format.batch import CODEC_AT, CODEC_KAFKA, SPARSE, BatchHeader
 from quorumlog.log.format.compression import MAX_DECODED_BYTES
-from quorumlog.log.format.page import Joined, Page, wanted_among
-from quorumlog.log.format.records import parse_plain, time_of
+from quorumlog.log.format.page import Joined, Page, check_count, wanted_among
+from quorumlog.log.format.records import parse_plain, plain_body, time_of
 from quorumlog.types import NO_HEADERS, Buffer
 
 if TYPE_CHECKING:
@@ -53,7 +53,22 @@ class RecordColumns:
 
     @staticmethod
     def of_batch(header: BatchHeader, body: Buffer, start: int, end: int) -> "RecordColumns":
-        return _columns(Page.of_batches([Batch(header, header.encode(), body)], end), start)
+        base_offset, kafka = header.base_offset, None
+        offsets: Sequence[int] = range(base_offset, base_offset + header.record_count)
+        if header.codec & CODEC_KAFKA:
+            from quorumlog.log.format.kafka.columns import KafkaColumns, add_records
+
+            kafka = KafkaColumns([], [], [], [])
+            add_records(kafka, body, header.codec, header.record_count)
+            body = b""
+        else:
+            deltas, body = plain_body(header, body)
+            check_count(len(deltas), len(body))
+            if header.flags & SPARSE:
+                offsets = [base_offset + delta for delta in deltas]
+        timestamps_ms = [header.timestamp_ms] * len(offsets)
+        wanted = wanted_among(offsets, start, end)
+        return RecordColumns(Joined(bytes(body), offsets, timestamps_ms, wanted, end), kafka)
 
     @staticmethod
     def of_page(page: Page, start: int) -> "RecordColumns":

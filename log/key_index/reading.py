@@ -126,9 +126,13 @@ class EncodedRecords(Sequence[VersionedRecord]):
         message = _split(plain)
         records = message.records[:]
         base_offset = header.base_offset
-        offsets: Sequence[int] = range(base_offset, base_offset + len(records))
+        offsets: Sequence[int] = range(base_offset, header.next_offset)
         if header.flags & SPARSE:
             offsets = [base_offset + delta for delta in message.offset_deltas[:]]
+        if len(records) != len(offsets):
+            raise InvalidBatch(
+                f"the batch header says {len(offsets)} records, but the body has {len(records)}"
+            )
         versions, _ = _versions_of(records, message.key_versions[:])
         part = _Part(records, offsets, [header.timestamp_ms] * len(records), versions)
         wanted = slice(bisect_left(offsets, start), bisect_left(offsets, end))

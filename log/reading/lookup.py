@@ -94,8 +94,8 @@ class Lookup:
             )
             return read_batch_at(opened, entry, min(last_index, self._layout.written_index), offset)
 
-    def segment_at(self, offset: int) -> tuple[Segment, int]:
-        """The segment that contains ``offset``, and its last index. Errors as ``at_offset``."""
+    def segment_at(self, offset: int) -> Segment:
+        """The segment that contains ``offset``. Errors as ``at_offset``."""
         while True:
             number, segments = self._search(lambda segment: segment.base_offset <= offset)
             with self._state.lock:
@@ -104,7 +104,7 @@ class Lookup:
                 if not self._state.start_offset <= offset < layout.end_offset:
                     raise OffsetOutOfRange(offset, self._state.start_offset, layout.end_offset)
                 if layout.segments is segments:
-                    return segments[number], layout.last_index_of(number)
+                    return segments[number]
 
     def index_before_time(self, timestamp_ms: int) -> Index:
         """An index at or before the first batch with a timestamp of at least ``timestamp_ms``."""

@@ -296,10 +296,10 @@ async def test_a_checkpoint_takes_one_call_for_each_leader_if_possible(node, cal
 
 
 def test_a_program_gets_more_records_at_a_time_only_while_it_is_quick(monkeypatch):
-    times_s = iter([0, 0.01, 0.02, 0.03, 5, 5.01])
+    times_s = iter([0, 0.01, 0.02, 0.03, 5, 5.01, 5.02])
     monkeypatch.setattr("quorumlog.client.consuming.rotation.monotonic", times_s.__next__)
     factor = FillFactor()
-    assert [factor.next() for _ in range(6)] == [1, 2, 4, 4, 1, 2]
+    assert [factor.next(count) for count in [1000] * 6 + [1]] == [1, 2, 4, 4, 1, 2, 1]
 
 
 @simulated

@@ -40,7 +40,7 @@ from quorumlog.errors import (
     QuorumlogError,
     Unavailable,
 )
-from quorumlog.log.format.batch import Draft, without_holes
+from quorumlog.log.format.batch import Draft
 from quorumlog.ports import Clock, ClockReading
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import Source
@@ -406,7 +406,7 @@ class NodeTables:
         found = await self._fetch(
             source.topic, source.partition, offset, max_bytes, wait_s, topic_id
         )
-        return without_holes(found.data, offset, found.next_offset)
+        return found.without_holes(offset)
 
     async def find_offset(self, source: Source, timestamp_ms: int | None) -> int:
         return await self._find_in(

@@ -6,6 +6,7 @@ from enum import Enum
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.peer_calls import Unreachable
+from quorumlog.log.format.batch import without_holes
 from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.key_index.reading import EncodedRecord
 from quorumlog.ports import Member
@@ -113,6 +114,10 @@ class Fetch:
     high_watermark: int
     is_filtered: bool = False
     is_plain: bool = False
+
+    def without_holes(self, offset: int) -> Buffer:
+        """``data`` with a GAP batch for each range of removed offsets from ``offset`` on."""
+        return self.data if self.is_plain else without_holes(self.data, offset, self.next_offset)
 
 
 @dataclass(frozen=True, slots=True)

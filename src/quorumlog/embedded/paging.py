@@ -20,7 +20,7 @@ from quorumlog.types import NO_HEADERS, Index, Record, with_event_time
 if TYPE_CHECKING:
     from quorumlog.log.format.page import Page
 
-MIN_PAGED_RECORDS: Final = 8
+MIN_PAGED_RECORDS: Final = 32
 """Fewer records are read faster as single batches. So a reader that keeps up needs no pages."""
 
 

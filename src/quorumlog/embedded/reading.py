@@ -37,8 +37,11 @@ chunks."""
 _BACKWARD_BYTES: Final = 256 * 1024
 
 _SHORT_READ_BYTES: Final = 32 * 1024
-"""So much is decoded record by record, on demand. Decoding a whole page pays only if the program
-takes most of its records, and it has to import protobuf."""
+"""So much is read as single batches. A page pays only if the program takes most of its records,
+and it has to import protobuf."""
+
+_MAX_COLUMN_RECORDS: Final = 10_000
+"""A larger batch is decoded on demand, because one step would take too much time and memory."""
 
 
 class Source(PageSource, Protocol):
@@ -126,10 +129,19 @@ class Cursor:
     def runs(self, limit: int) -> Generator[Iterator[Record], None, None]:
         """As :meth:`records`, in runs. Only getting the next run blocks. Its records are decoded on
         demand: take all of them before you ask for the next run."""
+        if self._read_bytes < _SHORT_READ_BYTES:
+            for batches in self.lists(limit):
+                yield self._of_batches(batches, limit)
+                is_long = self._read_bytes >= _SHORT_READ_BYTES and self._wanted is None
+                # This stream can finish a segment that was deleted meanwhile, and a new one cannot.
+                if is_long and self.offset >= self._source.start_offset:
+                    break
+            else:
+                return
         for found in self.pages(limit):
             yield chain.from_iterable(self._decoded(found))
         for batches in self.lists(limit):
-            yield chain.from_iterable(map(self._of_batch, batches, repeat(limit)))
+            yield self._of_batches(batches, limit)
 
     def pages(self, limit: int) -> Iterator[Paged]:
         """The records from ``offset`` on, as far as they can be read by pages. Continue with
@@ -153,11 +165,12 @@ class Cursor:
 
     def _decoded(self, found: Paged) -> Iterator[Iterator[Record]]:
         for page in found.pages:
-            if self._read_bytes >= _SHORT_READ_BYTES:
+            if page and page.counts[-1] > _MAX_COLUMN_RECORDS:  # only the last batch can be large
+                for batch in page.batches():
+                    records = decode_records(batch.header, batch.body, page.start)
+                    yield until(records, page.next_offset)
+            else:
                 yield from records_of(page)
-                continue
-            for batch in page.batches():
-                yield until(decode_records(batch.header, batch.body, page.start), page.next_offset)
         self.advance(found)
 
     def lists(self, limit: int) -> Generator[list[Batch], None, None]:
@@ -183,6 +196,9 @@ class Cursor:
                     return
         except IndexOutOfRange as error:
             raise OffsetOutOfRange(self.offset, self._source.start_offset, limit) from error
+
+    def _of_batches(self, batches: list[Batch], limit: int) -> Iterator[Record]:
+        return chain.from_iterable(map(self._of_batch, batches, repeat(limit)))
 
     def _of_batch(self, batch: Batch, limit: int) -> Iterator[Record]:
         """The records of ``batch`` in ``[offset, limit)``, each decoded on demand."""

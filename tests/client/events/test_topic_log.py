@@ -104,6 +104,19 @@ async def test_only_a_long_read_fetches_ahead_and_only_once(monkeypatch) -> None
 
 
 @simulated
+async def test_a_read_that_is_closed_stops_its_read_ahead(monkeypatch) -> None:
+    cluster = HookedCluster(nodes=1)
+    async with client_of(cluster) as client:
+        store = await store_with_history(client, monkeypatch)
+        async with store.subscribe() as subscription:
+            for _ in range(20):
+                await anext(subscription)
+            ahead = [each for each in asyncio.all_tasks() if each.get_name() == "read-ahead"]
+        await asyncio.wait(ahead)
+        assert [each.cancelled() for each in ahead] == [True]
+
+
+@simulated
 async def test_a_read_ahead_that_fails_or_is_cancelled_loses_no_event(monkeypatch) -> None:
     cluster = HookedCluster(nodes=1)
     async with client_of(cluster) as client:

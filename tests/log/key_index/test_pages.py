@@ -1,6 +1,7 @@
 """Pages give the records, versions and selections that their batches give one by one."""
 
 import random
+import weakref
 from dataclasses import replace
 
 import pytest
@@ -8,9 +9,9 @@ import pytest
 from quorumlog.client.consuming.consumed import (
     ConsumedBatch,
     RecordCodec,
-    consumed_batches,
     versions_for,
 )
+from quorumlog.client.consuming.record_pages import RecordPage
 from quorumlog.errors import InvalidBatch
 from quorumlog.log.format.batch import Draft, join_batches
 from quorumlog.log.format.compression import shrink
@@ -19,9 +20,14 @@ from quorumlog.log.format.records import encode_record
 from quorumlog.log.key_index import reading
 from quorumlog.log.key_index.reading import records_in
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
+from quorumlog.runtime.cursor import Position
 from quorumlog.types import RecordData
 from support.call_counts import counted_calls
 from support.versioned_batches import mixed_batches, records_of_each, single_batches, with_times
+
+
+def consumer_page(page):
+    return RecordPage("t", 0, page, Position(page.start), None)
 
 
 @pytest.fixture
@@ -58,10 +64,11 @@ def test_a_page_selects_the_batches_with_a_selected_record(logs, selector):
         assert found == [it for it in batches if any(map(selector.selects, records_of_each([it])))]
 
 
-def test_the_batches_of_a_fetch_have_their_own_records(logs):
+def test_the_batches_of_a_page_have_their_own_records(logs):
     for _, batches in logs:
         for page in pages_of(join_batches(batches), 2):
-            for batch in consumed_batches("t", 0, page):
+            held = consumer_page(page)
+            for batch in held.batches() if page else ():
                 alone = ConsumedBatch("t", 0, max(2, batch.batch.header.base_offset), batch.batch)
                 assert batch == alone
                 assert with_times(batch, 7) == with_times(alone, 7)
@@ -75,10 +82,30 @@ def test_an_invalid_body_costs_no_other_batch():
     assert records_in([page], 0) == (records_of_each(batches[:3]), 3)
     with pytest.raises(InvalidBatch):
         records_in([page], 3)
-    *before, invalid, last = consumed_batches("t", 0, page)
+    held = consumer_page(page)
+    *before, invalid, last = held.batches()
     assert [record.offset for batch in (*before, last) for record in batch] == [0, 1, 2, 4]
     with pytest.raises(InvalidBatch):
         invalid.records()
+
+
+def test_a_body_with_too_few_records_is_invalid():
+    batch = Draft.of(encode_record(RecordData(b"value")), 3).stamp(1, 1, 0, 0)
+    with pytest.raises(InvalidBatch, match="says 3 records"):
+        records_in(pages_of(join_batches([batch]), 0), 0)
+
+
+def test_a_batch_shares_no_headers_and_does_not_keep_its_page():
+    draft = Draft.of(encode_record(RecordData(b"value", headers={"a": b"1"})), 1)
+    (page,) = pages_of(join_batches([draft.stamp(1, 1, offset, 0) for offset in range(3)]), 0)
+    held = consumer_page(page)
+    first, second, _ = held.batches()
+    first.records()[0].headers.clear()
+    assert first.records()[0].headers == {"a": b"1"}
+    shared = weakref.ref(held._shared)
+    del held
+    assert shared() is None
+    assert second.values() == [b"value"]
 
 
 def test_highly_compressed_batches_are_taken_in_parts(monkeypatch):

@@ -392,7 +392,7 @@ async def _print(consumer: "Consumer", output: Output, count: int | None, commit
             commit_at_s = now() + _COMMIT_INTERVAL_S
         timeout_s = max(commit_at_s - now(), 0) if commits else None
         try:
-            part = await consumer._next_page(timeout_s, count)
+            part = await consumer._take_part(timeout_s, count)
         except TimeoutError:
             continue
         if part is None:

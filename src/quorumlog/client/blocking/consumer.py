@@ -185,7 +185,7 @@ class SyncRecordSource(Generic[V]):
         try:
             self._waiting_thread = thread
             self._handling.note_read(thread)
-            self._source._fill_factor = self._fill_factor.next()
+            self._source._fill_factor = self._fill_factor.next(self._cursor.filled_count)
             return self._background.run(self._source._fill(timeout_s))
         finally:
             self._waiting_thread = None

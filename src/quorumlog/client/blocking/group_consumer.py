@@ -193,7 +193,7 @@ class SyncGroupConsumer(Generic[V]):
         """Wait until the cursor has records. Returns False at the end, and None at the timeout."""
         member, run = self._member, self._background.run
         if max_records is None:
-            max_records = self._fill_factor.next() * FILL_RECORDS
+            max_records = self._fill_factor.next(self._cursor.filled_count) * FILL_RECORDS
         self._handling.note_read(threading.get_ident())
         # If this call is interrupted, its step may run later. It must not find a new record that
         # it would count as processed.

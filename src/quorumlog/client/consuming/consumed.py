@@ -1,5 +1,6 @@
 """The batches that consumers return. Their records are decoded on demand."""
 
+import weakref
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import repeat, tee
@@ -11,7 +12,7 @@ from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
 from quorumlog.errors import InvalidBatch, UndecodableValue
 from quorumlog.log.format.batch import Batch
-from quorumlog.log.key_index.reading import decode_versioned, records_in
+from quorumlog.log.key_index.reading import EncodedRecords, records_in
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import V, VersionedRecord, given_time_ms, timed_class, with_event_time
 
@@ -26,7 +27,7 @@ _MAX_SHARED_RECORDS: Final = 16
 
 class _Watchable:
     """Gives a batch attributes that are not among its fields: the ``Handling`` of the consumer
-    that has returned it, if that commits, and the ``SharedRecords`` of its page, if it has any."""
+    that has returned it, if that commits, and a weak reference to its ``SharedRecords``."""
 
     __slots__ = ("_handling", "_shared")
 
@@ -110,13 +111,19 @@ class ConsumedBatch(_Watchable, Generic[V]):
             return cast("Iterator[ConsumedRecord[V]]", records)
         versions: dict[int, int] = {}
         if isinstance(self.codec, RecordCodec):
-            versioned = decode_versioned(self.batch.header, self.batch.body)
-            versions = {record.offset: record.version for record in versioned}
+            encoded = EncodedRecords()
+            encoded.add(self.batch.header, self.batch.body, self.start)
+            versions = encoded.versions
         return _Decoded(list(records), self.codec, versions)
 
     def _shared_records(self) -> list[ConsumedRecord] | None:
-        shared: SharedRecords | None = getattr(self, "_shared", None)
-        return None if shared is None else shared.between(self.start, self.next_offset)
+        """Only the first call gets them, because a program may change their headers."""
+        reference: weakref.ref[SharedRecords] | None = getattr(self, "_shared", None)
+        shared = None if reference is None else reference()
+        if shared is None:
+            return None
+        object.__setattr__(self, "_shared", None)
+        return shared.between(self.start, self.next_offset)
 
     def _columns(self) -> "RecordColumns":
         # Every client imports this module, and many only write.
@@ -128,9 +135,12 @@ class ConsumedBatch(_Watchable, Generic[V]):
 
 class SharedRecords:
     """The records of a page of small batches. All are decoded when the first batch is read, because
-    decoding a batch alone costs ten times as much as one record."""
+    decoding a batch alone costs ten times as much as one record.
 
-    __slots__ = ("_decoded", "_page", "_partition", "_topic")
+    They last only while the consumer has the page, so a batch that a program keeps stays small.
+    """
+
+    __slots__ = ("__weakref__", "_decoded", "_page", "_partition", "_topic")
 
     def __init__(self, topic: str, partition: int, page: "Page") -> None:
         self._topic = topic
@@ -148,7 +158,7 @@ class SharedRecords:
 
     def lend_to(self, batch: ConsumedBatch[Any]) -> None:
         """Let a batch of the page take its records from here."""
-        object.__setattr__(batch, "_shared", self)
+        object.__setattr__(batch, "_shared", weakref.ref(self))
 
     def between(self, start: int, end: int) -> list[ConsumedRecord] | None:
         """The records ``[start, end)``. None: the page has an invalid batch, so each batch has to
@@ -169,19 +179,6 @@ class SharedRecords:
             return (), [], 0
         records = list(LazyRecords.of(columns, self._topic, self._partition))
         return columns.offsets, records, columns.end
-
-
-def consumed_batches(topic: str, partition: int, page: "Page") -> list[ConsumedBatch]:
-    """The batches of a page that does not end inside a batch."""
-    starts = [page.start, *page.base_offsets[1:]]
-    batches: list[ConsumedBatch] = [
-        ConsumedBatch(topic, partition, start, batch)
-        for start, batch in zip(starts, page.batches(), strict=False)
-    ]
-    if (shared := SharedRecords.of(topic, partition, page)) is not None:
-        for batch in batches:
-            shared.lend_to(batch)
-    return batches
 
 
 class LazyRecords(map):  # type: ignore[type-arg]  # `map` takes no argument at run time

@@ -5,7 +5,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog.client.arguments import count_of, names_offset, start_message
-from quorumlog.client.consuming.consumed import ConsumedBatch, consumed_batches
+from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.models import OffsetRange
 from quorumlog.client.routing.leader_calls import LeaderCalls
@@ -58,10 +58,11 @@ class FetchedPages(NamedTuple):
     @property
     def batches(self) -> list[ConsumedBatch]:
         """The batches that have records. This creates objects for each of them."""
-        batches: list[ConsumedBatch] = []
-        for page in self.pages:
-            batches += consumed_batches(self.topic, self.partition, page)
-        return batches
+        return [
+            ConsumedBatch(self.topic, self.partition, page.offset_of(number), batch)
+            for page in self.pages
+            for number, batch in enumerate(page.batches())
+        ]
 
 
 def fetch_request(

@@ -1,7 +1,7 @@
 """The pages of partitions, as the cursor of a consumer reads them (``runtime/cursor.py``)."""
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
 from typing import Any, NamedTuple
@@ -135,7 +135,16 @@ class PagePart(NamedTuple):
 class RecordCursor(Cursor[ConsumedRecord[V], RecordPage[V]]):
     """The cursor of a consumer, which also returns whole batches and pages."""
 
-    __slots__ = ()
+    __slots__ = ("filled_count",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.filled_count = 0
+        """The number of records that it has got last."""
+
+    def fill(self, pages: Iterable[RecordPage[V]]) -> None:
+        super().fill(pages)
+        self.filled_count = sum(page.remaining_count for page in self._pages)
 
     def take_batch(self, handling: Handling | None = None) -> ConsumedBatch[V] | None:
         """Return the remaining records of the next batch, or None if there is none."""

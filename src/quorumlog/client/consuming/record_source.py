@@ -157,7 +157,7 @@ class RecordSource(KeepsFormerNames, Generic[V]):
                 return None
         return batch
 
-    async def _next_page(self, timeout_s: float | None, max_records: int | None) -> PagePart | None:
+    async def _take_part(self, timeout_s: float | None, max_records: int | None) -> PagePart | None:
         """Like :meth:`next_batch`, but return the rest of a page, which costs less per record."""
         while (part := self._cursor.take_page(max_records)) is None:
             if not in_time(await self._wait(timeout_s), timeout_s):

@@ -35,10 +35,10 @@ class FillFactor:
         self._factor = 1
         self._asked_s = -inf
 
-    def next(self) -> int:
-        """Call this whenever the program asks for more pages."""
+    def next(self, last_count: int) -> int:
+        """Call this whenever the program asks for more pages, after ``last_count`` records."""
         before_s, self._asked_s = self._asked_s, monotonic()
-        is_quick = self._asked_s - before_s < _QUICK_FILL_S
+        is_quick = last_count >= FILL_RECORDS and self._asked_s - before_s < _QUICK_FILL_S
         self._factor = min(2 * self._factor, _MAX_FILL_FACTOR) if is_quick else 1
         return self._factor
 

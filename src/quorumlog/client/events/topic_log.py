@@ -327,7 +327,10 @@ class TopicReader:
             self._place = _Place(offset)
 
     def release(self) -> None:
-        """Leave the feed. During a read, this takes effect at its end."""
+        """Leave the feed, and stop reading ahead. During a read, this takes effect at its end."""
+        if self._ahead is not None:
+            self._ahead.task.cancel()
+            self._ahead = None
         self._is_released = self._is_reading
         if self._slot is not None and not self._is_reading:
             self._slot.feed.leave(self._slot)

@@ -446,8 +446,11 @@ class _Passes:
         try:
             led = self._broker.led(read.topic, read.partition)
             fetched = self._broker.read_local(led, read.offset, max_bytes, self._isolation)
-            if len(fetched.data) <= max_bytes:  # a larger batch would exceed the budget
-                return await self._translate(read, fetched, max_bytes)
+            if len(fetched.data) <= max_bytes:
+                parts, end = await self._translate(read, fetched, max_bytes)
+                # The first batch may exceed the limit, and so the budget, once it is decompressed.
+                if sum(map(len, parts)) <= max_bytes:
+                    return parts, end
         except InvariantViolation:
             raise
         except QuorumlogError:
