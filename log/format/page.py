@@ -49,6 +49,8 @@ from quorumlog.types import Buffer
 PAGE_RECORDS: Final = 500
 """A page ends with the batch that gives it this many offsets. A batch is never divided."""
 
+_ONE_RECORD: Final = [1]
+_FIRST: Final = slice(0, 1)
 _NO_END: Final = 1 << 65
 _FIELDS: Final = struct.Struct("<IIII16xQQ20xQ4x")
 """Magic, body_crc, body_length, record_count, base_offset, timestamp_ms, and the shape."""
@@ -126,7 +128,7 @@ class Page:
 
     @property
     def size_bytes(self) -> int:
-        return HEADER_SIZE * len(self) + sum(map(len, self.bodies))
+        return HEADER_SIZE * len(self.counts) + sum(map(len, self.bodies))
 
     @property
     def offset_count(self) -> int:
@@ -158,6 +160,10 @@ class Page:
         Raises:
             InvalidBatch, CodecUnavailable: the first of these batches cannot be decompressed.
         """
+        if self.is_plain and self.counts == _ONE_RECORD and start == self.start:
+            # A reader at the end of the log gets such a page for each record.
+            body = bytes(self.bodies[0])
+            return Joined(body, self.base_offsets, self.timestamps_ms, _FIRST, self.next_offset)
         first = self.number_at(start)
         if self.is_plain:
             return self._dense(self._bodies_from(first), first, len(self.counts), start)

@@ -151,7 +151,7 @@ class SharedRecords:
     @staticmethod
     def of(topic: str, partition: int, page: "Page") -> "SharedRecords | None":
         """None: sharing saves nothing, or the records may be much larger than the page."""
-        has_small_batches = len(page) > 1 and page.offset_count <= _MAX_SHARED_RECORDS * len(page)
+        has_small_batches = page.offset_count <= _MAX_SHARED_RECORDS * len(page)
         if not has_small_batches or not page.is_plain:
             return None
         return SharedRecords(topic, partition, page)

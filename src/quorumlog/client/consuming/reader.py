@@ -403,7 +403,7 @@ class PartitionReader(Generic[V]):
             if page.start > self._fetched_offset:
                 previous_end = self.pages[-1].end if self.pages else self._released_offset
                 self._removed[previous_end] = page.start
-            if page:
+            if page.counts:
                 added = RecordPage(topic, partition, page, self.position, self._options.codec)
                 self.pages.append(added)
                 self._ready_bytes += added.size_bytes

@@ -1,10 +1,12 @@
 """The pages of partitions, as the cursor of a consumer reads them (``runtime/cursor.py``)."""
 
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
-from typing import Any, NamedTuple
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
 
 from quorumlog.client.consuming.consumed import (
     ConsumedBatch,
@@ -21,6 +23,8 @@ from quorumlog.log.format.page import Page, pages_of
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.runtime.cursor import NO_ITEMS, Cursor, CursorPage, Items, Position
 from quorumlog.types import V
+
+_COUNT: Final = attrgetter("_count")
 
 
 class RecordPage(CursorPage[ConsumedRecord[V]]):
@@ -52,7 +56,7 @@ class RecordPage(CursorPage[ConsumedRecord[V]]):
         self.is_delivered = False
         self._codec = codec
         self._count = page.offset_count
-        self._shared = SharedRecords.of(topic, partition, page)
+        self._shared = SharedRecords.of(topic, partition, page) if len(page.counts) > 1 else None
 
     @property
     def is_begun(self) -> bool:
@@ -143,8 +147,8 @@ class RecordCursor(Cursor[ConsumedRecord[V], RecordPage[V]]):
         """The number of records that it has got last."""
 
     def fill(self, pages: Iterable[RecordPage[V]]) -> None:
-        super().fill(pages)
-        self.filled_count = sum(page.remaining_count for page in self._pages)
+        self._pages = filled = deque(pages)
+        self.filled_count = sum(map(_COUNT, filled))
 
     def take_batch(self, handling: Handling | None = None) -> ConsumedBatch[V] | None:
         """Return the remaining records of the next batch, or None if there is none."""
