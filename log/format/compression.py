@@ -24,6 +24,7 @@ Every client imports this module, and most never meet the codecs of release 0.4.
 these are imported at their first use.
 """
 
+import struct
 from collections.abc import Generator, Iterable
 from dataclasses import replace
 from functools import cache
@@ -42,6 +43,7 @@ from quorumlog.log.format.batch import (
     MAX_BODY_BYTES,
     Batch,
     Draft,
+    verified_header,
 )
 from quorumlog.log.format.kafka.work import Work, at_once
 from quorumlog.log.format.libraries import NAMES, UNCOMPRESSED, ZSTD, is_available, zstd_library
@@ -60,6 +62,10 @@ _METHOD_OF: Final = {
 }
 
 UNCOMPRESSED_KAFKA: Final = (CODEC_KAFKA | CODEC_BOUNDED, CODEC_KAFKA)
+
+_AROUND_BODY: Final = struct.Struct("<4s8x57sx6sI")
+_WITH_BODY: Final = struct.Struct("<4sII57sB6s")
+"""A header without ``body_crc``, ``body_length`` and ``codec``, and one with them."""
 
 DEFAULT_LEVEL: Final = 3
 MAX_DECODED_BYTES: Final = 4 * 1024 * 1024
@@ -228,8 +234,16 @@ def for_any_reader(batch: Batch, work: Work) -> Generator[None, None, Batch]:
     if batch.header.codec <= CODEC_ZSTD:
         return batch
     body = yield from plain_in_steps(batch.body, batch.header.codec, work)
-    header = replace(batch.header, body_crc=crc32c(body), body_length=len(body), codec=CODEC_NONE)
-    return Batch(header, header.encode(), body)
+    head = plain_head(batch.head, body)
+    return Batch(verified_header(head), head, body)
+
+
+def plain_head(head: Buffer, plain: bytes) -> bytes:
+    """The encoded header ``head`` for ``plain`` as the body. A wrong checksum remains wrong."""
+    magic, place, flags, header_crc = _AROUND_BODY.unpack(head)
+    fields = _WITH_BODY.pack(magic, crc32c(plain), len(plain), place, CODEC_NONE, flags)
+    error = header_crc ^ crc32c(head[:-4])
+    return fields + (crc32c(fields) ^ error).to_bytes(4, "little")
 
 
 def first_batches(batches: Iterable[Batch]) -> list[Batch]:

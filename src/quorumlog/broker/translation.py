@@ -18,20 +18,19 @@ from quorumlog.errors import CodecUnavailable
 from quorumlog.log.format.batch import (
     CODEC_ZSTD,
     HEADER_SIZE,
-    Batch,
     decode_header,
-    join_batches,
 )
-from quorumlog.log.format.compression import for_any_reader
+from quorumlog.log.format.compression import plain_head, plain_in_steps
 from quorumlog.log.format.kafka.work import BATCH, Work
 from quorumlog.log.format.libraries import METHOD_MASK, NAMES
 from quorumlog.runtime.time_slices import TimeSlices
+from quorumlog.types import Buffer
 
 NO_METHODS: Final = 0
 ALL_METHODS: Final = (1 << len(NAMES)) - 1
 
-_LENGTH_AND_CODEC: Final = struct.Struct("<8xI57xB")
-"""``body_length`` and ``codec`` of a header, which the log has checked."""
+_BODY: Final = struct.Struct("<4xII57xB")
+"""``body_crc``, ``body_length`` and ``codec`` of a header, which the log has checked."""
 
 
 def needs_translation(fetch: Fetch, methods: int) -> bool:
@@ -40,7 +39,7 @@ def needs_translation(fetch: Fetch, methods: int) -> bool:
         return False
     data, at = fetch.data, 0
     while at + HEADER_SIZE <= len(data):
-        body_length, codec = _LENGTH_AND_CODEC.unpack_from(data, at)
+        _, body_length, codec = _BODY.unpack_from(data, at)
         if codec > CODEC_ZSTD and not _can_read(codec, methods):
             return True
         at += HEADER_SIZE + body_length
@@ -61,40 +60,45 @@ async def translated(fetch: Fetch, methods: int, max_bytes: int) -> Fetch:
         return fetch
     data = memoryview(fetch.data)
     slices, work = TimeSlices(), Work()
-    batches: list[Batch] = []
+    parts: list[Buffer] = []
     at = size_bytes = 0
-    while at < len(data):
-        header = decode_header(data, at)
+    next_offset = fetch.next_offset
+    while at + HEADER_SIZE <= len(data):
+        body_crc, body_length, codec = _BODY.unpack_from(data, at)
         body_at = at + HEADER_SIZE
-        batch = Batch(header, data[at:body_at], data[body_at : at + header.size_bytes])
+        head: Buffer = data[at:body_at]
+        body: Buffer = data[body_at : body_at + body_length]
         # A damaged batch stays as it is, so that the reader finds its checksum wrong.
-        if not _can_read(header.codec, methods) and crc32c(batch.body) == header.body_crc:
-            batch = await _in_slices(batch, work, slices)
-        size_bytes += batch.size_bytes
-        if batches and size_bytes > max_bytes:
+        if not _can_read(codec, methods) and crc32c(body) == body_crc:
+            body = await _in_slices(body, codec, work, slices)
+            head = plain_head(head, body)
+        batch_bytes = HEADER_SIZE + len(body)
+        size_bytes += batch_bytes
+        if parts and size_bytes > max_bytes:
             break
-        batches.append(batch)
-        at += header.size_bytes
-        if size_bytes + batch.size_bytes > max_bytes:
+        parts += head, body
+        at = body_at + body_length
+        if size_bytes + batch_bytes > max_bytes:
             break  # the next batch would probably be translated in vain
-    next_offset = fetch.next_offset if at >= len(data) else batches[-1].header.next_offset
-    return replace(fetch, data=join_batches(batches), next_offset=next_offset)
+    if at < len(data):
+        next_offset = decode_header(parts[-2]).next_offset
+    return replace(fetch, data=b"".join(parts), next_offset=next_offset)
 
 
 def _can_read(codec: int, methods: int) -> bool:
     return codec <= CODEC_ZSTD or bool(methods >> (codec & METHOD_MASK) & 1)
 
 
-async def _in_slices(batch: Batch, work: Work, slices: TimeSlices) -> Batch:
+async def _in_slices(body: Buffer, codec: int, work: Work, slices: TimeSlices) -> bytes:
     if work.ends_slice(BATCH):
         await slices.pause_if_due()
-    steps = for_any_reader(batch, work)
+    steps = plain_in_steps(body, codec, work)
     try:
         while True:
             next(steps)
             await slices.pause_if_due()
     except StopIteration as end:
-        result: Batch = end.value
+        result: bytes = end.value
         return result
     except CodecUnavailable as error:
         raise CodecUnavailable(f"the node cannot translate a batch: {error}") from error

@@ -19,7 +19,7 @@ from quorumlog.log.format.batch import (
     iterate_batches,
     join_batches,
 )
-from quorumlog.log.format.compression import MAX_DECODED_BYTES, compress
+from quorumlog.log.format.compression import MAX_DECODED_BYTES, compress, plain_head
 from quorumlog.log.format.page import pages_of
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import decode_records, encode_record, encode_sparse_body
@@ -136,3 +136,11 @@ def test_a_batch_costs_few_calls(kinds, calls_per_batch):
         for page in pages_of(data, 0):
             RecordColumns.of_page(page, page.start)
     assert calls.total() <= calls_per_batch * len(batches) + 100
+
+
+def test_a_translated_header_is_intact_only_if_the_stored_one_was():
+    batch, plain = random_batch(random.Random(1), "kafka", 7), b"plain"
+    expected = Draft.of(plain, batch.header.record_count).stamp(1, 1, 7, 7)
+    assert plain_head(batch.head, plain) == expected.head
+    with pytest.raises(ProtocolError, match="header checksum"):
+        list(iterate_batches(plain_head(batch.head[:40] + b"?" + batch.head[41:], plain) + plain))
