@@ -34,7 +34,7 @@ from examples.local_cluster import LocalCluster, Place, free_address
 
 T = TypeVar("T")
 
-_RECORDS: Final = 100_000
+_RECORDS: Final = 200_000
 _PARTITIONS: Final = (1, 100)
 _WARM_UP_S: Final = 30.0
 _SMALL_FETCHES: Final = {**kafka.CONSUMER_SETTINGS, "max.partition.fetch.bytes": 4096}

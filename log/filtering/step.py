@@ -25,8 +25,8 @@ from quorumlog.log.filtering.matching import (
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import (
-    CODEC_AT,
     CODEC_NONE,
+    HEAD_CODEC_AT,
     Batch,
     decode_header,
     verified_header,
@@ -117,7 +117,7 @@ class _Part:
 
     def __init__(self, page: Page) -> None:
         self.page = page
-        codecs = {CODEC_NONE} if page.is_plain else {head[CODEC_AT] for head in page.heads}
+        codecs = {CODEC_NONE} if page.is_plain else {head[HEAD_CODEC_AT] for head in page.heads}
         self.is_compressed = any(map(method_of, codecs))
         self._is_joined = (
             codecs == {CODEC_NONE}

@@ -79,9 +79,9 @@ _CRC_AT = HEADER_SIZE - _CRC.size
 INTACT_CRC: Final = crc32c(_CRC.pack(crc32c(b"")))
 """The CRC-32C of any bytes that end with their own CRC-32C."""
 
-CODEC_AT: Final = 69
-FLAGS_AT: Final = 70
-_TRANSACTIONAL_ALONE: Final = (bytes(FLAGS_AT) + bytes([TRANSACTIONAL])).ljust(_CRC_AT, b"\0")
+HEAD_CODEC_AT: Final = 69
+HEAD_FLAGS_AT: Final = 70
+_TRANSACTIONAL_ALONE: Final = (bytes(HEAD_FLAGS_AT) + bytes([TRANSACTIONAL])).ljust(_CRC_AT, b"\0")
 _TRANSACTIONAL_CRC: Final = crc32c(_TRANSACTIONAL_ALONE) ^ crc32c(bytes(_CRC_AT))
 """A CRC is linear: these bits of it change with the flag, whatever the other fields are."""
 
@@ -247,9 +247,9 @@ PLAIN_SHAPE: Final = 1 << 32
 """The *shape* of a batch is bytes 68 to 75 of its header as one number: kind, codec, flags and
 index_count. Loops over many headers compare it once. This is that of a RECORDS batch without a
 codec and without flags."""
-CODEC_SHIFT: Final = 8
-FLAGS_SHIFT: Final = 16
-INDEX_COUNT_SHIFT: Final = 32
+SHAPE_CODEC_SHIFT: Final = 8
+SHAPE_FLAGS_SHIFT: Final = 16
+SHAPE_INDEX_COUNT_SHIFT: Final = 32
 GAP_SHAPE: Final = int(Kind.GAP)
 """The bits of a GAP's shape below its index_count."""
 LOW_SHAPE_BITS: Final = PLAIN_SHAPE - 1
@@ -334,7 +334,7 @@ def _check_unusual(fields: Fields) -> None:
 def toggle_transactional(head: Buffer) -> bytearray:
     """The encoded header with the flag TRANSACTIONAL reversed. A wrong checksum remains wrong."""
     changed = bytearray(head)
-    changed[FLAGS_AT] ^= TRANSACTIONAL
+    changed[HEAD_FLAGS_AT] ^= TRANSACTIONAL
     (header_crc,) = _CRC.unpack_from(changed, _CRC_AT)
     _CRC.pack_into(changed, _CRC_AT, header_crc ^ _TRANSACTIONAL_CRC)
     return changed

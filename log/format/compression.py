@@ -241,8 +241,8 @@ def for_any_reader(batch: Batch, work: Work) -> Generator[None, None, Batch]:
 def plain_head(head: Buffer, plain: bytes) -> bytes:
     """The encoded header ``head`` for ``plain`` as the body. A wrong checksum remains wrong."""
     magic, place, flags, header_crc = _AROUND_BODY.unpack(head)
-    fields = _WITH_BODY.pack(magic, crc32c(plain), len(plain), place, CODEC_NONE, flags)
-    error = header_crc ^ crc32c(head[:-4])
+    fields: bytes = _WITH_BODY.pack(magic, crc32c(plain), len(plain), place, CODEC_NONE, flags)
+    error: int = header_crc ^ crc32c(head[:-4])
     return fields + (crc32c(fields) ^ error).to_bytes(4, "little")
 
 

@@ -17,10 +17,9 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import CodecUnavailable, InvalidBatch, ProtocolError, QuorumlogError
 from quorumlog.log.format.batch import (
-    CODEC_AT,
-    CODEC_SHIFT,
-    FLAGS_AT,
     GAP_SHAPE,
+    HEAD_CODEC_AT,
+    HEAD_FLAGS_AT,
     HEADER_SIZE,
     INTACT_CRC,
     LOW_SHAPE_BITS,
@@ -28,6 +27,7 @@ from quorumlog.log.format.batch import (
     MAX_COPIED_BYTES,
     MAX_RECORDS_PER_BATCH,
     PLAIN_SHAPE,
+    SHAPE_CODEC_SHIFT,
     SPARSE,
     Batch,
     Kind,
@@ -54,7 +54,7 @@ _FIRST: Final = slice(0, 1)
 _NO_END: Final = 1 << 65
 _FIELDS: Final = struct.Struct("<IIII16xQQ20xQ4x")
 """Magic, body_crc, body_length, record_count, base_offset, timestamp_ms, and the shape."""
-_DENSE_SHAPES: Final = frozenset(PLAIN_SHAPE | codec << CODEC_SHIFT for codec in range(256))
+_DENSE_SHAPES: Final = frozenset(PLAIN_SHAPE | codec << SHAPE_CODEC_SHIFT for codec in range(256))
 """The shapes of RECORDS batches without flags."""
 
 
@@ -162,8 +162,8 @@ class Page:
         """
         if self.is_plain and self.counts == _ONE_RECORD and start == self.start:
             # A reader at the end of the log gets such a page for each record.
-            body = bytes(self.bodies[0])
-            return Joined(body, self.base_offsets, self.timestamps_ms, _FIRST, self.next_offset)
+            lone = bytes(self.bodies[0])
+            return Joined(lone, self.base_offsets, self.timestamps_ms, _FIRST, self.next_offset)
         first = self.number_at(start)
         if self.is_plain:
             return self._dense(self._bodies_from(first), first, len(self.counts), start)
@@ -172,10 +172,10 @@ class Page:
         size_bytes = 0
         for head, body in zip(self.heads[first:], self.bodies[first:], strict=True):
             try:
-                if head[FLAGS_AT] & SPARSE:
+                if head[HEAD_FLAGS_AT] & SPARSE:
                     sparse[first + len(bodies)], plain = plain_body(verified_header(head), body)
                 else:
-                    plain = decompress(body, head[CODEC_AT])
+                    plain = decompress(body, head[HEAD_CODEC_AT])
             except (InvalidBatch, CodecUnavailable):
                 if not bodies:
                     raise
@@ -313,7 +313,7 @@ def _pages_of_run(run: Run, offset: int, end: int) -> list[Page]:
     if base_offsets.tolist() != expected:
         return []
     timestamps_ms = run.column(TIMESTAMP_AT, "Q")
-    is_plain = not run.table[CODEC_AT::HEADER_SIZE].strip(b"\0")
+    is_plain = not run.table[HEAD_CODEC_AT::HEADER_SIZE].strip(b"\0")
     pages, first = [], 0
     while offset < min(next_offset, end):
         numbers = slice(first, bisect_left(expected, min(offset + PAGE_RECORDS, end)))

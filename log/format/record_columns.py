@@ -18,7 +18,7 @@ from google.protobuf.message import DecodeError
 from quorumlog.errors import CodecUnavailable, InvalidBatch
 from quorumlog.log._pb.columns_pb2 import Columns, MergedBatch
 from quorumlog.log._pb.record_pb2 import Record, RecordBatch
-from quorumlog.log.format.batch import CODEC_AT, CODEC_KAFKA, SPARSE, BatchHeader
+from quorumlog.log.format.batch import CODEC_KAFKA, HEAD_CODEC_AT, SPARSE, BatchHeader
 from quorumlog.log.format.compression import MAX_DECODED_BYTES
 from quorumlog.log.format.page import Joined, Page, check_count, wanted_among
 from quorumlog.log.format.records import parse_plain, plain_body, time_of
@@ -130,7 +130,7 @@ def _columns(page: Page, start: int) -> RecordColumns:
     if page.is_plain:
         return RecordColumns(page.joined(start))
     first = page.number_at(start)
-    codecs = [head[CODEC_AT] for head in page.heads]
+    codecs = [head[HEAD_CODEC_AT] for head in page.heads]
     if not all(codec & CODEC_KAFKA for codec in set(codecs[first:])):
         return RecordColumns(page.joined(start))
     # Every client imports this module, and most never meet such a body.

@@ -103,8 +103,9 @@ class Lookup:
                 layout = self._layout
                 if not self._state.start_offset <= offset < layout.end_offset:
                     raise OffsetOutOfRange(offset, self._state.start_offset, layout.end_offset)
+                segment = segments[number]
                 if layout.segments is segments:
-                    return segments[number]
+                    return segment
 
     def index_before_time(self, timestamp_ms: int) -> Index:
         """An index at or before the first batch with a timestamp of at least ``timestamp_ms``."""

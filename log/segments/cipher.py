@@ -38,6 +38,7 @@ from quorumlog.errors import ConfigError, Corrupt, InvariantViolation, KeyMissin
 from quorumlog.log.format.batch import (
     ENCRYPTED,
     ENCRYPTION_OVERHEAD_BYTES,
+    HEAD_FLAGS_AT,
     HEADER_SIZE,
     MAX_COPIED_BYTES,
     Batch,
@@ -75,7 +76,6 @@ _GAP: Final = int(Kind.GAP)
 # The byte positions of fields in the encoded header of a batch.
 _BODY_CRC_AT: Final = 4
 _BODY_LENGTH_AT: Final = 8
-_FLAGS_AT: Final = 70
 _HEADER_CRC_AT: Final = HEADER_SIZE - _CRC.size
 
 
@@ -171,7 +171,7 @@ class SegmentCipher:
         flags = header.flags | ENCRYPTED
         head = bytearray(batch.head)
         _CRC.pack_into(head, _BODY_LENGTH_AT, body_length)
-        head[_FLAGS_AT] = flags
+        head[HEAD_FLAGS_AT] = flags
         body = self._encrypted(_CRC.pack(header.body_crc), batch.body, _associated(bytes(head)))
         body_crc = crc32c(body)
         stored = _with(header, body_crc, body_length, flags)

@@ -8,12 +8,9 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import Corrupt, ProtocolError
 from quorumlog.log.format.batch import (
-    CODEC_SHIFT,
     ENCRYPTED,
-    FLAGS_SHIFT,
     GAP_SHAPE,
     HEADER_SIZE,
-    INDEX_COUNT_SHIFT,
     INTACT_CRC,
     LOW_SHAPE_BITS,
     MAGIC,
@@ -21,6 +18,9 @@ from quorumlog.log.format.batch import (
     MAX_COPIED_BYTES,
     MAX_RECORDS_PER_BATCH,
     PLAIN_SHAPE,
+    SHAPE_CODEC_SHIFT,
+    SHAPE_FLAGS_SHIFT,
+    SHAPE_INDEX_COUNT_SHIFT,
     SPARSE,
     TRANSACTIONAL,
     BatchHeader,
@@ -36,8 +36,8 @@ from quorumlog.ports import File, Readable
 
 _PLACE: Final = struct.Struct("<I4xIIQ8xQ28xQ4x")
 """Of a batch header: magic, body_length, record_count, index, base_offset and the shape."""
-_ENCRYPTED_BIT: Final = ENCRYPTED << FLAGS_SHIFT
-_RECORDS_BITS: Final = 0xFF << CODEC_SHIFT | (SPARSE | TRANSACTIONAL) << FLAGS_SHIFT
+_ENCRYPTED_BIT: Final = ENCRYPTED << SHAPE_FLAGS_SHIFT
+_RECORDS_BITS: Final = 0xFF << SHAPE_CODEC_SHIFT | (SPARSE | TRANSACTIONAL) << SHAPE_FLAGS_SHIFT
 """The bits in which the shape of a RECORDS batch can differ from the plain one."""
 _KIND_BITS: Final = 0xFF
 
@@ -208,7 +208,7 @@ def check_headers(
         if shape == plain_shape:
             index += 1
         else:
-            index += shape >> INDEX_COUNT_SHIFT
+            index += shape >> SHAPE_INDEX_COUNT_SHIFT
             if shape & _KIND_BITS:
                 others.append((at, next_at))
             if record_count:

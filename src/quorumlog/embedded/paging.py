@@ -13,7 +13,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from quorumlog.errors import Corrupt, ProtocolError
-from quorumlog.log.format.batch import FLAGS_AT, TRANSACTIONAL, without_holes
+from quorumlog.log.format.batch import HEAD_FLAGS_AT, TRANSACTIONAL, without_holes
 from quorumlog.log.reading.reader import Fetched
 from quorumlog.types import NO_HEADERS, Index, Record, with_event_time
 
@@ -81,7 +81,7 @@ def paged(
 
 
 def _has_transactional(page: "Page") -> bool:
-    return not page.is_plain and any([head[FLAGS_AT] & TRANSACTIONAL for head in page.heads])
+    return not page.is_plain and any([head[HEAD_FLAGS_AT] & TRANSACTIONAL for head in page.heads])
 
 
 def records_of(page: "Page") -> Iterator[Iterator[Record]]:

@@ -21,7 +21,7 @@ from quorumlog.http.limits import MAX_READ_PARTITIONS
 from quorumlog.http.parameters import TOPIC, BeforeEnd
 from quorumlog.http.route import Call
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.format.batch import CODEC_AT
+from quorumlog.log.format.batch import HEAD_CODEC_AT
 from quorumlog.log.format.page_slices import slices_of
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.types import MAX_BATCH_BYTES, Start
@@ -232,7 +232,7 @@ def _memory_of(fetched: FetchedPages) -> int:
     """Estimate the memory for decoding a response. The plain size of a compressed batch is
     not known."""
     heads = (head for page in fetched.pages if not page.is_plain for head in page.heads)
-    if any(head[CODEC_AT] for head in heads):
+    if any(head[HEAD_CODEC_AT] for head in heads):
         return MAX_BATCH_BYTES
     # Decoding copies a batch.
     return min(2 * sum(page.size_bytes for page in fetched.pages), MAX_BATCH_BYTES)

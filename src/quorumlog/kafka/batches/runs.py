@@ -25,9 +25,9 @@ from quorumlog.log.format.batch import (
     CODEC_BOUNDED,
     CODEC_KAFKA,
     CODEC_NONE,
-    CODEC_SHIFT,
-    FLAGS_SHIFT,
     PLAIN_SHAPE,
+    SHAPE_CODEC_SHIFT,
+    SHAPE_FLAGS_SHIFT,
     TRANSACTIONAL,
     Draft,
     verified_header,
@@ -77,7 +77,7 @@ The *tail* of a record is its key, its value and its headers."""
 
 def _shapes(codecs: Iterable[int]) -> frozenset[int]:
     return frozenset(
-        PLAIN_SHAPE | codec << CODEC_SHIFT | flags << FLAGS_SHIFT
+        PLAIN_SHAPE | codec << SHAPE_CODEC_SHIFT | flags << SHAPE_FLAGS_SHIFT
         for codec in codecs
         for flags in (0, TRANSACTIONAL)
     )
