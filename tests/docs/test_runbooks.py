@@ -188,10 +188,18 @@ def test_a_disk_is_damaged(operator):
     assert operator.orders() == ORDERS
 
 
+def sees_alive(machine, other):
+    with Client(machine.listen) as client:
+        nodes = client.cluster_status().nodes
+    return any((each.name, each.state) == (other.name, "alive") for each in nodes)
+
+
 def test_a_node_is_lost_for_good(operator):
-    first, _, third = operator.cluster()
+    first, second, third = operator.cluster()
     third.lose()
-    operator.starts(operator.spare(4, first))
+    operator.starts(spare := operator.spare(4, first))
+    # The new node serves before gossip has told all others of it.
+    wait_for("the new node", lambda: sees_alive(first, spare) and sees_alive(second, spare))
     operator.runs(first)
     operator.repeats(first)
     assert operator.orders() == ORDERS
