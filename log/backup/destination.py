@@ -7,15 +7,18 @@ describes it.
 An earlier backup at ``<target>`` is first renamed to ``<target>.replaced``, and removed when the
 new one is in its place. After a crash between these steps both exist, and the next backup finishes
 the work. Directories of these names that were not created by a backup are never changed.
+
+From its start, the copy is no more readable than its sources, or than a ``<target>`` that exists.
 """
 
 import errno
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
 from quorumlog.errors import LogLocked, UnusableDirectory
+from quorumlog.log.backup.privacy import keep_private
 from quorumlog.log.ownership import check_not_owned
 from quorumlog.log.segments.paths import parent_of
 from quorumlog.ports import Disk, Lock
@@ -41,11 +44,14 @@ class Destination:
         manifest: the manifest of the earlier backup, or empty.
     """
 
-    def __init__(self, disk: Disk, target: str, *, replaces: bool = True) -> None:
+    def __init__(
+        self, disk: Disk, target: str, sources: Sequence[str] = (), *, replaces: bool = True
+    ) -> None:
         """Lock and prepare the directory.
 
         Args:
             target: the directory in which the backup has to be in the end.
+            sources: the directories whose data is copied.
             replaces: an earlier backup at ``target`` may be replaced.
 
         Raises:
@@ -60,9 +66,11 @@ class Destination:
         self.path = target + _PARTIAL
         self._replaces = replaces
         self._is_finished = False
+        self._has_removed_target = False
         self._lock = self._take_lock()
         try:
             self._recover()
+            keep_private(disk, self.path, [target, *sources])
             self.manifest = self._check_target()
             self.previous = target if self.manifest else ""
         except BaseException:
@@ -96,6 +104,11 @@ class Destination:
     def __exit__(self, *error: object) -> None:
         try:
             if not self._is_finished:
+                if self._has_removed_target:
+                    # The next attempt has to find it as private as it was.
+                    with suppress(OSError):
+                        self._disk.make_directory(self._target)
+                        self._disk.restrict_access(self._target, [self.path])
                 with suppress(OSError):
                     self._disk.remove_directory(self.path)
         finally:
@@ -177,6 +190,7 @@ class Destination:
             raise UnusableDirectory(
                 f"{target} is a mount point, which cannot be renamed: choose a directory below it"
             ) from error
+        self._has_removed_target = True
         return {}
 
 

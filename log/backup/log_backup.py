@@ -55,7 +55,7 @@ def back_up_log(
         KeyMissing, WrongKey: as ``JournalReading.batches_to_copy``.
         StorageError, OSError
     """
-    with Destination(disk, target) as destination:
+    with Destination(disk, target, [source]) as destination:
         before = destination.manifest
         if before:
             _check_replaceable(disk, target, before, source)
@@ -99,7 +99,7 @@ def restore_log(
     manifest = read_manifest(disk, backup)
     if manifest.get("kind") != KIND:
         raise UnusableDirectory(f"{backup} is a backup of a {manifest.get('kind')}, not of a log")
-    with Destination(disk, target, replaces=False) as destination:
+    with Destination(disk, target, [backup], replaces=False) as destination:
         copied = LogCopy(disk, backup, destination.path).run()
         if complete is not None:
             copied = complete(destination.path, copied, manifest["created_ms"])

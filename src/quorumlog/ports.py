@@ -143,6 +143,11 @@ class Disk(Protocol):
         """Create ``path`` and its parents durably, if they do not exist."""
         ...
 
+    def restrict_access(self, directory: str, models: Sequence[str]) -> None:
+        """Close ``directory`` to the users who cannot read all ``models``, which are files or
+        directories. If none of them exists, only its owner keeps access."""
+        ...
+
     def rename(self, source: str, target: str) -> None:
         """Rename ``source`` and replace ``target`` atomically. A directory can only replace an
         empty one."""

@@ -275,6 +275,9 @@ class SimDisk:
                 raise _error(errno.ENOTDIR, path)
             directory = entry
 
+    def restrict_access(self, directory: str, models: Sequence[str]) -> None:
+        """This disk has no other users."""
+
     def rename(self, source: str, target: str) -> None:
         self.count("rename", target)
         from_directory, from_name = self._parent_of(source)

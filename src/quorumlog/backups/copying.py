@@ -139,7 +139,7 @@ def copy_node(
 ) -> NodeBackup:
     """Implement :func:`back_up_node` with the given disk, clock and way to wait."""
     identity = identity_in(disk, source)
-    with Destination(disk, target) as destination:
+    with Destination(disk, target, [source]) as destination:
         if destination.manifest:
             _check_is_of(identity, target, destination.manifest)
         workers = {

@@ -127,7 +127,8 @@ def import_logs(
     target = real_path("data_dir", data_dir)
     directories = [real_path("tables", each) for each in tables]
     disk, ring = SystemDisk(), key_files(keys)
-    with typed_errors(target), Destination(disk, target, replaces=False) as destination:
+    originals = [*sources.values(), *directories]
+    with typed_errors(target), Destination(disk, target, originals, replaces=False) as destination:
         work = _Import(disk, SystemClock(), ring, destination.path, allow_missing=allow_missing)
         imported = work.run(sources, directories)
         destination.finish()

@@ -71,7 +71,10 @@ def restore_partition(
     directory = real_path("target", target)
     ring = key_files(keys)
     bucket = OldBucket(object_storage, ring) if object_storage else None
-    with typed_errors(directory), Destination(disk, directory, replaces=False) as destination:
+    with (
+        typed_errors(directory),
+        Destination(disk, directory, workers, replaces=False) as destination,
+    ):
         source = _find_copy(disk, workers, partition, ring, f"{destination.path}/{SCRATCH}")
         if ring is not None:
             check_keys(disk, source.path, ring)

@@ -247,7 +247,7 @@ class _Restore:
         disk = self._disk
         for source in self._newest.values():
             check_keys(disk, source, self._keys, only_last=self._allow_missing)
-        with Destination(disk, data_dir, replaces=False) as destination:
+        with Destination(disk, data_dir, self._backups.paths, replaces=False) as destination:
             path = destination.path
             cluster = NewCluster(disk, self._clock, self._config, path)
             scratch = f"{path}/{SCRATCH}"

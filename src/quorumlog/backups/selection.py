@@ -73,6 +73,7 @@ class Backups:
         read_manifest: Callable[[Disk, str], Mapping[str, Any]] = manifest_of,
     ) -> None:
         """Raises UnusableDirectory."""
+        self.paths = paths
         manifests = self._manifests = {path: read_manifest(disk, path) for path in paths}
         clusters = {manifest["cluster_id"]: path for path, manifest in manifests.items()}
         if len(clusters) > 1:

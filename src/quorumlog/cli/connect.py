@@ -255,6 +255,20 @@ def destination(context: CliContext) -> "tuple[list[str] | Connector, Tls | None
     return place, tls_in(access), token_in(access.token_file, hint)
 
 
+def chosen_directories(context: CliContext) -> list[str]:
+    """Return the path of the command's ``file:`` address, or an empty list for another address."""
+    from quorumlog.errors import InvalidArgument
+    from quorumlog.local.connect import one_address
+    from quorumlog.protocol.directory_address import DirectoryAddress
+
+    _, access = chosen_access(context)
+    try:
+        address = one_address(*access.servers or [None])
+    except InvalidArgument:
+        return []  # `destination` reports it
+    return [address.path] if isinstance(address, DirectoryAddress) else []
+
+
 def chosen_access(context: CliContext) -> tuple[str | None, Access]:
     """Return the name of the context that applies, if any, and the servers and credentials.
 

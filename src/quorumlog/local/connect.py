@@ -8,8 +8,9 @@ needs, and does so inside its functions.
 """
 
 import gc
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -125,7 +126,7 @@ def place_at(address: Address) -> "list[str] | Connector":
     if isinstance(address, DirectoryAddress) and address.exclusive:
         with _without_collections():
             from quorumlog.local.in_process.exclusive import exclusive_connector
-        return _with_backup(exclusive_connector(address))
+        return _with_backup(exclusive_connector(address), address.path)
     if isinstance(address, DirectoryAddress):
         require_posix("a directory after file:")
         from quorumlog.client.directory.early_start import early_start
@@ -135,22 +136,24 @@ def place_at(address: Address) -> "list[str] | Connector":
         with early_start(address):
             import_module("quorumlog.client.client")
             from quorumlog.client.directory.connector import directory_connector
-        return directory_connector(address, _back_up)
+        return directory_connector(address, partial(_back_up, [address.path]))
     return address
 
 
-def _with_backup(connector: "LocalConnector") -> "LocalConnector":
+def _with_backup(connector: "LocalConnector", *sources: str) -> "LocalConnector":
     """Let ``client.backup`` work. The function is passed in, because the client must not import the
     code of a node."""
-    connector.back_up = _back_up
+    connector.back_up = partial(_back_up, sources)
     return connector
 
 
-async def _back_up(client: "AsyncClient", path: PathArgument, keys: PathArgument | None) -> None:
+async def _back_up(
+    sources: Sequence[str], client: "AsyncClient", path: PathArgument, keys: PathArgument | None
+) -> None:
     # Here, because the client of a shared directory needs the storage engine only for this.
     from quorumlog.backups.cluster.to_directory import back_up_to_directory
 
-    await back_up_to_directory(client, path, keys)
+    await back_up_to_directory(client, path, keys, sources)
 
 
 @contextmanager

@@ -209,6 +209,9 @@ class MemoryDisk:
                     self._add(name, _Directory())
         self._directory(name)
 
+    def restrict_access(self, directory: str, models: Sequence[str]) -> None:
+        """This disk has no other users."""
+
     def rename(self, source: str, target: str) -> None:
         old, new = _normal(source), _normal(target)
         with self._lock:

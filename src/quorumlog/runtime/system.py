@@ -221,6 +221,12 @@ class SystemDisk:
                 raise
         self.sync_directory(parent)
 
+    def restrict_access(self, directory: str, models: Sequence[str]) -> None:
+        # Not at the top: only backups need it.
+        from quorumlog.runtime.file_access import restrict_access
+
+        restrict_access(directory, models)
+
     def rename(self, source: str, target: str) -> None:
         os.replace(source, target)
 

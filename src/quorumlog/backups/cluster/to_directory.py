@@ -12,6 +12,7 @@ written by the calling process, with its permissions.
 
 import asyncio
 import json
+from collections.abc import Sequence
 from contextlib import closing
 from functools import partial
 from random import SystemRandom
@@ -48,9 +49,9 @@ _THREADS: Final = 5
 
 
 async def back_up_to_directory(
-    client: AsyncClient, target: PathArgument, keys: PathArgument | None
+    client: AsyncClient, target: PathArgument, keys: PathArgument | None, sources: Sequence[str]
 ) -> None:
-    """Implement :meth:`AsyncClient.backup`."""
+    """Implement :meth:`AsyncClient.backup`. ``sources`` has the client's directory, if any."""
     if isinstance(target, str) and target.startswith(_SCHEMES):
         raise ConfigError(
             f"path must be the path of a new directory, such as 'copy/', not the address {target!r}"
@@ -67,7 +68,7 @@ async def back_up_to_directory(
         # that, and puts the copy into this list, so that its lock is released.
         begun: list[_Copy] = []
         try:
-            begin = partial(_Copy, path, key_path, ring, executor)
+            begin = partial(_Copy, path, sources, key_path, ring, executor)
             copy = await finish(executor.run(begin), begun.append)
             await finish(executor.run(copy.create_archive))
             await copy_cluster(calls, copy.archive, Options(keys=ring), SystemRandom())
@@ -101,13 +102,18 @@ class _Copy:
     """The draft of the new directory, which is locked until :meth:`end`. Its methods block."""
 
     def __init__(
-        self, path: str, key_path: str | None, keys: KeyFiles | None, executor: ThreadExecutor
+        self,
+        path: str,
+        sources: Sequence[str],
+        key_path: str | None,
+        keys: KeyFiles | None,
+        executor: ThreadExecutor,
     ) -> None:
         self._disk = SystemDisk()
         self._key_path = key_path
         self._keys = keys
         try:
-            self._destination = Destination(self._disk, path, replaces=False)
+            self._destination = Destination(self._disk, path, sources, replaces=False)
         except OwnedByNode as error:
             raise UnusableDirectory(
                 f"{path} belongs to a store, such as an earlier backup: choose a new directory"

@@ -29,6 +29,7 @@ import click
 from quorumlog.cli.backups.backup import INCOMPLETE, has_everything, print_findings, print_warnings
 from quorumlog.cli.connect import (
     CliContext,
+    chosen_directories,
     json_option,
     new_client,
     pass_context,
@@ -163,19 +164,40 @@ def _resolved_bucket(location: str | None) -> str | None:
     return location
 
 
+def _prepare_folder(location: str, sources: Sequence[str]) -> None:
+    """Create a missing folder for backups, and keep them as private as the directories in
+    ``sources``. Without any, a new folder is only for its owner."""
+    from quorumlog.backups.cluster.stored.archive import PARTS
+    from quorumlog.embedded.directory import typed_errors
+    from quorumlog.log.backup.privacy import keep_private
+    from quorumlog.net.buckets.locations import is_cloud, resolved_location
+    from quorumlog.runtime.system import SystemDisk
+
+    location, disk = resolved_location("LOCATION", location), SystemDisk()
+    if is_cloud(location):
+        return
+    # Not its parents, because they may be a mount that is missing.
+    if not os.path.exists(location) and os.path.isdir(os.path.dirname(location)):
+        folder = location
+    elif sources and os.path.isdir(location):
+        folder = f"{location}/{PARTS}"  # the location itself may have other uses
+    else:
+        return
+    with typed_errors(location):
+        disk.make_directory(folder)
+        keep_private(disk, folder, sources)
+
+
 @contextmanager
-def _opened(location: str, timeout_s: float, *, creates: bool = False) -> "Iterator[Archive]":
-    """Open the archive at ``location``. With ``creates``, a missing folder is made."""
+def _opened(location: str, timeout_s: float) -> "Iterator[Archive]":
+    """Open the archive at ``location``."""
     from quorumlog.backups.cluster.stored.archive import Archive
     from quorumlog.net.buckets.locations import is_cloud, open_bucket, resolved_location
     from quorumlog.runtime.system import SystemDisk, ThreadExecutor
 
     location, disk = resolved_location("LOCATION", location), SystemDisk()
     if not is_cloud(location) and not os.path.isdir(location):
-        # Not its parents, because they may be a mount that is missing.
-        if not creates or os.path.exists(location) or not os.path.isdir(os.path.dirname(location)):
-            raise ConfigError(f"{location} is not a folder: check the path, or create or mount it")
-        disk.make_directory(location)
+        raise ConfigError(f"{location} is not a folder: check the path, or create or mount it")
     with closing(ThreadExecutor(_THREADS)) as executor:
         yield Archive(open_bucket("LOCATION", location, disk, executor), location, timeout_s)
 
@@ -255,9 +277,10 @@ def cluster_backup(
     if max_age_s is None:
         max_age_s = 3 * every_s if every_s else _DEFAULT_MAX_AGE_S
     ring = _active_keys(keys)
+    _prepare_folder(location, chosen_directories(context))
 
     async def main() -> bool:
-        with _opened(location, context.timeout_s, creates=True) as archive, _buckets() as buckets:
+        with _opened(location, context.timeout_s) as archive, _buckets() as buckets:
             options = Options(ring, full, keep_s, max_age_s, buckets, allow_missing)
             if every_s is not None:
                 await _back_up_every(every_s, context, archive, options)
@@ -480,6 +503,7 @@ def cluster_restore(
     from quorumlog.embedded.directory import typed_errors
     from quorumlog.embedded.options import key_files
     from quorumlog.log.backup.destination import Destination
+    from quorumlog.net.buckets.locations import is_cloud, resolved_location
     from quorumlog.runtime.system import SystemDisk, real_path
 
     given_plan = _parse_plan(planned, has_other_options=bool(nodes or time_ms or backup_id))
@@ -518,7 +542,8 @@ def cluster_restore(
             _print_how_to_serve(target, object_storage, keys, plan)
         return restored.is_consistent
 
-    with typed_errors(path), Destination(disk, path, replaces=False) as destination:
+    sources = [] if is_cloud(location) else [resolved_location("LOCATION", location)]
+    with typed_errors(path), Destination(disk, path, sources, replaces=False) as destination:
         is_consistent = run_async(main(destination))
     if not is_consistent and not allow_missing:
         return INCOMPLETE

@@ -238,6 +238,10 @@ class ExclusiveDisk:
         self.check()
         self._real.make_directory(path)
 
+    def restrict_access(self, directory: str, models: Sequence[str]) -> None:
+        self.check()
+        self._real.restrict_access(directory, models)
+
     def sync_directory(self, path: str) -> None:
         self.check()
         self._real.sync_directory(path)

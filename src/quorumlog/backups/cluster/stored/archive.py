@@ -48,6 +48,7 @@ T = TypeVar("T")
 
 COMPLETE: Final = "backups"
 UNFINISHED: Final = "unfinished"
+PARTS: Final = "logs"
 _SUFFIX: Final = ".json.gz"
 
 
@@ -155,7 +156,7 @@ class Archive:
 
     async def sizes(self) -> dict[str, int]:
         """List the objects of all backups, without the manifests, and return the size of each."""
-        objects = await self._retry(partial(self._bucket.list, "logs"))
+        objects = await self._retry(partial(self._bucket.list, PARTS))
         return {name: size_bytes for name, size_bytes in objects if backup_of(name)}
 
     async def write(self, name: str, data: bytes) -> None:
