@@ -94,8 +94,13 @@ class BackupService:
         response has the snapshot of the state machine and the size of the log, and no batches."""
         self._check_cluster(request.cluster_id)
         reading = self._broker.log_reading
-        read = reading.read_deleted if request.deleted else reading.read
-        part = await read(RaftGroupId(request.group), request.index, wants_state=request.state)
+        group, index = RaftGroupId(request.group), request.index
+        if request.deleted:
+            part = await reading.read_deleted(group, index, wants_state=request.state)
+        else:
+            part = await reading.read(
+                group, index, wants_state=request.state, any_replica=request.any_replica
+            )
         return pb.ReadLogResponse(
             origin=origin_message(part.origin),
             last_index=part.last_index,

@@ -72,6 +72,7 @@ HARMLESS = {
     "quorumlog.v1.DescribeTopicRequest.usage": _NO_USAGE,
     "quorumlog.v1.AssignReplicasRequest.unpinned": "Below level 0.3, nothing is pinned.",
     "quorumlog.v1.ProduceRequest.takes_throttle": "Release 0.2 has no quotas to report.",
+    "quorumlog.backup.v1.ReadLogRequest.any_replica": "The backup keeps its previous copy.",
     "quorumlog.v1.ListTopicsRequest.cursor": _ONE_PAGE,
     "quorumlog.permissions.v1.DescribeRequest.after": _ONE_PAGE,
     "quorumlog.permissions.v1.DescribeRequest.every_rule": "Earlier releases leave out no rule.",

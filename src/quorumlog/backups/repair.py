@@ -163,6 +163,7 @@ class Repair:
             else:
                 self._unknown.add(group)
                 self.is_consistent = False
+        self._ignore_references_to(self._backups.behind, outlines)
         ends = {group: outline.end for group, outline in outlines.items()}
         self._decisions = self._find_decisions(outlines)
         if self._keep_all:
@@ -204,6 +205,14 @@ class Repair:
                     "aborted everywhere else. If you bring the topic back, readers may get them"
                 )
 
+    def _ignore_references_to(self, behind: frozenset[int], outlines: dict[int, Outline]) -> None:
+        """Keep the loss in the copies that are ``behind`` from spreading to intact logs."""
+        if not behind:
+            return
+        self.is_consistent = False
+        for outline in outlines.values():
+            outline.references = [each for each in outline.references if each.group not in behind]
+
     def _find_decisions(self, outlines: dict[int, Outline]) -> Decisions:
         """Collect Kafka's transactions from the logs, which are not cut yet."""
         backups, metadata = self._backups, self._moment.metadata
@@ -217,7 +226,10 @@ class Repair:
                 times_ms[group] = copy.point_ms or copy.created_ms
         margin_ms = clock_margin_ms(metadata)
         copies = Copies(times_ms, backups.are_of_leaders, self._moment.oldest_ms, margin_ms)
-        table = self._histories.get(table_named(metadata, KAFKA_TRANSACTIONS) or UNKNOWN)
+        table_group = table_named(metadata, KAFKA_TRANSACTIONS)
+        if table_group in backups.behind:
+            copies = copies.with_table_behind()
+        table = self._histories.get(table_group or UNKNOWN)
         if table is None or not isinstance(table.trace, TableTrace):
             return Decisions(metadata, TableTrace(), targets, copies)
         copies = copies._replace(trusted_revision=table.outline.trusted_end)

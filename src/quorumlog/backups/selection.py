@@ -65,6 +65,9 @@ class Backups:
 
     are_of_leaders = False
     """Whether each copy has all batches that were committed at its time."""
+    behind: frozenset[RaftGroupId] = frozenset()
+    """The Raft groups whose copies may be much older than their backup. A restore does not shorten
+    other logs to agree with them."""
 
     def __init__(
         self,

@@ -166,7 +166,7 @@ async def test_a_backup_follows_a_damaged_manifest_with_a_complete_one(site):
 
 def test_a_manifest_of_a_later_release_is_refused():
     with pytest.raises(UnusableDirectory, match="later release"):
-        Manifest.decode(gzip.compress(b'{"format": 3}'), "it")
+        Manifest.decode(gzip.compress(b'{"format": 4}'), "it")
 
 
 @at_a_site

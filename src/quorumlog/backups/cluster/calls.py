@@ -12,7 +12,8 @@ bucket.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
 
@@ -35,10 +36,14 @@ from quorumlog.errors import (
 )
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.runtime.backoff import Backoff
+from quorumlog.runtime.tasks import for_each
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 _FIRST_ATTEMPT_S: Final = 5.0
 """The time limit of a request in the first round. Each round adds as much, for slow networks."""
+
+_PROBES_AT_ONCE: Final = 64
+"""Many, because a probe is small and may wait for a node that is down."""
 
 _BucketResponse = TypeVar("_BucketResponse", pb.ListObjectsResponse, pb.ReadObjectResponse)
 
@@ -50,7 +55,7 @@ class ClusterCalls:
     """A client of the service Backups, with the cluster's metadata as it was last described.
 
     Call :meth:`describe` first. A call that fails with a transient error is repeated for
-    ``timeout_s``, except in :meth:`read_deleted`.
+    ``timeout_s``, except in :meth:`read_replica`.
 
     Attributes:
         metadata: the newest metadata that a node has described.
@@ -93,9 +98,12 @@ class ClusterCalls:
         self.is_encrypted |= description.encrypted
         self._nodes.learn({node.id: node.address for node in self.metadata.nodes()})
 
-    async def read(self, group: RaftGroupId, index: int, state: bool) -> pb.ReadLogResponse:
+    async def read(
+        self, group: RaftGroupId, index: int, state: bool, *, is_once: bool = False
+    ) -> pb.ReadLogResponse:
         """Read the committed batches from ``index`` on at the leader, or with ``state`` its
-        snapshot. Raises NotFound if the topic was deleted.
+        snapshot. With ``is_once``, ask each node only once. Raises NotFound if the topic was
+        deleted.
         """
 
         def addresses() -> list[str]:
@@ -108,21 +116,53 @@ class ClusterCalls:
 
         request = pb.ReadLogRequest(cluster_id=self.cluster_id, group=group, index=index)
         request.state = state
+        name = name_of(self.metadata, group)
         address, response = await self._at_one_of(
-            addresses, "ReadLog", request, pb.ReadLogResponse, name_of(self.metadata, group)
+            addresses, "ReadLog", request, pb.ReadLogResponse, name, is_once=is_once
         )
         self._leaders[group] = address
         self.is_encrypted |= response.encrypted
         return response
 
-    async def read_deleted(
-        self, node: NodeId, group: RaftGroupId, index: int, state: bool
+    async def without_leader(
+        self, groups: Iterable[RaftGroupId], *, waits: bool
+    ) -> set[RaftGroupId]:
+        """Return the partitions among ``groups`` whose leader does not respond. With ``waits``,
+        they all share one ``timeout_s`` for their elections."""
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + (self._timeout_s if waits else 0)
+        backoff = Backoff(0.05, 1.0)
+        silent = set(groups)
+
+        async def probe(group: RaftGroupId) -> None:
+            with suppress(Unavailable):
+                with suppress(NotFound):  # a deleted topic needs no leader
+                    await self.read(group, 0, False, is_once=True)
+                silent.remove(group)
+
+        while True:
+            await for_each(sorted(silent), probe, _PROBES_AT_ONCE)
+            if not silent or loop.time() >= deadline_s:
+                return silent
+            await asyncio.sleep(backoff.next_s())
+            await self.describe()
+
+    async def read_replica(
+        self, node: NodeId, group: RaftGroupId, index: int, state: bool, *, is_deleted: bool
     ) -> pb.ReadLogResponse:
-        """As :meth:`read`, from the files that ``node`` keeps of a deleted topic. Such a topic has
-        no leader, so the caller chooses the node. It makes one attempt.
+        """As :meth:`read`, for a partition without a leader, so the caller chooses the node. It
+        makes one attempt.
+
+        An open replica returns the batches that it knows to be committed. With ``is_deleted``, the
+        node reads the files that it keeps of a deleted topic.
         """
         request = pb.ReadLogRequest(
-            cluster_id=self.cluster_id, group=group, index=index, state=state, deleted=True
+            cluster_id=self.cluster_id,
+            group=group,
+            index=index,
+            state=state,
+            deleted=is_deleted,
+            any_replica=not is_deleted,
         )
         limit_s = _FIRST_ATTEMPT_S if state else self._timeout_s
         response = await self._nodes.call_once(

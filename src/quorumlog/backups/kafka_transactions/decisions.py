@@ -65,6 +65,11 @@ class Copies(NamedTuple):
     early_index: int = 0
     trusted_revision: int = _NO_LIMIT
 
+    def with_table_behind(self) -> "Copies":
+        """For a copy of the table that may be much older than the others. The commits that it
+        lacks are not in doubt for that reason, so none is given up."""
+        return self._replace(oldest_ms=_NO_LIMIT)
+
 
 class _Decision(NamedTuple):
     """A commit. ``lacking`` are the Raft groups that may lack some of its writes. It has UNKNOWN if

@@ -1,8 +1,9 @@
 """Reads the batches and the state of a Raft group, for the command that backs up a cluster.
 
 Unlike a consumer, a backup reads by index, and gets batches of all kinds. It asks the leader, which
-answers only with committed batches. A deleted topic that is still kept has no leader and no open
-replicas, so any of its nodes reads the files instead.
+answers only with committed batches. If a partition has no leader, any replica can answer with the
+batches that it has applied. A deleted topic that is still kept has no open replicas, so any of its
+nodes reads the files instead.
 
 With each response the command learns enough to decide whether the log still continues its copy: the
 term before the requested index, and how far compaction has come.
@@ -87,9 +88,11 @@ class LogReading:
         keys = self._log_config(TopicConfig()).keys
         return keys is not None and bool(keys.active)
 
-    async def read(self, group: RaftGroupId, index: int, *, wants_state: bool) -> LogPart:
+    async def read(
+        self, group: RaftGroupId, index: int, *, wants_state: bool, any_replica: bool = False
+    ) -> LogPart:
         """The committed batches from ``index`` on, or the state. The end is at least as new as what
-        was committed before the call.
+        was committed before the call, except with ``any_replica``.
 
         Raises:
             NotLeader, Unavailable.
@@ -101,10 +104,13 @@ class LogReading:
         replica = self._host.replicas.get(group)
         if replica is None:
             raise NotLeader("this node has no replica of the partition")
+        if any_replica and replica.pending_state is not None:
+            raise NotLeader("this node's replica has not received the batches of its state yet")
         try:
-            # A deposed leader would answer without the newest committed batches.
-            await replica.read_barrier()
-            return await self._read_led(replica, index, wants_state)
+            if not any_replica:
+                # A deposed leader would answer without the newest committed batches.
+                await replica.read_barrier()
+            return await self._read_applied(replica, index, wants_state)
         except (NotLeader, Closed, LogFenced) as error:
             raise NotLeader(leader=self._address_of(replica.core.leader_id)) from error
         except Corrupt as error:
@@ -113,7 +119,7 @@ class LogReading:
                 raise
             raise NotLeader("this node's replica of the partition is damaged") from error
 
-    async def _read_led(self, replica: Replica, index: int, wants_state: bool) -> LogPart:
+    async def _read_applied(self, replica: Replica, index: int, wants_state: bool) -> LogPart:
         size_bytes = 0
         if wants_state and _compaction_of(replica) != NOT_COMPACTED:
             segments, _ = await replica.trimmer.segments_before_damage()

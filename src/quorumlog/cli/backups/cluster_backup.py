@@ -251,7 +251,8 @@ def _document(manifest: "Manifest") -> dict[str, Any]:
 @click.option(
     "--allow-missing",
     is_flag=True,
-    help="Count the backup as a success even if no node can read some records in object storage.",
+    help="Succeed even if a partition is unavailable, or if no node can read some records in "
+    "object storage. The backup names what it lacks.",
 )
 @record_options
 @pass_context
@@ -270,7 +271,8 @@ def cluster_backup(
     The backup has everything that was acknowledged before it started, and appears when it is
     complete. It copies only what LOCATION lacks. --timeout limits each wait for a partition or for
     LOCATION, and not the backup. If no node can read some records in object storage, the backup has
-    all others, and the command exits with 1.
+    all others, and the command exits with 1. A partition without a leader fails the backup, unless
+    it has --allow-missing.
     """
     from quorumlog.backups.cluster.taking.backup import Options
 

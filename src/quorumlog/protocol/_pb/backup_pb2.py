@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from quorumlog.protocol._pb import quorumlog_pb2 as quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n#quorumlog/protocol/_pb/backup.proto\x12\x13quorumlog.backup.v1\x1a&quorumlog/protocol/_pb/quorumlog.proto\"\x06\n\x04\x44one\"\x18\n\x16\x44\x65scribeClusterRequest\"^\n\x12\x43lusterDescription\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07time_ms\x18\x02 \x01(\x04\x12\x10\n\x08metadata\x18\x03 \x01(\x0c\x12\x11\n\tencrypted\x18\x04 \x01(\x08\"`\n\x06Origin\x12\x13\n\x0bstart_index\x18\x01 \x01(\x04\x12\x13\n\x0b\x62\x61se_offset\x18\x02 \x01(\x04\x12\x11\n\tprev_term\x18\x03 \x01(\x04\x12\x19\n\x11prev_timestamp_ms\x18\x04 \x01(\x04\"b\n\x0eReadLogRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\x04\x12\r\n\x05index\x18\x03 \x01(\x04\x12\r\n\x05state\x18\x04 \x01(\x08\x12\x0f\n\x07\x64\x65leted\x18\x05 \x01(\x08\"\xa0\x02\n\x0fReadLogResponse\x12+\n\x06origin\x18\x01 \x01(\x0b\x32\x1b.quorumlog.backup.v1.Origin\x12\x12\n\nlast_index\x18\x02 \x01(\x04\x12\x11\n\tlast_term\x18\x03 \x01(\x04\x12\x19\n\x11last_timestamp_ms\x18\x04 \x01(\x04\x12\x16\n\tprev_term\x18\x05 \x01(\x04H\x00\x88\x01\x01\x12\x0f\n\x07\x62\x61tches\x18\x06 \x01(\x0c\x12\r\n\x05state\x18\x07 \x01(\x0c\x12\x12\n\nsize_bytes\x18\x08 \x01(\x04\x12\x16\n\x0ehorizon_offset\x18\t \x01(\x04\x12\x19\n\x11tombstones_before\x18\n \x01(\x04\x12\x11\n\tencrypted\x18\x0b \x01(\x08\x42\x0c\n\n_prev_term\"K\n\x11NoteBackupRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07time_ms\x18\x02 \x01(\x04\x12\x11\n\tmax_age_s\x18\x03 \x01(\r\"\x81\x01\n\x11StageTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\npartitions\x18\x02 \x01(\r\x12\x10\n\x08replicas\x18\x03 \x01(\r\x12)\n\x06\x63onfig\x18\x04 \x01(\x0b\x32\x19.quorumlog.v1.TopicConfig\x12\r\n\x05owner\x18\x05 \x01(\t\"\"\n\x0bStagedTopic\x12\x13\n\x0b\x66irst_group\x18\x01 \x01(\x04\"\x92\x01\n\x0fWriteLogRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\x04\x12+\n\x06origin\x18\x03 \x01(\x0b\x32\x1b.quorumlog.backup.v1.Origin\x12\x0f\n\x07\x62\x61tches\x18\x04 \x01(\x0c\x12\r\n\x05state\x18\x05 \x01(\x0c\x12\x0f\n\x07is_last\x18\x06 \x01(\x08\"9\n\x14\x41\x63tivateTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0b\x66irst_group\x18\x02 \x01(\x04\"V\n\x12ListObjectsRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\x04\x12\x0f\n\x07\x63\x61talog\x18\x03 \x01(\x0c\x12\x0c\n\x04page\x18\x04 \x01(\x04\"7\n\x13ListObjectsResponse\x12\x0f\n\x07\x66\x61ilure\x18\x01 \x01(\t\x12\x0f\n\x07\x65xtents\x18\x02 \x01(\x0c\"\x85\x01\n\x11ReadObjectRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\x04\x12\x0f\n\x07\x63\x61talog\x18\x03 \x01(\x0c\x12\x0e\n\x06number\x18\x04 \x01(\x04\x12\x0e\n\x06\x65xtent\x18\x05 \x01(\x0c\x12\r\n\x05\x62lock\x18\x06 \x01(\r\x12\r\n\x05\x63heck\x18\x07 \x01(\x08\"\x8a\x01\n\x12ReadObjectResponse\x12\x0f\n\x07\x66\x61ilure\x18\x01 \x01(\t\x12\x0f\n\x07\x65xtents\x18\x02 \x01(\x0c\x12\x0e\n\x06\x62locks\x18\x03 \x03(\x0c\x12\x0f\n\x07is_last\x18\x04 \x01(\x08\x12\x0c\n\x04head\x18\x05 \x01(\x0c\x12\x0b\n\x03\x63rc\x18\x06 \x01(\r\x12\x16\n\x0eobject_storage\x18\x07 \x01(\t\"Y\n\x12WriteObjectRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\x04\x12\x0f\n\x07\x63\x61talog\x18\x03 \x01(\x0c\x12\x0f\n\x07\x62\x61tches\x18\x04 \x01(\x0c\"&\n\x13WriteObjectResponse\x12\x0f\n\x07\x63\x61talog\x18\x01 \x01(\x0c\x32\xb8\x06\n\x07\x42\x61\x63kups\x12g\n\x0f\x44\x65scribeCluster\x12+.quorumlog.backup.v1.DescribeClusterRequest\x1a\'.quorumlog.backup.v1.ClusterDescription\x12T\n\x07ReadLog\x12#.quorumlog.backup.v1.ReadLogRequest\x1a$.quorumlog.backup.v1.ReadLogResponse\x12O\n\nNoteBackup\x12&.quorumlog.backup.v1.NoteBackupRequest\x1a\x19.quorumlog.backup.v1.Done\x12V\n\nStageTopic\x12&.quorumlog.backup.v1.StageTopicRequest\x1a .quorumlog.backup.v1.StagedTopic\x12K\n\x08WriteLog\x12$.quorumlog.backup.v1.WriteLogRequest\x1a\x19.quorumlog.backup.v1.Done\x12U\n\rActivateTopic\x12).quorumlog.backup.v1.ActivateTopicRequest\x1a\x19.quorumlog.backup.v1.Done\x12`\n\x0bListObjects\x12\'.quorumlog.backup.v1.ListObjectsRequest\x1a(.quorumlog.backup.v1.ListObjectsResponse\x12]\n\nReadObject\x12&.quorumlog.backup.v1.ReadObjectRequest\x1a\'.quorumlog.backup.v1.ReadObjectResponse\x12`\n\x0bWriteObject\x12\'.quorumlog.backup.v1.WriteObjectRequest\x1a(.quorumlog.backup.v1.WriteObjectResponseB5\n\x13quorumlog.backup.v1P\x01Z\x1cquorumlog/backup/v1;backupv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n#quorumlog/protocol/_pb/backup.proto\x12\x13quorumlog.backup.v1\x1a&quorumlog/protocol/_pb/quorumlog.proto\"\x06\n\x04\x44one\"\x18\n\x16\x44\x65scribeClusterRequest\"^\n\x12\x43lusterDescription\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07time_ms\x18\x02 \x01(\x04\x12\x10\n\x08metadata\x18\x03 \x01(\x0c\x12\x11\n\tencrypted\x18\x04 \x01(\x08\"`\n\x06Origin\x12\x13\n\x0bstart_index\x18\x01 \x01(\x04\x12\x13\n\x0b\x62\x61se_offset\x18\x02 \x01(\x04\x12\x11\n\tprev_term\x18\x03 \x01(\x04\x12\x19\n\x11prev_timestamp_ms\x18\x04 \x01(\x04\"x\n\x0eReadLogRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\x04\x12\r\n\x05index\x18\x03 \x01(\x04\x12\r\n\x05state\x18\x04 \x01(\x08\x12\x0f\n\x07\x64\x65leted\x18\x05 \x01(\x08\x12\x14\n\x0b\x61ny_replica\x18\xe8\x07 \x01(\x08\"\xa0\x02\n\x0fReadLogResponse\x12+\n\x06origin\x18\x01 \x01(\x0b\x32\x1b.quorumlog.backup.v1.Origin\x12\x12\n\nlast_index\x18\x02 \x01(\x04\x12\x11\n\tlast_term\x18\x03 \x01(\x04\x12\x19\n\x11last_timestamp_ms\x18\x04 \x01(\x04\x12\x16\n\tprev_term\x18\x05 \x01(\x04H\x00\x88\x01\x01\x12\x0f\n\x07\x62\x61tches\x18\x06 \x01(\x0c\x12\r\n\x05state\x18\x07 \x01(\x0c\x12\x12\n\nsize_bytes\x18\x08 \x01(\x04\x12\x16\n\x0ehorizon_offset\x18\t \x01(\x04\x12\x19\n\x11tombstones_before\x18\n \x01(\x04\x12\x11\n\tencrypted\x18\x0b \x01(\x08\x42\x0c\n\n_prev_term\"K\n\x11NoteBackupRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07time_ms\x18\x02 \x01(\x04\x12\x11\n\tmax_age_s\x18\x03 \x01(\r\"\x81\x01\n\x11StageTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\npartitions\x18\x02 \x01(\r\x12\x10\n\x08replicas\x18\x03 \x01(\r\x12)\n\x06\x63onfig\x18\x04 \x01(\x0b\x32\x19.quorumlog.v1.TopicConfig\x12\r\n\x05owner\x18\x05 \x01(\t\"\"\n\x0bStagedTopic\x12\x13\n\x0b\x66irst_group\x18\x01 \x01(\x04\"\x92\x01\n\x0fWriteLogRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\x04\x12+\n\x06origin\x18\x03 \x01(\x0b\x32\x1b.quorumlog.backup.v1.Origin\x12\x0f\n\x07\x62\x61tches\x18\x04 \x01(\x0c\x12\r\n\x05state\x18\x05 \x01(\x0c\x12\x0f\n\x07is_last\x18\x06 \x01(\x08\"9\n\x14\x41\x63tivateTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0b\x66irst_group\x18\x02 \x01(\x04\"V\n\x12ListObjectsRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\x04\x12\x0f\n\x07\x63\x61talog\x18\x03 \x01(\x0c\x12\x0c\n\x04page\x18\x04 \x01(\x04\"7\n\x13ListObjectsResponse\x12\x0f\n\x07\x66\x61ilure\x18\x01 \x01(\t\x12\x0f\n\x07\x65xtents\x18\x02 \x01(\x0c\"\x85\x01\n\x11ReadObjectRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\x04\x12\x0f\n\x07\x63\x61talog\x18\x03 \x01(\x0c\x12\x0e\n\x06number\x18\x04 \x01(\x04\x12\x0e\n\x06\x65xtent\x18\x05 \x01(\x0c\x12\r\n\x05\x62lock\x18\x06 \x01(\r\x12\r\n\x05\x63heck\x18\x07 \x01(\x08\"\x8a\x01\n\x12ReadObjectResponse\x12\x0f\n\x07\x66\x61ilure\x18\x01 \x01(\t\x12\x0f\n\x07\x65xtents\x18\x02 \x01(\x0c\x12\x0e\n\x06\x62locks\x18\x03 \x03(\x0c\x12\x0f\n\x07is_last\x18\x04 \x01(\x08\x12\x0c\n\x04head\x18\x05 \x01(\x0c\x12\x0b\n\x03\x63rc\x18\x06 \x01(\r\x12\x16\n\x0eobject_storage\x18\x07 \x01(\t\"Y\n\x12WriteObjectRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\x04\x12\x0f\n\x07\x63\x61talog\x18\x03 \x01(\x0c\x12\x0f\n\x07\x62\x61tches\x18\x04 \x01(\x0c\"&\n\x13WriteObjectResponse\x12\x0f\n\x07\x63\x61talog\x18\x01 \x01(\x0c\x32\xb8\x06\n\x07\x42\x61\x63kups\x12g\n\x0f\x44\x65scribeCluster\x12+.quorumlog.backup.v1.DescribeClusterRequest\x1a\'.quorumlog.backup.v1.ClusterDescription\x12T\n\x07ReadLog\x12#.quorumlog.backup.v1.ReadLogRequest\x1a$.quorumlog.backup.v1.ReadLogResponse\x12O\n\nNoteBackup\x12&.quorumlog.backup.v1.NoteBackupRequest\x1a\x19.quorumlog.backup.v1.Done\x12V\n\nStageTopic\x12&.quorumlog.backup.v1.StageTopicRequest\x1a .quorumlog.backup.v1.StagedTopic\x12K\n\x08WriteLog\x12$.quorumlog.backup.v1.WriteLogRequest\x1a\x19.quorumlog.backup.v1.Done\x12U\n\rActivateTopic\x12).quorumlog.backup.v1.ActivateTopicRequest\x1a\x19.quorumlog.backup.v1.Done\x12`\n\x0bListObjects\x12\'.quorumlog.backup.v1.ListObjectsRequest\x1a(.quorumlog.backup.v1.ListObjectsResponse\x12]\n\nReadObject\x12&.quorumlog.backup.v1.ReadObjectRequest\x1a\'.quorumlog.backup.v1.ReadObjectResponse\x12`\n\x0bWriteObject\x12\'.quorumlog.backup.v1.WriteObjectRequest\x1a(.quorumlog.backup.v1.WriteObjectResponseB5\n\x13quorumlog.backup.v1P\x01Z\x1cquorumlog/backup/v1;backupv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -42,31 +42,31 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ORIGIN']._serialized_start=230
   _globals['_ORIGIN']._serialized_end=326
   _globals['_READLOGREQUEST']._serialized_start=328
-  _globals['_READLOGREQUEST']._serialized_end=426
-  _globals['_READLOGRESPONSE']._serialized_start=429
-  _globals['_READLOGRESPONSE']._serialized_end=717
-  _globals['_NOTEBACKUPREQUEST']._serialized_start=719
-  _globals['_NOTEBACKUPREQUEST']._serialized_end=794
-  _globals['_STAGETOPICREQUEST']._serialized_start=797
-  _globals['_STAGETOPICREQUEST']._serialized_end=926
-  _globals['_STAGEDTOPIC']._serialized_start=928
-  _globals['_STAGEDTOPIC']._serialized_end=962
-  _globals['_WRITELOGREQUEST']._serialized_start=965
-  _globals['_WRITELOGREQUEST']._serialized_end=1111
-  _globals['_ACTIVATETOPICREQUEST']._serialized_start=1113
-  _globals['_ACTIVATETOPICREQUEST']._serialized_end=1170
-  _globals['_LISTOBJECTSREQUEST']._serialized_start=1172
-  _globals['_LISTOBJECTSREQUEST']._serialized_end=1258
-  _globals['_LISTOBJECTSRESPONSE']._serialized_start=1260
-  _globals['_LISTOBJECTSRESPONSE']._serialized_end=1315
-  _globals['_READOBJECTREQUEST']._serialized_start=1318
-  _globals['_READOBJECTREQUEST']._serialized_end=1451
-  _globals['_READOBJECTRESPONSE']._serialized_start=1454
-  _globals['_READOBJECTRESPONSE']._serialized_end=1592
-  _globals['_WRITEOBJECTREQUEST']._serialized_start=1594
-  _globals['_WRITEOBJECTREQUEST']._serialized_end=1683
-  _globals['_WRITEOBJECTRESPONSE']._serialized_start=1685
-  _globals['_WRITEOBJECTRESPONSE']._serialized_end=1723
-  _globals['_BACKUPS']._serialized_start=1726
-  _globals['_BACKUPS']._serialized_end=2550
+  _globals['_READLOGREQUEST']._serialized_end=448
+  _globals['_READLOGRESPONSE']._serialized_start=451
+  _globals['_READLOGRESPONSE']._serialized_end=739
+  _globals['_NOTEBACKUPREQUEST']._serialized_start=741
+  _globals['_NOTEBACKUPREQUEST']._serialized_end=816
+  _globals['_STAGETOPICREQUEST']._serialized_start=819
+  _globals['_STAGETOPICREQUEST']._serialized_end=948
+  _globals['_STAGEDTOPIC']._serialized_start=950
+  _globals['_STAGEDTOPIC']._serialized_end=984
+  _globals['_WRITELOGREQUEST']._serialized_start=987
+  _globals['_WRITELOGREQUEST']._serialized_end=1133
+  _globals['_ACTIVATETOPICREQUEST']._serialized_start=1135
+  _globals['_ACTIVATETOPICREQUEST']._serialized_end=1192
+  _globals['_LISTOBJECTSREQUEST']._serialized_start=1194
+  _globals['_LISTOBJECTSREQUEST']._serialized_end=1280
+  _globals['_LISTOBJECTSRESPONSE']._serialized_start=1282
+  _globals['_LISTOBJECTSRESPONSE']._serialized_end=1337
+  _globals['_READOBJECTREQUEST']._serialized_start=1340
+  _globals['_READOBJECTREQUEST']._serialized_end=1473
+  _globals['_READOBJECTRESPONSE']._serialized_start=1476
+  _globals['_READOBJECTRESPONSE']._serialized_end=1614
+  _globals['_WRITEOBJECTREQUEST']._serialized_start=1616
+  _globals['_WRITEOBJECTREQUEST']._serialized_end=1705
+  _globals['_WRITEOBJECTRESPONSE']._serialized_start=1707
+  _globals['_WRITEOBJECTRESPONSE']._serialized_end=1745
+  _globals['_BACKUPS']._serialized_start=1748
+  _globals['_BACKUPS']._serialized_end=2572
 # @@protoc_insertion_point(module_scope)

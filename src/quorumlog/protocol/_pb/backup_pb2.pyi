@@ -40,18 +40,20 @@ class Origin(_message.Message):
     def __init__(self, start_index: _Optional[int] = ..., base_offset: _Optional[int] = ..., prev_term: _Optional[int] = ..., prev_timestamp_ms: _Optional[int] = ...) -> None: ...
 
 class ReadLogRequest(_message.Message):
-    __slots__ = ("cluster_id", "group", "index", "state", "deleted")
+    __slots__ = ("cluster_id", "group", "index", "state", "deleted", "any_replica")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     DELETED_FIELD_NUMBER: _ClassVar[int]
+    ANY_REPLICA_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     group: int
     index: int
     state: bool
     deleted: bool
-    def __init__(self, cluster_id: _Optional[str] = ..., group: _Optional[int] = ..., index: _Optional[int] = ..., state: bool = ..., deleted: bool = ...) -> None: ...
+    any_replica: bool
+    def __init__(self, cluster_id: _Optional[str] = ..., group: _Optional[int] = ..., index: _Optional[int] = ..., state: bool = ..., deleted: bool = ..., any_replica: bool = ...) -> None: ...
 
 class ReadLogResponse(_message.Message):
     __slots__ = ("origin", "last_index", "last_term", "last_timestamp_ms", "prev_term", "batches", "state", "size_bytes", "horizon_offset", "tombstones_before", "encrypted")

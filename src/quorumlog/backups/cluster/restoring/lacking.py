@@ -1,7 +1,7 @@
-"""Tells which records from object storage a backup lacks, without restoring it.
+"""Tells which records a backup lacks, without restoring it.
 
-Since release 0.4 the manifest says so. A backup of release 0.3 has none of these records, and only
-the states of its partitions show that they existed.
+Since release 0.4 the manifest says so. A backup of release 0.3 has no records from object storage,
+and only the states of its partitions show that they existed.
 
 ``quorumlog cluster backups`` uses this for the state of each backup. For a backup of release 0.3,
 it reads the *catalog* of each partition from the copied log. The catalog lists the objects, so the
@@ -19,7 +19,12 @@ from quorumlog.backups.cluster.calls import name_of
 from quorumlog.backups.cluster.catalogs import catalog_in_backup
 from quorumlog.backups.cluster.restoring.point import Point
 from quorumlog.backups.cluster.stored.archive import Archive
-from quorumlog.backups.cluster.stored.manifest import Manifest, Offsets, lacking_text
+from quorumlog.backups.cluster.stored.manifest import (
+    Manifest,
+    Offsets,
+    lacking_text,
+    unavailable_text,
+)
 from quorumlog.backups.cluster.stored.objects import can_decrypt, key_of
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import NotFound, StorageError
@@ -82,13 +87,18 @@ class LackingSearch:
                 holes[group] = [Offsets(catalog.start_offset, entry.start.next_offset)]
 
         await for_each(suspects, examine)
-        unnamed = holes.keys() - self._names.keys()
+        unnamed = {*holes, *manifest.unavailable} - self._names.keys()
         if unnamed:
             metadata = MetadataState()  # without it, partitions have only numbers
             with suppress(StorageError, NotFound):
                 metadata, _ = await point.metadata()
             self._names.update((group, name_of(metadata, group)) for group in unnamed)
-        return Lacking([lacking_text(self._names[group], holes[group]) for group in sorted(holes)])
+        lines = [lacking_text(self._names[group], holes[group]) for group in sorted(holes)]
+        for group in manifest.unavailable:
+            lines.append(
+                unavailable_text(self._names[group], manifest.logs[group].end, manifest.id)
+            )
+        return Lacking(lines)
 
     def _suspects_in(self, manifest: Manifest) -> list[RaftGroupId]:
         """The logs whose first records may have been in object storage."""

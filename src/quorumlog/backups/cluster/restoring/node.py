@@ -291,6 +291,7 @@ class _Downloaded(Backups):
             },
         }
         super().__init__(disk, [path], lambda *_: manifest)
+        self.behind = frozenset(group for group in logs if point.notes_on_unavailable(group, ""))
         for group, log in logs.items():
             self.newest[group] = self.newest[group]._replace(created_ms=log.reached_ms)
 

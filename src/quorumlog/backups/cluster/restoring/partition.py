@@ -133,6 +133,7 @@ class PartitionAtPoint:
         Raises:
             NotFound, Corrupt, StorageError, Unavailable
         """
+        self.shortfalls += self._point.notes_on_unavailable(self.group, self.name)
         uploads = self._uploads
         for entry in self.log.entries:
             part = await self._uploaded_part(entry)

@@ -40,7 +40,14 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.backups.cluster.catalogs import starts_in_backup
 from quorumlog.backups.cluster.stored.archive import Archive
 from quorumlog.backups.cluster.stored.damage import DamageSearch
-from quorumlog.backups.cluster.stored.manifest import Boundary, LogEntry, Manifest, Stored, time_of
+from quorumlog.backups.cluster.stored.manifest import (
+    Boundary,
+    LogEntry,
+    Manifest,
+    Stored,
+    time_of,
+    unavailable_text,
+)
 from quorumlog.backups.cluster.stored.objects import (
     can_decrypt,
     continuing,
@@ -184,6 +191,21 @@ class Point:
             return []
         return [f"{topic.name}: may lack records, because its nodes did not respond to the backup"]
 
+    def notes_on_unavailable(self, group: RaftGroupId, name: str) -> list[str]:
+        """Return a note if the longest copy of a log may end before this point, because its
+        partition was unavailable during that backup."""
+        used = [each for each in (self.earlier, *self.later) if each and group in each.logs]
+        end = max((each.logs[group].end for each in used), default=Boundary())
+        if self.later and end.timestamp_ms > self.time_ms:
+            return []
+        # A copy is complete if a leader has had no more at a later time. But a new leader appends
+        # a batch, so a later copy with the same end is usually that of a deleted topic.
+        for manifest in reversed(used):
+            entry = manifest.logs[group]
+            if entry.was_unavailable and (entry.end == end or manifest is used[-1]):
+                return [unavailable_text(name, end, manifest.id)]
+        return []
+
     async def read(self, stored: Stored) -> list[Batch]:
         """Download one part of a backup, and return its decrypted batches."""
         name = f"{self.archive.location}/{stored.name}"
@@ -230,6 +252,8 @@ class LogAtPoint:
         self._rest: list[LogEntry | None] = []
         """The copies after ``base``, which can only continue it. None: that backup has none."""
         for entry in (each.logs.get(group) for each in point.later):
+            if entry and entry.was_unavailable and self.base and entry.end <= self.base.end:
+                continue  # it adds nothing, and may be shorter
             if entry is not None and entry.exact_ms <= point.time_ms:
                 self.base, self.is_base_later, self._rest = entry, True, []
             else:
@@ -414,7 +438,8 @@ class LogAtPoint:
                 f"{time_text(point.time_ms)}: choose {time_text(first_possible_ms)} "
                 "or later"
             )
-        self.reached_ms = min(max(point.earlier.point_ms, self.end.timestamp_ms), point.time_ms)
+        complete_ms = 0 if self.base and self.base.was_unavailable else point.earlier.point_ms
+        self.reached_ms = min(max(complete_ms, self.end.timestamp_ms), point.time_ms)
         notes.append(f"{self._name}: goes back to {time_text(self.reached_ms)}, because it {cause}")
 
 

@@ -85,14 +85,23 @@ class TopicTransactions:
         table, early_index = await self._read_table()
         times_ms = {group: each.log.reached_ms for group, each in partitions.items()}
         copies = Copies(times_ms, True, oldest_ms, margin_ms, early_index)
+        on_table = self._notes_on_table()
+        if on_table:
+            copies = copies.with_table_behind()
         traces = {group: each.trace for group, each in partitions.items()}
         decisions = Decisions(self._metadata, table, traces, copies)
         decisions.keep(can_undo=True)
         for partition in partitions.values():
             _follow(decisions, partition)
         names: dict[int, str] = {source.group: source.name for source in self._sources}
-        self.notes = decisions.notes() + decisions.warnings(names)
+        self.notes = on_table + decisions.notes() + decisions.warnings(names)
         return partitions
+
+    def _notes_on_table(self) -> list[str]:
+        table = table_named(self._metadata, KAFKA_TRANSACTIONS)
+        if table is None:
+            return []
+        return self._point.notes_on_unavailable(RaftGroupId(table), f"{KAFKA_TRANSACTIONS}/0")
 
     async def _read_table(self) -> tuple[TableTrace, int]:
         """Return the trace of the table of transactional ids, and ``Copies.early_index``."""

@@ -248,6 +248,9 @@ class Archive:
         oldest = await self.load(old[-1])
         if oldest.created_ms > time_ms and len(old) > 1:
             oldest = await self.load(old[-2])
+        # An earlier backup may have more of a partition that was unavailable.
+        while oldest.unavailable and oldest.id != backups[0]:
+            oldest = await self.load(backups[backups.index(oldest.id) - 1])
         dropped = [each for each in backups if each < oldest.id]
         needed = {each.name for each in (await self.with_copies(oldest)).objects()}
         # A backup that ran at the same time as the oldest one does not continue it, and may use

@@ -46,9 +46,10 @@ from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot
 from quorumlog.protocol.releases import release_of
 from quorumlog.types import Index, Offset, RaftGroupId, Term
 
-FORMAT: Final = 2
+FORMAT: Final = 3
+_FORMAT_OF_0_4: Final = 2
 _FORMAT_OF_0_3: Final = 1
-"""A manifest that needs nothing newer has this format, so that release 0.3 can restore it."""
+"""A manifest has the earliest format that can describe it, so that earlier releases restore it."""
 
 _ID: Final = re.compile(r"\d{8}T\d{6}Z-[0-9a-f]{6}", re.ASCII)
 _ID_TIME: Final = "%Y%m%dT%H%M%SZ"
@@ -186,6 +187,18 @@ def lacking_text(partition: str, holes: Sequence[Offsets]) -> str:
     return f"{partition}: lacks the offsets {named}, which were in object storage"
 
 
+def unavailable_text(partition: str, end: Boundary, backup: str) -> str:
+    """Return the line with which all commands name a copy that has ``was_unavailable``."""
+    cause = f"it was unavailable during backup {backup}"
+    if end == Boundary():
+        return f"{partition}: lacks all its records, because {cause}. An earlier one may have some"
+    time = datetime.fromtimestamp(end.timestamp_ms // 1000, UTC)
+    return (
+        f"{partition}: may lack the records from offset {end.next_offset} on, and all changes "
+        f"after {time:%Y-%m-%dT%H:%M:%SZ}, because {cause}"
+    )
+
+
 class ObjectCopy(NamedTuple):
     """The reference to a backup's copy of one object from the nodes' object storage.
 
@@ -264,6 +277,8 @@ class LogEntry:
         uploaded: None: no records before ``start`` were in object storage, or release 0.3 has
             written the backup.
         purged_to: the copy has no batch of the aborted transactions that end up to this offset.
+        was_unavailable: no leader could be read, so the copy may end before the backup's point. It
+            has only committed batches, from another replica or from the previous backup.
     """
 
     start: Boundary
@@ -275,6 +290,7 @@ class LogEntry:
     kept_until_ms: int = 0
     uploaded: Uploaded | None = None
     purged_to: int = 0
+    was_unavailable: bool = False
 
     @property
     def end(self) -> Boundary:
@@ -360,6 +376,11 @@ class Manifest:
         it was None even for a partition that had such records."""
         return release_of(self.release) >= LEVEL_0_4
 
+    @property
+    def unavailable(self) -> list[RaftGroupId]:
+        """The logs whose copies may end before ``point_ms``."""
+        return [group for group, entry in self.logs.items() if entry.was_unavailable]
+
     def objects(self) -> Iterator[Stored]:
         """Yield all parts. The copies from object storage are among them only after
         :meth:`Archive.with_copies`.
@@ -371,21 +392,25 @@ class Manifest:
         return sum(each.size_bytes for each in self.logs.values())
 
     def encode(self) -> bytes:
-        has_packs = any(each.byte_position is not None for each in self.objects())
-        has_uploads = any(each.uploaded is not None for each in self.logs.values())
-        has_purges = any(each.purged_to for each in self.logs.values())
-        is_newer = has_packs or has_uploads or has_purges
-        tree: dict[str, Any] = {"format": FORMAT if is_newer else _FORMAT_OF_0_3}
+        tree: dict[str, Any] = {"format": self._earliest_format()}
         tree |= _fields_of(self)
         tree["logs"] = {group: _entry_tree(entry) for group, entry in self.logs.items()}
         return _compressed(tree)
+
+    def _earliest_format(self) -> int:
+        if self.unavailable:
+            return FORMAT  # release 0.4 would take the backup for a complete one
+        has_packs = any(each.byte_position is not None for each in self.objects())
+        has_uploads = any(each.uploaded is not None for each in self.logs.values())
+        has_purges = any(each.purged_to for each in self.logs.values())
+        return _FORMAT_OF_0_4 if has_packs or has_uploads or has_purges else _FORMAT_OF_0_3
 
     @staticmethod
     def decode(encoded: bytes, name: str) -> "Manifest":
         """Raises Corrupt, and UnusableDirectory for the format of a later release."""
         try:
             tree = json.loads(gzip.decompress(encoded))
-            if tree.pop("format") not in (_FORMAT_OF_0_3, FORMAT):
+            if tree.pop("format") not in (_FORMAT_OF_0_3, _FORMAT_OF_0_4, FORMAT):
                 raise UnusableDirectory(f"{name} was written by a later release: use that release")
             logs = {RaftGroupId(int(group)): _entry(log) for group, log in tree.pop("logs").items()}
             return Manifest(**tree, logs=logs)
@@ -428,8 +453,8 @@ def _fields_of(value: Manifest | LogEntry | Uploaded) -> dict[str, Any]:
 
 
 def _entry_tree(entry: LogEntry) -> dict[str, Any]:
-    """Return the JSON of an entry. Release 0.3 refuses unknown keys, so ``uploaded`` and
-    ``purged_to`` are left out if they are not used.
+    """Return the JSON of an entry. Earlier releases refuse unknown keys, so the keys that
+    came after release 0.3 are omitted if they are not used.
     """
     chunks = [_stored_tree(each) for each in entry.chunks]
     tree = _fields_of(entry) | {
@@ -438,6 +463,8 @@ def _entry_tree(entry: LogEntry) -> dict[str, Any]:
     }
     if not entry.purged_to:
         del tree["purged_to"]
+    if not entry.was_unavailable:
+        del tree["was_unavailable"]
     if entry.uploaded is None:
         del tree["uploaded"]
     else:

@@ -10,6 +10,10 @@
 4. It tells the cluster the time of the backup, and drops old backups. A failure here is only a
    note.
 
+A partition whose leader cannot be read is *unavailable*, and fails the backup. With
+``allow_missing``, its copy comes from the newest replica that responds, or stays as in the base.
+The manifest marks that copy, and step 4 is skipped.
+
 During step 2 it saves its progress regularly, so that the next backup can continue if this one
 fails.
 
@@ -42,6 +46,7 @@ from quorumlog.backups.cluster.stored.manifest import (
     new_id,
     object_name,
     pack_name,
+    unavailable_text,
 )
 from quorumlog.backups.cluster.stored.objects import (
     can_decrypt,
@@ -78,6 +83,8 @@ _LAST_PROGRESS_S: Final = 5.0
 _DELETED_ATTEMPTS: Final = 4
 _DELETED_PAUSE_S: Final = 0.25
 """How often, and at which interval, a pass asks the nodes of a deleted topic."""
+_MAX_NAMED: Final = 20
+"""The unavailable partitions that an error names."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +97,8 @@ class Options:
         keep_s: drop the backups that no restore to this long ago needs. None: drop none.
         max_age_s: the cluster reports a problem if no further backup follows in this time.
         open_bucket: lets the store copy objects from the nodes' bucket. None: nodes read them.
-        allow_missing: a backup that lacks records counts for ``max_age_s`` and ``keep_s`` too.
+        allow_missing: an unavailable partition does not fail the backup. One that lacks only
+            records in object storage counts for ``max_age_s`` and ``keep_s`` too.
     """
 
     keys: KeyRing | None = None
@@ -108,7 +116,7 @@ class Taken:
     Attributes:
         dropped: the ids of the old backups that were deleted.
         notes: what the backup may lack, and what has failed after it was complete.
-        lacking: the records in object storage that it could not copy, and why.
+        lacking: the records that it could not copy, and why.
     """
 
     manifest: Manifest
@@ -139,14 +147,14 @@ async def back_up_cluster(
     base = _base_of(previous, complete, begun)
     if base is not None and not options.is_full:
         await backup.continue_from(base, sizes)
-    manifest = await backup.copy()
+    manifest = await backup.copy("To back up everything else, add --allow-missing")
     await archive.publish(manifest, known)
 
     # The backup is complete. Each further step may fail without ending the others.
     notes = [*backup.notes.values(), *backup.findings]
     dropped: list[str] = []
     lacking = backup.lacking(manifest)
-    is_accepted = not lacking or options.allow_missing
+    is_accepted = not lacking or (options.allow_missing and not manifest.unavailable)
     try:
         if not is_accepted:
             notes.append("this backup does not count for the age that the cluster reports")
@@ -181,7 +189,8 @@ async def copy_cluster(
     at once. So the cluster does not count it for the age of its backups. Call ``calls.describe``
     first. Raises as :func:`back_up_cluster`."""
     backup = _Backup(calls, archive, options, previous="", last=None, rng=rng)
-    await archive.publish(await backup.copy(), known=[])
+    advice = "To back up everything else, use `quorumlog cluster backup` with --allow-missing"
+    await archive.publish(await backup.copy(advice), known=[])
 
 
 async def _newest(
@@ -200,12 +209,31 @@ async def _newest(
     return None
 
 
+def _marking_failures(read: Read) -> Read:
+    """Return a ``read`` that raises _Unreadable for transient errors, except for NotFound."""
+
+    async def marked(index: int, wants_state: bool) -> pb.ReadLogResponse:
+        try:
+            return await read(index, wants_state)
+        except QuorumlogError as error:
+            if is_transient(error) and not isinstance(error, NotFound):
+                raise _Unreadable(error) from error
+            raise
+
+    return marked
+
+
 def _base_of(previous: str, complete: Manifest | None, begun: Manifest | None) -> Manifest | None:
     """The backup ``previous``, or an unfinished one that continues it. None: there is none, or it
     is damaged."""
     if begun is not None and begun.previous == previous:
         return begun
     return complete if complete is not None and complete.id == previous else None
+
+
+class _Unreadable(Exception):
+    """The nodes of a partition have failed to return its log. The errors of the archive and of the
+    nodes' bucket have the same types, and must not count as that."""
 
 
 class _Backup:
@@ -237,6 +265,7 @@ class _Backup:
         self._calls = calls
         self._archive = archive
         self._keys = options.keys
+        self._allow_missing = options.allow_missing
         self._key_name = "" if options.keys is None else options.keys.active
         self._previous = previous
         self._last_logs = {} if last is None else last.logs
@@ -250,6 +279,12 @@ class _Backup:
             calls, archive, options.keys, self._new_name, self._store_part, options.open_bucket
         )
         self._objects: dict[RaftGroupId, ObjectCopies] = {}
+        self._leaderless: set[RaftGroupId] | None = None
+        """The partitions for whose leaders the backup has waited in vain. None: it has not waited
+        for all of them yet."""
+        self._surveying = asyncio.Lock()
+        self._unavailable: set[RaftGroupId] = set()
+        """The partitions whose last update was not from a leader."""
         self._check_encryption()
 
     @property
@@ -257,12 +292,14 @@ class _Backup:
         return self._stored_bytes + self._copying.copied_bytes
 
     def lacking(self, manifest: Manifest) -> list[str]:
-        """Name the records in object storage that ``manifest``, the result, does not have."""
+        """Name the records that ``manifest``, the result, does not have."""
         lines = []
         for group, entry in manifest.logs.items():
+            name = name_of(self._calls.metadata, group)
+            if entry.was_unavailable:
+                lines.append(unavailable_text(name, entry.end, manifest.id))
             if entry.uploaded is not None and entry.uploaded.lacking:
                 failure = self._objects[group].failure or "the bucket has no object with them"
-                name = name_of(self._calls.metadata, group)
                 lines.append(f"{lacking_text(name, entry.uploaded.lacking)}: {failure}")
         return lines
 
@@ -300,14 +337,16 @@ class _Backup:
                 moved = replace(moved, kept_until_ms=0)
             self._copies[group] = LogCopy(moved, partial(self._store, group))
 
-    async def copy(self) -> Manifest:
+    async def copy(self, advice: str) -> Manifest:
         """Copy everything, and return the manifest without publishing it. If that fails, save the
-        progress.
+        progress. ``advice`` ends the error for unavailable partitions.
         """
         saving = asyncio.create_task(self._keep_saving())
         try:
             try:
                 return await self._copy_in_passes()
+            except _Unreadable as failure:
+                raise self._refusal(str(failure), advice) from failure.__cause__
             finally:
                 saving.cancel()
                 await asyncio.wait([saving])
@@ -317,10 +356,23 @@ class _Backup:
                     await self._save_progress()
             raise
 
+    def _refusal(self, found: str, advice: str) -> Unavailable:
+        """Return the error of a backup that may not omit a partition."""
+        names = [name_of(self._calls.metadata, each) for each in sorted(self._leaderless or ())]
+        if len(names) > 1:
+            more = f" and {len(names) - _MAX_NAMED} more" if names[_MAX_NAMED:] else ""
+            found += f". The unavailable partitions are {', '.join(names[:_MAX_NAMED])}{more}"
+        return Unavailable(
+            f"no backup was made, because {found}. `quorumlog cluster status` shows the way to "
+            f"repair that. {advice}"
+        )
+
     async def _copy_in_passes(self) -> Manifest:
         """Make at least two passes. The point of the backup is the start of the last one."""
         loop = asyncio.get_running_loop()
         await self._make_pass()
+        if self._leaderless:  # the first pass may have taken hours
+            self._leaderless = await self._calls.without_leader(self._leaderless, waits=False)
         for _ in range(MAX_PASSES - 1):
             begin_s = loop.time()
             before_pass = self._manifest().logs
@@ -362,20 +414,21 @@ class _Backup:
         """
         calls = self._calls
         failures = 0
-        copy = self._copies.setdefault(group, LogCopy(None, partial(self._store, group)))
+        self._copies.setdefault(group, LogCopy(None, partial(self._store, group)))
         while True:
             self.notes.pop(group, None)
             name = name_of(calls.metadata, group)
             if group == METADATA_GROUP or calls.metadata.group(group) is not None:
                 try:
-                    await self._update_with(partial(calls.read, group), group, name)
+                    await self._update_open(group, name)
                 except NotFound:
                     continue  # the topic has just been deleted
                 return
+            self._unavailable.discard(group)
             if not calls.metadata.is_kept(group):
                 del self._copies[group]  # the topic was purged
                 return
-            if await self._update_deleted(group, copy, name):
+            if await self._update_deleted(group, self._copies[group], name):
                 return
             failures += 1
             if failures == _DELETED_ATTEMPTS:
@@ -384,6 +437,60 @@ class _Backup:
                 return
             await asyncio.sleep(_DELETED_PAUSE_S)
             await calls.describe()
+
+    async def _update_open(self, group: RaftGroupId, name: str) -> None:
+        """Copy a log that is not deleted. Raises NotFound if it is, and _Unreadable."""
+        read = partial(self._calls.read, group)
+        if group == METADATA_GROUP:
+            await self._update_with(read, group, name)
+            return
+        before = self._copies[group].entry
+        if not self._allow_missing or group not in (self._leaderless or ()):
+            try:
+                await self._update_with(_marking_failures(read), group, name)
+            except _Unreadable:
+                await self._note_leaderless(group)
+                if not self._allow_missing:
+                    raise
+            else:
+                self._unavailable.discard(group)
+                return
+        elif group in self._unavailable:
+            return  # without a leader, its replicas learn nothing new
+        self._unavailable.add(group)
+        if not await self._update_from_survivor(group, name, before):
+            # An interrupted copy may lack the batches of its state.
+            entry = before or LogEntry(Boundary())
+            self._copies[group] = LogCopy(entry, partial(self._store, group))
+
+    async def _note_leaderless(self, group: RaftGroupId) -> None:
+        """Remember that ``group`` has no leader. The first time, find all such partitions, because
+        waiting for each one in turn could take hours."""
+        async with self._surveying:
+            if self._leaderless is None:
+                topics = self._calls.metadata.topics()
+                others = {each.group for topic in topics for each in topic.partitions} - {group}
+                self._leaderless = await self._calls.without_leader(others, waits=True)
+            self._leaderless.add(group)
+
+    async def _update_from_survivor(
+        self, group: RaftGroupId, name: str, before: LogEntry | None
+    ) -> bool:
+        """Continue the copy ``before`` at the replica that has the most committed batches. Return
+        False if none has more, or can be read."""
+        partition = self._calls.metadata.group(group)
+        ends = {} if partition is None else await self._ends_of(partition, is_deleted=False)
+        # The term is that of the last batch, which may not be committed.
+        indexes = {node: index for node, (_, index) in ends.items()}
+        for node in sorted(indexes, key=indexes.__getitem__, reverse=True):
+            if indexes[node] < (before.end.next_index if before else 1):
+                break
+            self._copies[group] = LogCopy(before, partial(self._store, group))
+            read = partial(self._calls.read_replica, node, group, is_deleted=False)
+            with suppress(_Unreadable, NotFound):
+                await self._update_with(_marking_failures(read), group, name)
+                return True
+        return False
 
     async def _update_with(
         self, read: Read, group: RaftGroupId, name: str, *, is_deleted: bool = False
@@ -422,7 +529,7 @@ class _Backup:
         was_copied = before is not None and before.kept_until_ms == until_ms
         if before and was_copied and not self._objects_of(group).lacking(before.start.next_offset):
             return True
-        ends = await self._ends_of(partition)
+        ends = await self._ends_of(partition, is_deleted=True)
         # During a move, both the old and the new replicas need a majority.
         is_complete = all(
             2 * len(ends.keys() & voters) > len(voters)
@@ -434,7 +541,7 @@ class _Backup:
         if before and ends[node] < (before.end.term, before.end.next_index - 1):
             return False  # the existing copy is newer than all replicas that respond
         try:
-            read = partial(self._calls.read_deleted, node, group)
+            read = partial(self._calls.read_replica, node, group, is_deleted=True)
             await self._update_with(read, group, name, is_deleted=True)
         except QuorumlogError as error:
             if not is_transient(error):
@@ -445,12 +552,16 @@ class _Backup:
             copy.entry = replace(copy.entry, kept_until_ms=until_ms)
         return is_complete
 
-    async def _ends_of(self, partition: PartitionInfo) -> dict[NodeId, tuple[int, int]]:
-        """The last term and index of the closed replicas that respond."""
+    async def _ends_of(
+        self, partition: PartitionInfo, *, is_deleted: bool
+    ) -> dict[NodeId, tuple[int, int]]:
+        """The last term and index of the replicas that respond."""
         ends: dict[NodeId, tuple[int, int]] = {}
         for node in partition.holders:
             try:
-                response = await self._calls.read_deleted(node, partition.group, 0, True)
+                response = await self._calls.read_replica(
+                    node, partition.group, 0, True, is_deleted=is_deleted
+                )
             except QuorumlogError as error:
                 if not is_transient(error):
                     raise
@@ -513,7 +624,11 @@ class _Backup:
     def _manifest(self) -> Manifest:
         """Describe what has been copied so far."""
         logs: dict[RaftGroupId, LogEntry] = {
-            group: replace(copy.entry, uploaded=self._objects_of(group).saved)
+            group: replace(
+                copy.entry,
+                uploaded=self._objects_of(group).saved,
+                was_unavailable=group in self._unavailable,
+            )
             for group, copy in sorted(self._copies.items())
             if copy.entry
         }
