@@ -321,6 +321,7 @@ class AdminService:
             obstacle_count=check.obstacle_count,
             unavailable=check.unavailable,
             unavailable_count=check.unavailable_count,
+            actions=map(clip, check.actions),
         )
 
     async def PlanBalance(

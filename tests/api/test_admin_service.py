@@ -367,7 +367,7 @@ async def test_status_counts_replicas_that_are_behind_closed_or_unknown(
     behind.add((NodeId("c"), groups[0]))
     cluster.nodes["b"].host.inactive = lambda: {groups[1]: "it is fenced"}
     status = await new_status(service)
-    assert status.partitions_under_replicated == 1
+    assert status.partitions_under_replicated == 2
     node = status.nodes[2]
     assert (node.replicas, node.replicas_in_sync, node.lag_records) == (2, 1, 7)
     (closed,) = status.closed
@@ -428,7 +428,7 @@ async def test_a_node_cannot_be_stopped_if_the_leaders_do_not_respond(
     await cluster.lead("t", "b")
     cluster.down = {"b"}
     answer = await service.CanStop(pb.CanStopRequest(node="c"), caller)
-    assert [each.name for each in answer.obstacles] == ["metadata", "t/0"]
+    assert [each.name for each in answer.obstacles] == ["metadata", "t/0", "t/1"]
     assert answer.obstacles[0].reason == "node-b did not report the state of the replicas"
 
 

@@ -357,7 +357,7 @@ def test_can_stop_returns_its_exit_code_and_lists_the_reasons(
 ) -> None:
     outcome = invoke(cluster, "cluster", "can-stop", "node1")
     assert (outcome.code, outcome.out) == (0, "node1 can be stopped\n")
-    refusal = pb.CanStopResponse(obstacle_count=7)
+    refusal = pb.CanStopResponse(obstacle_count=7, actions=["Free space."])
     for number in range(7):
         refusal.obstacles.add(name=f"t/{number}", reason="node2 is 5 records behind")
     cluster.respond("CanStop", refusal)
@@ -366,7 +366,7 @@ def test_can_stop_returns_its_exit_code_and_lists_the_reasons(
     lines = outcome.out.splitlines()
     assert lines[0] == "node1 cannot be stopped now, because of 7 partitions:"
     assert lines[1] == "  t/0: node2 is 5 records behind"
-    assert lines[5:] == ["  t/4: node2 is 5 records behind", "  and 2 more"]
+    assert lines[5:] == ["  t/4: node2 is 5 records behind", "  and 2 more", "Free space."]
     cluster.respond("CanStop", refusal)
     found = invoke(cluster, "cluster", "can-stop", "node1", "--json")
     assert (found.code, len(json.loads(found.out)["obstacles"])) == (1, 7)

@@ -45,9 +45,9 @@ from quorumlog.broker.reconcilers.cleaning.retention import log_deletion
 from quorumlog.broker.reports.led_groups import LedGroups
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.reports.replica_states import ReplicaStates
-from quorumlog.broker.reports.usage import Usage
+from quorumlog.broker.reports.usage import DiskFault, Usage
 from quorumlog.broker.status.gossip_view import RUNNING, without_removed
-from quorumlog.broker.status.safety import names_of
+from quorumlog.broker.status.safety import names_of, with_impaired
 from quorumlog.broker.tables import NodeTables
 from quorumlog.broker.tiering.storage import NOT_CONFIGURED
 from quorumlog.broker.translation import ALL_METHODS, needs_translation, translated
@@ -1010,11 +1010,26 @@ class Broker:
         return self._controller.gossip.descriptor_limits()
 
     async def led_groups(self, groups: Sequence[RaftGroupId]) -> LedGroups:
-        """The ``groups`` as their leaders see them. 0 is the metadata group.
+        """The ``groups`` as their leaders see them, with their impaired replicas. 0 is the metadata
+        group.
 
         All nodes that are up are asked. If a group has no leader, the call waits some seconds for
         an election."""
-        return await self._controller.survey.led_groups(groups, self.alive_nodes())
+        if not groups:
+            return {}
+        survey, alive = self._controller.survey, self.alive_nodes()
+        led, states, disk_faults = await asyncio.gather(
+            survey.led_groups(groups, alive),
+            survey.replica_states(groups, alive),
+            self._controller.usage.disk_faults(alive),
+        )
+        return with_impaired(led, states, disk_faults)
+
+    async def disk_faults(self) -> dict[NodeId, DiskFault]:
+        """The running nodes whose disks are not known to accept records."""
+        return await self._controller.usage.disk_faults(
+            sorted({self.node_id, *self._running_nodes()})
+        )
 
     async def replica_states(
         self, groups: Sequence[RaftGroupId] = (), *, may_be_recent: bool = False

@@ -216,7 +216,11 @@ class Controller:
             is_resting=lambda: self._host.is_resting,
         )
         self.survey = GroupSurvey(
-            node_id=self.node_id, host=self._host, calls=self._calls, closed=self.closed_partitions
+            node_id=self.node_id,
+            host=self._host,
+            calls=self._calls,
+            closed=self.closed_partitions,
+            unheard_s=lambda: self.watch.unheard_s,
         )
         self.watch = ClusterWatch(
             node_id=self.node_id,

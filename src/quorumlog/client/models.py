@@ -125,6 +125,9 @@ class ReplicaInfo:
     - silent: it does not respond;
     - closed: its node runs, but has fenced the replica or could not open it, see ``reason``;
     - unknown: the partition has no leader, or its leader runs release 0.1.
+
+    In another state than closed, ``reason`` is empty unless the replica is recovering lost data, or
+    its disk is full. The latter is only known if the call has asked for ``usage``.
     """
 
     node: str
@@ -389,7 +392,8 @@ class StopInfo:
 
     ``obstacles`` has the reasons against it by partition (``TOPIC/PARTITION``, or ``metadata``).
     ``unavailable`` names the partitions that would be unavailable meanwhile, which the caller has
-    accepted. Both have at most 100 entries; the counts include all.
+    accepted. Both have at most 100 entries; the counts include all. ``actions`` say what to do
+    about the obstacles that may not end by themselves.
     """
 
     can_stop: bool
@@ -397,6 +401,7 @@ class StopInfo:
     obstacle_count: int
     unavailable: tuple[str, ...] = ()
     unavailable_count: int = 0
+    actions: tuple[str, ...] = field(default=(), kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -576,6 +581,7 @@ def stop_info(message: pb.CanStopResponse) -> StopInfo:
         message.obstacle_count,
         tuple(message.unavailable),
         message.unavailable_count,
+        actions=tuple(message.actions),
     )
 
 

@@ -130,8 +130,7 @@ async def test_a_fenced_replica_is_reported_as_closed_with_the_reason() -> None:
     assert found[fenced].reason == "it is fenced: fdatasync failed"
     view = states.view(GROUP)
     assert view is not None
-    assert not view.has_quorum_without(cluster.node_of(leader))
-    assert view.has_quorum_without(fenced)
+    assert view.in_sync == {*cluster.nodes} - {fenced}
     await cluster.close()
 
 
@@ -144,19 +143,19 @@ def view(in_sync: str, voters: str = "abc", outgoing: str = "") -> GroupView:
     return GroupView(A, tuple(map(NodeId, voters)), tuple(map(NodeId, outgoing)), replicas)
 
 
-def test_a_group_has_a_quorum_without_a_node_if_a_majority_remains() -> None:
-    assert view("abc").has_quorum_without(A)
-    assert not view("ab").has_quorum_without(A)
-    assert view("ab").has_quorum_without(C)
-    assert not view("ab", "ab").has_quorum_without(B)
-    # While voters change, both majorities count.
-    assert not view("abcd", "abc", "ad").has_quorum_without(A)
-    assert [view("", voters).can_lose(A) for voters in ("a", "ab", "abc", "bcd")] == [
-        False,
-        False,
-        True,
-        True,
-    ]
+def test_a_majority_is_more_than_half_of_the_voters_and_of_the_previous_ones() -> None:
+    assert view("", "abc").is_majority([B, C])
+    assert not view("", "abc").is_majority([B])
+    assert not view("", "ab").is_majority([B, C])
+    assert not view("", "abc", "ad").is_majority([B, C, NodeId("d")])
+
+
+def test_what_a_node_reports_about_its_replica_overrides_the_view_of_the_leader() -> None:
+    closed, recovering, other = map(RaftGroupId, (1, 2, 3))
+    led = NodeReport([Led([closed, recovering, other], [1, 1, 1], view("abc"))])
+    states = ReplicaStates({A: led, B: NodeReport([], {closed: "EIO"}, recovering=[recovering])})
+    in_sync = [states.view(group).in_sync for group in (closed, recovering, other)]
+    assert in_sync == [{A, C}, {A, C}, {A, B, C}]
 
 
 def test_the_report_of_the_leader_with_the_newer_term_counts() -> None:
@@ -172,7 +171,10 @@ def test_the_report_of_the_leader_with_the_newer_term_counts() -> None:
 
 def test_a_report_is_decoded_as_it_was_encoded() -> None:
     report = NodeReport(
-        [Led([RaftGroupId(1), RaftGroupId(9)], [3, 4], view("ab"))], {RaftGroupId(7): "EIO"}
+        [Led([RaftGroupId(1), RaftGroupId(9)], [3, 4], view("ab"))],
+        {RaftGroupId(7): "EIO"},
+        recovering=[RaftGroupId(8)],
+        unheard_s={C: 2.5},
     )
     message = replica_states_reply(report)
     assert message.closed[0].reason == "EIO"

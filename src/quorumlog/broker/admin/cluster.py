@@ -102,8 +102,10 @@ class ClusterAdmin:
         """Tell whether every Raft group keeps its majority while the node ``name`` is stopped."""
         metadata = self._broker.metadata
         node = known_node(metadata, name)
-        states = await self._broker.replica_states()
-        return check_stop(metadata, states, node.id, allow_unavailable=allow_unavailable)
+        states, faults = await asyncio.gather(
+            self._broker.replica_states(), self._broker.disk_faults()
+        )
+        return check_stop(metadata, states, faults, node.id, allow_unavailable=allow_unavailable)
 
     async def assign_replicas(
         self, name: str, number: int, replicas: Sequence[str], *, pin: bool = True

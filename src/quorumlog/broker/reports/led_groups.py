@@ -5,6 +5,7 @@ knows its voters during a change, and whether a node is up while its replica is 
 """
 
 from collections.abc import Mapping
+from dataclasses import field
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.protocol._pb import peer_pb2
@@ -16,12 +17,14 @@ class LedGroup:
     """A group as its leader in ``term`` sees it.
 
     ``outgoing`` are the previous voters while the voters change. ``silent`` are the members,
-    including learners, whose replicas do not answer the leader."""
+    including learners, whose replicas do not answer the leader. ``impaired`` are those that answer
+    but cannot be relied on for writes, each with the reason. The node that asks adds them."""
 
     term: int
     voters: tuple[NodeId, ...]
     outgoing: tuple[NodeId, ...] = ()
     silent: frozenset[NodeId] = frozenset()
+    impaired: Mapping[NodeId, str] = field(default_factory=dict)
 
 
 LedGroups = Mapping[RaftGroupId, LedGroup | None]

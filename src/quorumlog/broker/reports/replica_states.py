@@ -6,10 +6,13 @@ the last batch, and a follower that is catching up is not. Kafka has the same ru
 (``replica.lag.time.max.ms``), with a longer time. There, an acknowledgement waits for all replicas
 that are in sync. Here, it waits for a majority, and the time limits how long writes stall when
 another replica stops.
+
+A leader learns only with a delay that a replica has closed or lost its data. So the report of the
+replica's own node takes precedence.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import field
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import field, replace
 from enum import StrEnum
 from typing import Final
 
@@ -21,6 +24,8 @@ from quorumlog.replication.replica import Replica
 from quorumlog.types import NodeId, RaftGroupId
 
 IN_SYNC_S: Final = 2.0
+
+_RECOVERING: Final = "it has lost its data, and does not vote until it has copied them"
 
 
 class ReplicaState(StrEnum):
@@ -39,7 +44,8 @@ class ReplicaState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ReplicaView:
-    """The state of one replica. The lags are estimates; ``reason`` tells why it is closed."""
+    """The state of one replica. The lags are estimates. ``reason`` tells why it is closed, or that
+    it is recovering."""
 
     node: NodeId
     state: ReplicaState
@@ -66,21 +72,14 @@ class GroupView:
         found = (each.node for each in self.replicas if each.state is ReplicaState.IN_SYNC)
         object.__setattr__(self, "in_sync", frozenset(found))
 
-    def has_quorum_without(self, node: NodeId) -> bool:
-        """Whether a majority of the voters, and of the previous voters, is in sync without
-        ``node``.
-        """
-        others = self.in_sync - {node}
-        return all(
-            2 * len(others.intersection(voters)) > len(voters)
-            for voters in (self.voters, self.outgoing)
-            if voters
-        )
+    @property
+    def voting(self) -> tuple[NodeId, ...]:
+        return tuple(dict.fromkeys([*self.voters, *self.outgoing]))
 
-    def can_lose(self, node: NodeId) -> bool:
-        """Whether there would be a quorum without ``node`` if all replicas were in sync."""
+    def is_majority(self, nodes: Collection[NodeId]) -> bool:
+        """Whether ``nodes`` are a majority of the voters, and of the previous voters."""
         return all(
-            2 * len(set(voters) - {node}) > len(voters)
+            2 * sum(voter in nodes for voter in voters) > len(voters)
             for voters in (self.voters, self.outgoing)
             if voters
         )
@@ -106,6 +105,10 @@ class NodeReport:
     """A value of :class:`~quorumlog.replication.clocks.ClockTrust`; empty: not reported."""
     held_back: Sequence[HeldBack] = ()
     """The open transactions that hold back the readers of groups in ``led``."""
+    recovering: Collection[RaftGroupId] = ()
+    """The groups whose replica has lost data, and does not vote yet."""
+    unheard_s: Mapping[NodeId, float] = field(default_factory=dict)
+    """The nodes whose heartbeats do not arrive, and for how long."""
 
 
 class ReplicaStates:
@@ -123,6 +126,21 @@ class ReplicaStates:
                     # A deposed leader may not know of its successor yet.
                     if known is None or known[0] < term:
                         self._views[group] = term, led.view
+        for node, report in reports.items():
+            for group in report.recovering:
+                self._correct(group, node, ReplicaState.BEHIND, _RECOVERING)
+            for group, reason in report.closed.items():
+                self._correct(group, node, ReplicaState.CLOSED, reason)
+
+    def _correct(self, group: RaftGroupId, node: NodeId, state: ReplicaState, reason: str) -> None:
+        """Give ``group`` a view of its own, with what ``node`` has reported about its replica."""
+        if group in self._views:
+            term, view = self._views[group]
+            replicas = tuple(
+                replace(each, state=state, reason=reason) if each.node == node else each
+                for each in view.replicas
+            )
+            self._views[group] = term, replace(view, replicas=replicas)
 
     @property
     def groups(self) -> Iterable[RaftGroupId]:
@@ -155,6 +173,16 @@ class ReplicaStates:
         ``replicas`` did not answer, and may be the leader."""
         return not self.silent.intersection(replicas)
 
+    def connects(self, one: NodeId, other: NodeId) -> bool:
+        """False if one of the two nodes reports that it does not hear the other."""
+        return not any(
+            node in self.reports and peer in self.reports[node].unheard_s
+            for node, peer in ((one, other), (other, one))
+        )
+
+    def is_closed(self, group: RaftGroupId, node: NodeId) -> bool:
+        return node in self.reports and group in self.reports[node].closed
+
     def replicas_of(self, group: RaftGroupId, nodes: Iterable[NodeId]) -> tuple[ReplicaView, ...]:
         """The states of the replicas of ``group`` on ``nodes``, in this order."""
         view = self.view(group)
@@ -164,13 +192,13 @@ class ReplicaStates:
     def _replica(
         self, group: RaftGroupId, node: NodeId, seen: ReplicaView | None, is_unknown: bool
     ) -> ReplicaView:
-        report = self.reports.get(node)
-        reason = report.closed.get(group) if report is not None else None
-        if reason is not None:
-            lag = (seen.lag_records, seen.lag_bytes) if seen is not None else (0, 0)
-            return ReplicaView(node, ReplicaState.CLOSED, *lag, reason)
         if seen is not None:
             return seen
+        report = self.reports.get(node, NodeReport())
+        if group in report.closed:
+            return ReplicaView(node, ReplicaState.CLOSED, reason=report.closed[group])
+        if group in report.recovering:
+            return ReplicaView(node, ReplicaState.BEHIND, reason=_RECOVERING)
         # The leader has not added the new replica to the group yet.
         return ReplicaView(node, ReplicaState.UNKNOWN if is_unknown else ReplicaState.BEHIND)
 
@@ -227,6 +255,8 @@ def replica_states_reply(report: NodeReport) -> peer_pb2.ReplicaStatesReply:
         held_back=[
             peer_pb2.ReplicaStatesReply.HeldBack(**held._asdict()) for held in report.held_back
         ],
+        recovering=report.recovering,
+        unheard_s={str(node): silent_s for node, silent_s in report.unheard_s.items()},
     )
 
 
@@ -248,7 +278,9 @@ def node_report_of(node: NodeId, reply: peer_pb2.ReplicaStatesReply) -> NodeRepo
         )
         for entry in reply.held_back
     ]
-    return NodeReport(led, closed, reply.clock, held_back)
+    recovering = [RaftGroupId(group) for group in reply.recovering]
+    unheard_s = {NodeId(peer): silent_s for peer, silent_s in reply.unheard_s.items()}
+    return NodeReport(led, closed, reply.clock, held_back, recovering, unheard_s)
 
 
 def _view_of(leader: NodeId, entry: peer_pb2.ReplicaStatesReply.Led) -> GroupView:

@@ -7,6 +7,7 @@ topics by the Raft group of their first partition. Traffic is counted in interva
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import field
+from enum import StrEnum
 from itertools import chain
 from typing import Final
 
@@ -23,6 +24,20 @@ WIDTH: Final = 4
 Series = Sequence[float]
 """``WIDTH`` numbers for each interval, oldest first: appended records, appended bytes, fetched
 records and fetched bytes, each per second. A node counts only its own traffic."""
+
+
+MIN_FREE_BYTES: Final = 1024 * 1024
+"""A disk with less free space is as good as full. Its node notices that only when it writes."""
+
+HANGING_FLUSH_S: Final = 5
+
+
+class DiskFault(StrEnum):
+    """Why a node cannot be relied on to store records. The value continues "the disk of NAME"."""
+
+    FULL = "is full"
+    HANGS = "hangs"
+    SILENT = "does not report its free space"
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +67,12 @@ class Usage:
     bucket: BucketReport | None = None
     with_transactions: Collection[RaftGroupId] = field(default=(), kw_only=True)
     """The partitions that have had a transaction of Kafka."""
+
+    @property
+    def lacks_space(self) -> bool:
+        """Whether the node refuses records, or will after a few writes."""
+        is_used_up = self.space is not None and self.space.free_bytes < MIN_FREE_BYTES
+        return self.is_disk_full or is_used_up
 
     def bytes_of(self, group: RaftGroupId) -> int:
         """The disk space that a replica takes on this node."""

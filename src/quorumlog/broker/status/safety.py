@@ -6,12 +6,16 @@ counts the voters that answer the group's leader (:mod:`quorumlog.broker.reports
 node that is up, a replica may be fenced or closed, and during a reassignment the voters differ from
 those in the metadata. If the leader's view is unknown, gossip's view of the live nodes is used.
 
+An *impaired* replica answers, but its disk is full or hangs, or it is far behind or recovering. A
+change must not make a group depend on one. A group that depends on one already may still change,
+because that is how it leaves a full disk.
+
 A change that passes the check is safe even if a node fails afterwards: the members of a group
 change only if a majority answers (:mod:`quorumlog.broker.reconcilers.placement.reassignment`).
 """
 
-from collections.abc import Collection, Iterable, Sequence
-from dataclasses import field
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import field, replace
 from typing import Final
 
 from quorumlog._dataclasses import dataclass
@@ -19,12 +23,39 @@ from quorumlog.broker.metadata.model import MembershipStatus
 from quorumlog.broker.metadata.placement import Reassignment
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reports.led_groups import LedGroup, LedGroups
+from quorumlog.broker.reports.replica_states import ReplicaState, ReplicaStates
+from quorumlog.broker.reports.usage import DiskFault
 from quorumlog.errors import UnsafeChange
 from quorumlog.protocol.workers import is_further_worker, machine_of
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 MAX_NAMED: Final = 5
 """The number of partitions that an error names. The others are only counted."""
+
+FAR_BEHIND_BYTES: Final = 16 * 1024 * 1024
+
+
+def with_impaired(
+    led: LedGroups, states: ReplicaStates, disk_faults: Mapping[NodeId, DiskFault]
+) -> LedGroups:
+    """``led`` with the impaired voters of each group. A late report impairs none."""
+
+    def impaired(group: RaftGroupId, seen: LedGroup) -> dict[NodeId, str]:
+        reasons = {}
+        for replica in states.replicas_of(group, seen.voters):
+            fault = disk_faults.get(replica.node)
+            if fault in (DiskFault.FULL, DiskFault.HANGS):
+                reasons[replica.node] = f"its disk {fault}"
+            elif replica.reason:
+                reasons[replica.node] = replica.reason
+            elif replica.state is ReplicaState.BEHIND and replica.lag_bytes > FAR_BEHIND_BYTES:
+                reasons[replica.node] = f"it is {replica.lag_records:,} records behind"
+        return reasons
+
+    return {
+        group: None if seen is None else replace(seen, impaired=impaired(group, seen))
+        for group, seen in led.items()
+    }
 
 
 def check_reassignments(
@@ -44,6 +75,8 @@ def check_reassignments(
             refused.add(name, group, group.voting)
         elif not group.would_have_majority(target):
             unsafe.add(name, group, target)
+        else:
+            _check_independent(metadata, name, group, target)
     if alone.names:
         raise UnsafeChange(
             f"{alone.list_names()}: the only replica does not answer "
@@ -85,6 +118,23 @@ def check_metadata_voters(
             f"the cluster's metadata {when} no quorum "
             f"({refused.reason(metadata, alive) or 'no voters left'}): {refused.remedy(alive)}, "
             "or make another node a voter with `quorumlog cluster add NODE`"
+        )
+    _check_independent(metadata, "the cluster's metadata", group, target)
+
+
+def _check_independent(
+    metadata: MetadataState, name: str, group: "_Group", target: Sequence[NodeId]
+) -> None:
+    """Raise UnsafeChange if the voters ``target`` would make a group depend on an impaired one."""
+    if group.accepts_writes(group.voters) and not group.accepts_writes(target):
+        impaired = "; ".join(
+            f"{names_of(metadata, [node])}: {reason}"
+            for node, reason in group.impaired.items()
+            if node in target
+        )
+        raise UnsafeChange(
+            f"{name} would depend on a replica that cannot accept writes now ({impaired}): try "
+            "again when `quorumlog cluster status` shows no problem of that node"
         )
 
 
@@ -137,6 +187,7 @@ class _Group:
     silent: Collection[NodeId]
     alive: Collection[NodeId]
     may_have_leader: bool
+    impaired: Mapping[NodeId, str] = field(default_factory=dict)
 
     @classmethod
     def of(
@@ -150,7 +201,7 @@ class _Group:
         is unknown."""
         seen = led.get(group)
         if isinstance(seen, LedGroup):
-            return cls(seen.voters, seen.outgoing, seen.silent, alive, True)
+            return cls(seen.voters, seen.outgoing, seen.silent, alive, True, seen.impaired)
         return cls(tuple(registered), (), (), alive, group not in led)
 
     @property
@@ -171,6 +222,10 @@ class _Group:
 
     def would_have_majority(self, voters: Sequence[NodeId]) -> bool:
         return sum(map(self.counts, voters)) > len(voters) // 2
+
+    def accepts_writes(self, voters: Sequence[NodeId]) -> bool:
+        able = [node for node in voters if self.counts(node) and node not in self.impaired]
+        return len(able) > len(voters) // 2
 
 
 @dataclass(slots=True)

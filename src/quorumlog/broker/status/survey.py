@@ -50,7 +50,7 @@ GROUPS_PER_TURN: Final = 500
 """Groups that are checked in one turn of the event loop. That takes about 2 ms."""
 
 MAX_CLOSED: Final = 1000
-"""Closed replicas in the report of one node."""
+"""Closed replicas in the report of one node, and as many recovering ones."""
 
 RECENT_S: Final = 1.0
 """The largest age of a shared result."""
@@ -78,8 +78,11 @@ class GroupSurvey:
         host: GroupHost,
         calls: PeerCalls,
         closed: Callable[[], Mapping[RaftGroupId, str]] = dict,
+        unheard_s: Callable[[], Mapping[NodeId, float]] = dict,
     ) -> None:
-        """``closed`` returns the partitions that this node could not open, with the reasons."""
+        """``closed`` returns the partitions that this node could not open, with the reasons.
+        ``unheard_s`` returns the nodes that it does not hear, and for how long."""
+        self._unheard_s = unheard_s
         self._node_id = node_id
         self._host = host
         self._calls = calls
@@ -183,11 +186,14 @@ class GroupSurvey:
 
         found: dict[object, _SameState] = {}
         held_back: list[HeldBack] = []
+        recovering: list[RaftGroupId] = []
         replicas = self._host.replicas
         for number, group in enumerate(groups or tuple(replicas), 1):
             if number % GROUPS_PER_TURN == 0:
                 await asyncio.sleep(0)
             replica = replicas.get(group)
+            if replica is not None and replica.core.recovering:
+                recovering.append(group)
             if replica is None or not replica.serving:
                 continue
             members = replica.core.members
@@ -210,6 +216,8 @@ class GroupSurvey:
             dict(islice(sorted(closed.items()), MAX_CLOSED)),
             self._host.clock_trust.value,
             held_back[:MAX_GROUPS],
+            recovering[:MAX_CLOSED],
+            self._unheard_s(),
         )
 
     async def _led_groups_of(
@@ -240,6 +248,8 @@ def _joined(earlier: NodeReport, later: NodeReport) -> NodeReport:
         {**earlier.closed, **later.closed},
         later.clock,
         [*earlier.held_back, *later.held_back],
+        [*earlier.recovering, *later.recovering],
+        later.unheard_s,
     )
 
 

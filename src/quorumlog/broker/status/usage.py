@@ -15,7 +15,7 @@ from quorumlog.broker.metadata.placement import PickNode
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.uploaded import catalog_of
 from quorumlog.broker.peer_calls import PeerCalls
-from quorumlog.broker.reports.usage import Usage, usage_of
+from quorumlog.broker.reports.usage import HANGING_FLUSH_S, DiskFault, Usage, usage_of
 from quorumlog.broker.status.room import DiskRoom, moving_partitions
 from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.protocol._pb import peer_pb2
@@ -67,6 +67,21 @@ class UsageSurvey:
         )
         reports |= {node: usage_of(reply) for node, reply in replies.items()}
         return {node: reports[node] for node in nodes if node in reports}
+
+    async def disk_faults(self, nodes: Collection[NodeId]) -> dict[NodeId, DiskFault]:
+        """Those of ``nodes`` whose disks are not known to accept records."""
+        reports = await self.of(nodes)
+        faults = {node: self._fault_of(node, reports.get(node)) for node in nodes}
+        return {node: fault for node, fault in faults.items() if fault is not None}
+
+    def _fault_of(self, node: NodeId, report: Usage | None) -> DiskFault | None:
+        monitor = self._host.disk_monitor
+        delay_s = monitor.delay_s() if node == self._node_id else monitor.delay_of(node)
+        if delay_s > HANGING_FLUSH_S:
+            return DiskFault.HANGS
+        if report is None:
+            return DiskFault.SILENT
+        return DiskFault.FULL if report.lacks_space else None
 
     async def pick_by_room(self, metadata: MetadataState, nodes: Collection[NodeId]) -> PickNode:
         """Return a function that prefers those ``nodes`` that have room for a replica. It serves

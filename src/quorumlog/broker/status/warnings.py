@@ -110,6 +110,7 @@ class ClusterWatch:
         self._is_unreachable = is_unreachable
         self._clock = clock
         self._led_at = clock.monotonic_s()
+        self._unheard_since: dict[NodeId, float] = {}
         self._without_leader = Condition(
             "partitions_without_leader", "partitions_led_again", clock, LEADERLESS_S
         )
@@ -124,6 +125,13 @@ class ClusterWatch:
     def leaderless_s(self) -> float:
         """How long this node has not known a leader of the metadata group, in seconds."""
         return self._clock.monotonic_s() - self._led_at
+
+    @property
+    def unheard_s(self) -> dict[NodeId, float]:
+        """The other nodes whose heartbeats do not arrive, and for how many seconds."""
+        now = self._clock.monotonic_s()
+        unheard = self._unheard_since.items()
+        return {node: now - since for node, since in unheard if not self._host.has_contact(node)}
 
     async def run(self) -> None:
         """Poll until this task is cancelled."""
@@ -146,6 +154,11 @@ class ClusterWatch:
         self._metadata_leaderless.update({} if is_led else {"metadata": ""})
         leaderless = filter(self._expects_leader, self._host.leaderless())
         self._without_leader.update(dict.fromkeys(self._names(leaderless), ""))
+        self._unheard_since = {
+            node.id: self._unheard_since.get(node.id, self._clock.monotonic_s())
+            for node in self._metadata.nodes()
+            if node.id != self._node_id and not self._host.has_contact(node.id)
+        }
         self._unreachable.update(self._silent_peers())
         inactive = {**self._host.inactive(), **self._closed()}
         self._inactive.update(dict(zip(self._names(inactive), inactive.values(), strict=True)))
@@ -164,9 +177,8 @@ class ClusterWatch:
         return {
             node.name or node.id: node.address
             for node in self._metadata.nodes()
-            if node.id != self._node_id
+            if node.id in self._unheard_since
             and states.get(node.id) is MemberState.ALIVE
-            and not self._host.has_contact(node.id)
             and not self._is_unreachable(node.id)
         }
 

@@ -9,6 +9,7 @@ the metadata.
 
 import asyncio
 import dataclasses
+import math
 import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
@@ -21,7 +22,7 @@ from quorumlog.cli.cluster.changes import add, cancel_moves, drain, move, raise_
 from quorumlog.cli.cluster.check_objects import check_objects
 from quorumlog.cli.cluster.clients import clients, count_clients
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
-from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_table
+from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_note, print_table
 from quorumlog.cli.usage import RATE_HEADERS, rate_cells
 from quorumlog.client.admin.member_views import difference, explanation, workers_of
 from quorumlog.client.reports.documents import members_document
@@ -40,6 +41,8 @@ MAX_NAMED: Final = 5
 """Maximum number of partitions that a command lists. It also prints the number of the others."""
 
 _CHECK_INTERVAL_S: Final = 1.0
+_ADVICE_AFTER_S: Final = 15.0
+"""`can-stop --wait` then says once what it waits for, if that may need an operator."""
 
 _TRANSFER_POLLS: Final = 10
 _TRANSFER_POLL_S: Final = 0.1
@@ -187,18 +190,23 @@ def _no_majority(info: "ClusterInfo") -> Exception:
 def can_stop(context: CliContext, node: str, wait_s: float, allow_unavailable: bool) -> int:
     """Tell by the exit code whether NODE (name or id) can be stopped now.
 
-    0: every partition, and the cluster's metadata, keeps a majority of replicas in sync without it.
-    1: one would not, or that is unknown. Use this for rolling restarts and pre-stop hooks, and stop
-    one node at a time.
+    0: every partition, and the cluster's metadata, keeps a majority of replicas that are in sync
+    and can accept records. 1: one would not, or that is unknown. The output says why, and what to
+    do. Use this for rolling restarts and pre-stop hooks, and stop one node at a time.
     """
 
     async def work(client: "AsyncClient") -> "StopInfo":
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + wait_s
+        advice_s = loop.time() + _ADVICE_AFTER_S
         while True:
             found = await client.can_stop(node, allow_unavailable=allow_unavailable)
             if found.can_stop or loop.time() + _CHECK_INTERVAL_S > deadline_s:
                 return found
+            if found.actions and loop.time() >= advice_s:
+                advice_s = math.inf
+                name, reason = next(iter(found.obstacles.items()))
+                print_note(f"waiting for {name}: {reason}. {' '.join(found.actions)}", context.json)
             await asyncio.sleep(_CHECK_INTERVAL_S)
 
     found = with_client(context, work)
@@ -219,6 +227,8 @@ def _print_stop(node: str, found: "StopInfo") -> None:
             print(f"  {name}: {reason}")
         if found.obstacle_count > MAX_NAMED:
             print(f"  and {found.obstacle_count - MAX_NAMED:,} more")
+        for action in found.actions:
+            print(action)
     if found.unavailable_count:
         named = ", ".join(found.unavailable[:MAX_NAMED])
         more = found.unavailable_count - min(len(found.unavailable), MAX_NAMED)

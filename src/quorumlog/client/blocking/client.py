@@ -508,8 +508,8 @@ class Client(Coordinator):
         """Return whether ``node`` (name or id) can be stopped now without interrupting the cluster.
 
         That is the case when each of its partitions, and the cluster's metadata, has a majority of
-        voters in sync without it. The answer is valid at this moment and reserves nothing: stop one
-        node at a time.
+        voters without it that are in sync and can accept records. The answer is valid at this
+        moment and reserves nothing: stop one node at a time.
 
         Args:
             allow_unavailable: accept that partitions with one or two replicas are unavailable

@@ -231,7 +231,7 @@ class ReplicaStatesRequest(_message.Message):
     def __init__(self, groups: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ReplicaStatesReply(_message.Message):
-    __slots__ = ("led", "closed", "held_back", "clock")
+    __slots__ = ("led", "closed", "held_back", "clock", "recovering", "unheard_s")
     class Replica(_message.Message):
         __slots__ = ("node", "state", "lag_records", "lag_bytes")
         NODE_FIELD_NUMBER: _ClassVar[int]
@@ -276,15 +276,26 @@ class ReplicaStatesReply(_message.Message):
         producer_id: int
         after_revision: int
         def __init__(self, group: _Optional[int] = ..., began_ms: _Optional[int] = ..., waiting_records: _Optional[int] = ..., producer_id: _Optional[int] = ..., after_revision: _Optional[int] = ...) -> None: ...
+    class UnheardSEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: float
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[float] = ...) -> None: ...
     LED_FIELD_NUMBER: _ClassVar[int]
     CLOSED_FIELD_NUMBER: _ClassVar[int]
     HELD_BACK_FIELD_NUMBER: _ClassVar[int]
     CLOCK_FIELD_NUMBER: _ClassVar[int]
+    RECOVERING_FIELD_NUMBER: _ClassVar[int]
+    UNHEARD_S_FIELD_NUMBER: _ClassVar[int]
     led: _containers.RepeatedCompositeFieldContainer[ReplicaStatesReply.Led]
     closed: _containers.RepeatedCompositeFieldContainer[ReplicaStatesReply.Closed]
     held_back: _containers.RepeatedCompositeFieldContainer[ReplicaStatesReply.HeldBack]
     clock: str
-    def __init__(self, led: _Optional[_Iterable[_Union[ReplicaStatesReply.Led, _Mapping]]] = ..., closed: _Optional[_Iterable[_Union[ReplicaStatesReply.Closed, _Mapping]]] = ..., held_back: _Optional[_Iterable[_Union[ReplicaStatesReply.HeldBack, _Mapping]]] = ..., clock: _Optional[str] = ...) -> None: ...
+    recovering: _containers.RepeatedScalarFieldContainer[int]
+    unheard_s: _containers.ScalarMap[str, float]
+    def __init__(self, led: _Optional[_Iterable[_Union[ReplicaStatesReply.Led, _Mapping]]] = ..., closed: _Optional[_Iterable[_Union[ReplicaStatesReply.Closed, _Mapping]]] = ..., held_back: _Optional[_Iterable[_Union[ReplicaStatesReply.HeldBack, _Mapping]]] = ..., clock: _Optional[str] = ..., recovering: _Optional[_Iterable[int]] = ..., unheard_s: _Optional[_Mapping[str, float]] = ...) -> None: ...
 
 class UsageRequest(_message.Message):
     __slots__ = ("topic",)

@@ -1309,18 +1309,20 @@ class CanStopRequest(_message.Message):
     def __init__(self, node: _Optional[str] = ..., allow_unavailable: bool = ...) -> None: ...
 
 class CanStopResponse(_message.Message):
-    __slots__ = ("can_stop", "obstacles", "obstacle_count", "unavailable", "unavailable_count")
+    __slots__ = ("can_stop", "obstacles", "obstacle_count", "unavailable", "unavailable_count", "actions")
     CAN_STOP_FIELD_NUMBER: _ClassVar[int]
     OBSTACLES_FIELD_NUMBER: _ClassVar[int]
     OBSTACLE_COUNT_FIELD_NUMBER: _ClassVar[int]
     UNAVAILABLE_FIELD_NUMBER: _ClassVar[int]
     UNAVAILABLE_COUNT_FIELD_NUMBER: _ClassVar[int]
+    ACTIONS_FIELD_NUMBER: _ClassVar[int]
     can_stop: bool
     obstacles: _containers.RepeatedCompositeFieldContainer[Obstacle]
     obstacle_count: int
     unavailable: _containers.RepeatedScalarFieldContainer[str]
     unavailable_count: int
-    def __init__(self, can_stop: bool = ..., obstacles: _Optional[_Iterable[_Union[Obstacle, _Mapping]]] = ..., obstacle_count: _Optional[int] = ..., unavailable: _Optional[_Iterable[str]] = ..., unavailable_count: _Optional[int] = ...) -> None: ...
+    actions: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, can_stop: bool = ..., obstacles: _Optional[_Iterable[_Union[Obstacle, _Mapping]]] = ..., obstacle_count: _Optional[int] = ..., unavailable: _Optional[_Iterable[str]] = ..., unavailable_count: _Optional[int] = ..., actions: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Obstacle(_message.Message):
     __slots__ = ("name", "reason")

@@ -114,4 +114,8 @@ class DrainReconciler:
             place = order.index(voter) if voter in order else len(order)
             is_poor = is_draining or is_unreachable or is_unfit
             successors.append(_Successor(is_poor, -progress.match_index, place, voter))
-        return min(successors).voter if successors else None
+        if not successors:
+            return None
+        # A node may decline, as it does with a full disk. The next attempt then asks another one.
+        best = sorted(each for each in successors if each.is_poor == min(successors).is_poor)
+        return best[self._attempts[replica.group] % len(best)].voter
