@@ -83,6 +83,8 @@ class HardStateFile:
         self._path = path
         self._slots = SlotPair(_MAGIC, 0, _PAYLOAD.size, _COPIES)
         self._file: File | None = None
+        self._identity: object = None
+        """What the disk has said of the path when the file was opened or created."""
         self._is_fenced = False
 
     def load(self) -> HardState:
@@ -131,13 +133,27 @@ class HardStateFile:
                 raise
             raise DiskFull(f"{self._path}: {shortage_of(error)}") from error
 
+    def is_in_place(self) -> bool:
+        """False if the open file was deleted, replaced or emptied. The next save creates it again.
+        Any thread may call this. Raises OSError."""
+        identity = self._identity
+        if identity is None:
+            return True
+        try:
+            is_same = self._disk.identity_of(self._path) == identity
+            return is_same and self._disk.file_stamps([self._path])[0] > 0
+        except FileNotFoundError:
+            return False
+
     def close(self) -> None:
+        self._identity = None
         if self._file is not None:
             self._file.close()
             self._file = None
 
     def _write(self, payload: bytes) -> None:
-        if self._file is None and not self._disk.exists(self._path):
+        is_new = self._file is None and not self._disk.exists(self._path)
+        if is_new or not self.is_in_place():
             self._create(payload)
             return
         file = self._open()
@@ -153,19 +169,21 @@ class HardStateFile:
             file.truncate(0)
             self._slots.store(file, payload)
             self._sync(file)
+            identity = self._disk.identity_of(draft)
             self._disk.rename(draft, self._path)
             self._sync_directory()
         except BaseException:
             file.close()
             raise
-        self._file = file
+        self.close()
+        self._file, self._identity = file, identity
 
     def _open(self) -> File:
         """The open file. The number of its newest slot is known."""
         if self._file is None:
             file = self._disk.open(self._path)
             self._slots.load(file)
-            self._file = file
+            self._file, self._identity = file, self._disk.identity_of(self._path)
         return self._file
 
     def _sync(self, file: File) -> None:

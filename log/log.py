@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Self
 
-from quorumlog.errors import InvariantViolation
+from quorumlog.errors import IncompleteLog, InvariantViolation
 from quorumlog.log.config import LogConfig
 from quorumlog.log.filtering.indexer import Indexer
 from quorumlog.log.filtering.read_filter import ReadFilter
@@ -18,6 +18,7 @@ from quorumlog.log.reading.view import LogView
 from quorumlog.log.segments.segment_files import SegmentFiles
 from quorumlog.log.writing.deferral import Deferral
 from quorumlog.log.writing.flusher import Flushed, Flusher
+from quorumlog.log.writing.presence import Presence
 from quorumlog.log.writing.segment_list_updater import SegmentListUpdater
 from quorumlog.log.writing.segment_maintenance import SegmentInfo, SegmentMaintenance
 from quorumlog.log.writing.writer import SegmentWriter
@@ -39,8 +40,9 @@ class Log(ReadableLog):
 
     No lock is held during disk work.
 
-    After a failed fdatasync, or a write error other than a full disk, the log is *fenced*. Then all
-    calls raise LogFenced, except the properties, ``term_at`` for batches in memory, and ``close``.
+    After a failed fdatasync, a write error other than a full disk, or the loss of the open segment,
+    the log is *fenced*. Then all calls raise LogFenced, except the properties, ``term_at`` for
+    batches in memory, and ``close``.
 
     The directory is not locked here. The owner of several logs locks the directory above them.
     """
@@ -114,7 +116,7 @@ class Log(ReadableLog):
         layout = Layout(directory, config, found.segments, found.last)
         state = LogState(directory, config, clock, layout, found.commit_floor, found.start_offset)
         writer = SegmentWriter(disk, found, config)
-        flusher = Flusher(state, writer, files)
+        flusher = Flusher(state, writer, files, Presence(disk, state, writer, files))
         maintenance = SegmentMaintenance(
             disk, state, files, flusher.sync_start if is_complete else None
         )
@@ -343,6 +345,27 @@ class Log(ReadableLog):
     def sync(self) -> Flushed:
         """As ``flush``, and call fdatasync whatever the ``fsync`` setting is."""
         return self._flusher.flush(sync=True)
+
+    def check_open_segment(self) -> None:
+        """Check that the file which is being written is still at its path, and put it back if it
+        was deleted (:mod:`quorumlog.log.writing.presence`). Any thread may call this.
+
+        Raises:
+            LogFenced: also if the file is lost. ``loss`` then says how.
+            DiskFull: there is no space to put it back.
+            Closed
+        """
+        self._flusher.check_open_segment()
+
+    @property
+    def loss(self) -> IncompleteLog | None:
+        """What has happened to the open segment, if the log is fenced because that is gone."""
+        return self._state.loss
+
+    @property
+    def put_back_count(self) -> int:
+        """How often the open segment was deleted and put back."""
+        return self._flusher.presence.put_back_count
 
     # Maintenance. These methods block. Any thread may call them. In an event loop, use those of
     # `Replica.trimmer`, for example to get the size of a replica on disk.

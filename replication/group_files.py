@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.errors import Corrupt, StorageError
+from quorumlog.errors import Corrupt, StorageError, UnusableDirectory
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log, LogConfig
@@ -106,9 +106,12 @@ class GroupFiles:
         self._clock = clock
         self._node_id = node_id
         self._tail_budget = TailBudget()
+        self._identity: object = None
+        """What the disk has said of the directory when the first group was opened."""
+        self._is_gone = False
         self.listed = GroupList(disk, directory)
         self.journal = JournalFiles(
-            disk, directory, clock, self.listed, journal_keys, journal_config
+            disk, directory, clock, self.listed, journal_keys, journal_config, self._check_in_place
         )
 
     def path_of(self, group: RaftGroupId) -> str:
@@ -126,11 +129,14 @@ class GroupFiles:
         """
         directory = self.path_of(group)
         owner = self._owner_of(group)
+        self._check_in_place()
         finish_replacement(self._disk, directory)
         self.journal.load()
         if not has_replica(self._disk, directory):
             self._check_is_new(group)
         self._disk.make_directory(directory)
+        if self._identity is None:
+            self._identity = self._disk.identity_of(self._directory)
         check_not_lost(self._disk, directory)
         # Before term and vote are read, because in a copied directory they are those of another
         # node.
@@ -240,8 +246,12 @@ class GroupFiles:
         """See :func:`quorumlog.log.opening.install.commit_install`."""
         commit_install(self._disk, self.path_of(group))
 
-    def start_resync(self, group: RaftGroupId, reason: str) -> str | None:
-        """See :func:`~quorumlog.replication.catch_up.resync.start_resync`."""
+    def start_resync(
+        self, group: RaftGroupId, reason: str, *, is_outdated: bool = False
+    ) -> str | None:
+        """See :func:`~quorumlog.replication.catch_up.resync.start_resync`. ``is_outdated``: the
+        files may be an older copy, so the replica may have voted after the term in them."""
+        self._check_in_place()
         directory, now_ms = self.path_of(group), self._clock.wall_ms()
         bound = self.listed.term_bound(group)
         fallback = None if bound is None else HardState(bound)
@@ -249,7 +259,10 @@ class GroupFiles:
             # The operator may need the quarantined log, with all that can still be added to it.
             with suppress(StorageError, OSError):
                 self.journal.write_back(group)
-            return start_resync(self._disk, directory, reason, now_ms, fallback)
+            has_own_votes = not is_outdated
+            return start_resync(
+                self._disk, directory, reason, now_ms, fallback, has_own_votes=has_own_votes
+            )
         if fallback is None and not self.listed.may_have_lost(group):
             # This node never had the group, so it never voted there.
             fallback = HardState()
@@ -304,6 +317,24 @@ class GroupFiles:
                     self._disk.sync_directory(self._directory)
         self.journal.forget(group)
         self.listed.forget(group)
+
+    def _check_in_place(self) -> None:
+        """Raise UnusableDirectory if the directory of all groups was deleted or replaced.
+
+        A new replica there would have no ``node.json`` beside it, and may be on another disk.
+        """
+        if self._identity is not None and not self._is_gone:
+            try:
+                self._is_gone = self._disk.identity_of(self._directory) != self._identity
+            except (FileNotFoundError, NotADirectoryError):
+                self._is_gone = True
+        if self._is_gone:
+            raise UnusableDirectory(
+                f"{self._directory} was deleted, moved or replaced while the node was running. "
+                "Stop the node. If you have the directory, put it back and start the node. "
+                "Otherwise replace the node with a new one, or restore a backup if it was the "
+                "only one"
+            )
 
     def _owner_of(self, group: RaftGroupId) -> ReplicaOwner:
         return ReplicaOwner(self._disk, self.path_of(group), group, self._node_id)

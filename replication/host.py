@@ -28,6 +28,7 @@ from quorumlog.replication.disk_latency import (
     DiskLatencyMonitor,
     write_something,
 )
+from quorumlog.replication.file_watch import FileWatch
 from quorumlog.replication.flush_place import FlushPlace
 from quorumlog.replication.group_files import GroupFiles
 from quorumlog.replication.journal.journal import Journal
@@ -210,6 +211,15 @@ class GroupHost:
             on_damage=self._damaged,
             install=self._install,
         )
+        self.file_watch = FileWatch(
+            replicas=self.replicas,
+            journal=self.journal,
+            executor=executor,
+            idleness=self.idleness,
+            on_damage=self.report_damage,
+            on_healed=self._count_corruption,
+        )
+        """Finds deleted files that no read or write has missed yet, once the owner starts it."""
         transport.on_message(self._receive)
 
     @property
@@ -445,6 +455,9 @@ class GroupHost:
         replica.fail(error)
         return True
 
+    def _count_corruption(self) -> None:
+        self.counts.corruptions += 1
+
     def _install(self, replica: Replica, state: StateSnapshot) -> None:
         """Replace the log by the state in the draft, unless the log has caught up in the
         meantime."""
@@ -482,17 +495,20 @@ class GroupHost:
         group, machine = replica.group, replica.state_machine
         config = self._specs[group].log_config
         may_repair = not isinstance(machine, Compacting) or machine.allows_repair
-        repairer = self._repairer if may_repair else None
+        is_outdated = replica.log.loss is not None
+        repairer = self._repairer if may_repair and not is_outdated else None
         if repairer and await repairer.repair(replica, self.path_of(group), error, config):
             return
         if self._closed:
             raise Closed("this node is closing")
-        await self._resync(group, error)
+        await self._resync(group, error, is_outdated=is_outdated)
 
-    async def _resync(self, group: RaftGroupId, error: Corrupt) -> None:
+    async def _resync(
+        self, group: RaftGroupId, error: Corrupt, *, is_outdated: bool = False
+    ) -> None:
         """Quarantine the closed log of ``group``. Raises as :func:`start_resync`."""
         quarantined = await self.executor.run(
-            partial(self._files.start_resync, group, error.damage)
+            partial(self._files.start_resync, group, error.damage, is_outdated=is_outdated)
         )
         if quarantined is None:
             _log.error("missing_log_replaced", group=group, error=error.damage)
@@ -643,6 +659,7 @@ class GroupHost:
         acknowledged."""
         self._closed = True
         self._clocks.close()
+        await self.file_watch.close()
         if self._repairer is not None:
             await self._repairer.close()
         await self.clean_points.close()

@@ -23,7 +23,7 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.format.batch import HEADER_SIZE, Batch, Draft
-from quorumlog.log.hard_state import HardStateFile
+from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.ports import Clock, Executor
@@ -116,6 +116,7 @@ class Replica:
         self.group = group
         self.core = core
         self.log = log
+        self.hard_state_file = hard_state_file
         self.state_machine = state_machine
         self.failure: Exception | None = None
         self.takes_part = True
@@ -452,6 +453,11 @@ class Replica:
             self._driver.guarded(self.core.feed, peer, batches)
             self._driver.schedule_drain()
 
+    def save_hard_state(self) -> None:
+        """Save term and vote again, because their file is gone."""
+        self._driver.persister.enqueue(HardState(self.core.term, self.core.vote), ())
+        self._driver.schedule_drain()
+
     def fail(self, error: Exception) -> None:
         """A part of this replica found an error after which it must not continue."""
         self._fence(error)
@@ -581,6 +587,7 @@ class Replica:
         """Stop taking part. From now on the replica must not vote, acknowledge or serve reads."""
         if self.failure is not None:
             return
+        error = self.log.loss or error
         self.failure = error if isinstance(error, Exception) else LogFenced(repr(error))
         self.takes_part = False
         fenced = _fenced(error)

@@ -38,6 +38,9 @@ class ReadOnlyDisk:
     def file_stamps(self, paths: Sequence[str]) -> list[int]:
         return self._disk.file_stamps(paths)
 
+    def identity_of(self, path: str) -> object:
+        return self._disk.identity_of(path)
+
     def make_directory(self, path: str) -> None:
         _refuse(path)
 

@@ -2,7 +2,7 @@
 
 from threading import Lock
 
-from quorumlog.errors import Closed, LogFenced
+from quorumlog.errors import Closed, IncompleteLog, LogFenced
 from quorumlog.log.config import LogConfig
 from quorumlog.log.memory.layout import Layout
 from quorumlog.ports import Clock
@@ -33,6 +33,8 @@ class LogState:
         self.lock = Lock()
         self.is_closed = False
         self.fence_reason: str | None = None
+        self.loss: IncompleteLog | None = None
+        """Set if the log is fenced because its open segment is gone."""
 
     def check_usable(self) -> None:
         """Raise LogFenced or Closed if the log is fenced or closed."""

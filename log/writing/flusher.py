@@ -5,14 +5,22 @@ import sys
 from collections.abc import Callable
 from threading import Lock
 
-from quorumlog.errors import DiskFull, QuorumlogError
+from quorumlog.errors import DiskFull, IncompleteLog, QuorumlogError
 from quorumlog.log.config import FSYNC_ALWAYS, FSYNC_INTERVAL, FSYNC_NEVER
 from quorumlog.log.format.batch import BatchHeader, Draft
 from quorumlog.log.format.fast_dataclass import fast_dataclass
-from quorumlog.log.memory.pending import Limits, RemakeWork, RollWork, TruncateWork, last_kept_by
+from quorumlog.log.memory.pending import (
+    AppendWork,
+    Limits,
+    RemakeWork,
+    RollWork,
+    TruncateWork,
+    last_kept_by,
+)
 from quorumlog.log.memory.state import LogState
 from quorumlog.log.segments.disk_errors import SyncFailed, is_full, is_interruption, shortage_of
 from quorumlog.log.segments.segment_files import SegmentFiles
+from quorumlog.log.writing.presence import Presence
 from quorumlog.log.writing.writer import SegmentWriter
 from quorumlog.signal_handlers import IgnoredOSErrors
 from quorumlog.types import Index, Offset, Term
@@ -34,7 +42,10 @@ class Flusher:
     ``sync_due_s`` is the monotonic time at which an interval sync is due. None: no sync is due.
     """
 
-    def __init__(self, state: LogState, writer: SegmentWriter, files: SegmentFiles) -> None:
+    def __init__(
+        self, state: LogState, writer: SegmentWriter, files: SegmentFiles, presence: Presence
+    ) -> None:
+        self.presence = presence
         self._state = state
         self._writer = writer
         self._files = files
@@ -57,6 +68,8 @@ class Flusher:
             with self._state.lock:
                 self._state.check_usable()
                 limits = self._take_work()
+            if self._state.clock.monotonic_s() >= self.presence.due_s:
+                self._guarded(self.presence.check)
             self._guarded(lambda: self._perform(limits, sync))
             with self._state.lock:
                 self._state.layout.written(self._reach.last_index)
@@ -67,8 +80,11 @@ class Flusher:
         state, writer = self._state, self._writer
         layout = state.layout
         with self._lock:
+            now_s = state.clock.monotonic_s()
+            if now_s >= self.presence.due_s:
+                return None
             if state.config.fsync != FSYNC_NEVER and (
-                self.sync_due_s is None or state.clock.monotonic_s() >= self.sync_due_s
+                self.sync_due_s is None or now_s >= self.sync_due_s
             ):
                 return None
             with state.lock:
@@ -84,6 +100,12 @@ class Flusher:
                 layout.written_alone(header.index)
                 state.commit_floor = header.index
             return header
+
+    def check_open_segment(self) -> None:
+        """See :meth:`quorumlog.log.log.Log.check_open_segment`."""
+        with self._lock:
+            self._state.check_usable()
+            self._guarded(self.presence.check)
 
     def abandon(self) -> None:
         """See :meth:`quorumlog.log.log.Log.abandon`."""
@@ -180,6 +202,7 @@ class Flusher:
 
     def _finish(self, limits: Limits) -> None:
         try:
+            self.presence.before_close()
             self._perform(limits, sync=True)
         except BaseException:
             self._writer.abandon()
@@ -209,6 +232,8 @@ class Flusher:
             each = work[0]
             # It is already done if an interruption ended the last flush right after it.
             if each is not self._writer.done:
+                if not isinstance(each, AppendWork):
+                    self.presence.check()  # a deleted file cannot be put back once it is closed
                 self._writer.perform(each, for_files)
             if isinstance(each, RollWork):
                 self._release_index(each)
@@ -274,6 +299,9 @@ class Flusher:
             raise DiskFull(f"{self._state.directory}: {shortage_of(error)}") from error
         except SyncFailed as error:
             raise self._state.fence(f"an fdatasync failed: {error}") from error
+        except IncompleteLog as error:
+            self._state.loss = error
+            raise self._state.fence(error.damage) from error
         except QuorumlogError as error:
             self._state.fence(f"a flush was interrupted: {error!r}")
             raise

@@ -7,7 +7,7 @@ from itertools import pairwise
 from threading import Lock
 from typing import Final
 
-from quorumlog.errors import Corrupt, DiskFull, StorageError
+from quorumlog.errors import Corrupt, DiskFull, IncompleteLog, StorageError
 from quorumlog.log.format.batch import HEADER_SIZE
 from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.memory.state import LogState
@@ -15,7 +15,7 @@ from quorumlog.log.opening.interrupted_operations import replace_segments
 from quorumlog.log.opening.segment_list import forget_list
 from quorumlog.log.segments.index_files import remove_time_index
 from quorumlog.log.segments.mark import MarkPages
-from quorumlog.log.segments.paths import compacted_name, index_path_of
+from quorumlog.log.segments.paths import compacted_name, first_indexes_of, index_path_of
 from quorumlog.log.segments.scan import header_at
 from quorumlog.log.segments.segment import DATA_START, Segment
 from quorumlog.log.segments.segment_files import OpenSegment, SegmentChanged, SegmentFiles
@@ -102,6 +102,8 @@ class SegmentMaintenance:
         self._to_remove: list[Segment] = []
         """Segments that are no longer in the log, and whose files still have to be removed."""
         self._unfinished: _Replacement | None = None
+        self._complete_stamp: int | None = None
+        """The stamp of the directory when it last had all sealed segments."""
 
     def close_idle_files(self) -> None:
         """Close the files that nobody reads at the moment."""
@@ -170,6 +172,25 @@ class SegmentMaintenance:
             with suppress(FileNotFoundError):
                 size_bytes += segment.end or self._disk.file_stamps([segment.path])[0]
         return size_bytes
+
+    def find_missing_segment(self) -> IncompleteLog | None:
+        """The error for the first sealed segment whose file is gone, or None. Lists the directory
+        only if that has changed. Raises OSError."""
+        directory = self._state.directory
+        stamp = self._disk.directory_stamp(directory)
+        sealed = [each for each in self._layout.segments[:-1] if each.is_sealed]
+        if not sealed or (stamp is not None and stamp == self._complete_stamp):
+            return None
+        found = set(first_indexes_of(self._disk.list_directory(directory)))
+        for segment in sealed:
+            if segment.first_index in found or self._disk.exists(segment.path):
+                continue
+            # The log removes a segment from its layout before it removes the file.
+            with self._state.lock:
+                if self._layout.holds([segment]):
+                    return IncompleteLog(segment.path, 0, "a segment", "no such file")
+        self._complete_stamp = stamp
+        return None
 
     def has_few_loaded_segments(self) -> bool:
         """Whether :meth:`segments_before_damage` reads nothing from disk, and is quick."""

@@ -36,7 +36,7 @@ from quorumlog.log.segments.disk_errors import (
 )
 from quorumlog.log.segments.index_files import remove_time_index, seal_of, write_index
 from quorumlog.log.segments.mark import Mark, MarkPages
-from quorumlog.log.segments.paths import index_path_of, parent_of
+from quorumlog.log.segments.paths import index_path_of, parent_of, remade_name
 from quorumlog.log.segments.segment import (
     DATA_START,
     PREALLOCATION_STEP_BYTES,
@@ -45,13 +45,14 @@ from quorumlog.log.segments.segment import (
     reserve_segment,
     write_first_pages,
 )
-from quorumlog.log.segments.segment_header import SegmentHeader
+from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader
 from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.ports import Disk, File
 from quorumlog.signal_handlers import IgnoredOSErrors
 from quorumlog.types import Buffer, Index, Offset, Term
 
 _MAX_STEP_BYTES: Final = 16 * 1024 * 1024
+_COPY_BYTES: Final = 1024 * 1024
 _SMALL_WRITE_BYTES: Final = 32 * 1024
 _ZEROS: Final = memoryview(bytes(64 * 1024))
 """Zeros that are written after a small write."""
@@ -67,6 +68,8 @@ class SegmentWriter:
         is_synced: all writes are synced.
         durable_start: the start offset in the mark on stable storage.
         done: the last completed work.
+        identity: what the disk has said of the path of the open file. None: it is not known, or
+            the writer is removing or replacing that file.
     """
 
     def __init__(self, disk: Disk, found: Recovered, config: LogConfig) -> None:
@@ -99,6 +102,18 @@ class SegmentWriter:
         self.is_space_short = False
         self.durable_start = found.start_offset
         self.done: Work | None = None
+        self.identity = self._identity_of(segment.path)
+
+    @property
+    def path(self) -> str:
+        """The path of the open file."""
+        return self._segment.path
+
+    @property
+    def written_bytes(self) -> int:
+        """The size that the file has at least."""
+        # A file without batches may end before the byte position of the first batch.
+        return self._byte_position if self._byte_position > DATA_START else HEADER_BYTES
 
     @property
     def next_offset(self) -> Offset:
@@ -123,8 +138,10 @@ class SegmentWriter:
         elif isinstance(work, RollWork):
             self._roll(work)
         elif isinstance(work, RemakeWork):
+            self.identity = None
             self._remake(work)
         else:
+            self.identity = None
             self._truncate(work)
 
     def sync(self, limits: Limits) -> None:
@@ -162,6 +179,35 @@ class SegmentWriter:
     def abandon(self) -> None:
         """Close the file without changing it."""
         self._file.close()
+
+    def has_header(self) -> bool:
+        """Whether the file has anything in the place of its header. Raises OSError."""
+        return any(self._file.read_at(0, HEADER_BYTES))
+
+    def put_back(self) -> None:
+        """Copy the open file, which was deleted, to its path, and continue in the copy. Durable on
+        return. Raises as ``perform``."""
+        deleted, path = self._file, self._segment.path
+        draft = f"{parent_of(path)}/{remade_name(self._segment.first_index)}"
+        file = self._disk.open(draft, create=True)
+        try:
+            file.truncate(0)
+            file.allocate(self.allocated_bytes)
+            for start in range(0, self._byte_position, _COPY_BYTES):
+                size_bytes = min(_COPY_BYTES, self._byte_position - start)
+                file.write_at(start, [deleted.read_at(start, size_bytes)])
+            self._sync(file)
+            identity = self._identity_of(draft)
+            self._disk.rename(draft, path)
+            self._sync_directory()
+        except BaseException:
+            file.close()
+            with IgnoredOSErrors():
+                # Also the renamed one, which would count as a foreign file at the next attempt.
+                self._remove(draft if self._disk.exists(draft) else path)
+            raise
+        self._file, self.identity, self._filled_bytes = file, identity, self._byte_position
+        deleted.close()
 
     def append(self, work: AppendWork) -> None:
         """As ``perform``. This work stores no mark, so it needs no limits."""
@@ -361,17 +407,23 @@ class SegmentWriter:
         synced_index = Index(next_index - 1)
         start_offset = self._start(last.next_offset)
         allocated_bytes = file.size_bytes()
+        identity = self._identity_of(work.segment.path)
         (
             (self._segment, self._file, self._marks, self._last, self.done),
             (self._byte_position, self._filled_bytes, self.allocated_bytes, self.is_synced),
-            (self.next_index, self.synced_index, self.durable_start),
+            (self.next_index, self.synced_index, self.durable_start, self.identity),
         ) = (
             (work.segment, file, marks, last, work),
             (byte_position, byte_position, allocated_bytes, True),
-            (next_index, synced_index, start_offset),
+            (next_index, synced_index, start_offset, identity),
         )
         if before is not file:
             before.close()
+
+    def _identity_of(self, path: str) -> object:
+        with IgnoredOSErrors():
+            return self._disk.identity_of(path)
+        return None
 
     def _floor(self, next_index: int) -> Index:
         return Index(min(self._limits.commit_floor, next_index - 1))

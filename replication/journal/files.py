@@ -11,6 +11,7 @@ has acknowledged. So each one gets the marker of :mod:`quorumlog.replication.cat
 keeps its log, but does not vote until it has caught up.
 """
 
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from threading import Lock
@@ -89,8 +90,14 @@ class JournalFiles:
         listed: GroupList,
         keys: "KeyRing | None" = None,
         config: JournalConfig | None = None,
+        check_in_place: Callable[[], None] = lambda: None,
     ) -> None:
-        """Nothing is read before :meth:`load`. The journal is encrypted with ``keys``."""
+        """Nothing is read before :meth:`load`. The journal is encrypted with ``keys``.
+
+        ``check_in_place`` raises StorageError if another directory has taken the place of
+        ``groups_directory``, so that the journal at its path belongs to that one.
+        """
+        self._check_in_place = check_in_place
         self.config = config or JournalConfig()
         self.keys = keys
         self.log: Log | None = None
@@ -186,6 +193,7 @@ class JournalFiles:
     def prepare(self) -> None:
         """Create the journal and its anchor, durably. Raises StorageError, OSError."""
         with self._lock:
+            self._check_in_place()
             log = self.log
             if log is None:
                 log = self.log = self._open_log()
@@ -284,14 +292,17 @@ class JournalFiles:
         """Delete the journal, which no group needs. This takes no disk space.
 
         Raises:
-            OSError: call it again before the journal is used.
+            StorageError, OSError: call it again before the journal is used.
         """
         with self._lock:
             if self._kept:
                 raise InvariantViolation(f"groups {self.kept_groups()} still need the journal")
+            self._check_in_place()
             self.close()
             if self._disk.exists(self._paths.journal):
                 self._disk.rename(self._paths.journal, self._paths.emptied)
+            elif self._disk.exists(self._paths.anchor):
+                self._remove_anchor()  # the journal was deleted, and would count as lost
             # Even if the rest fails. An anchor that is written from now on could be left alone.
             self._with_entries.clear()
             self._finish_removal()
@@ -391,6 +402,7 @@ class JournalFiles:
             self._with_entries.discard(group)
 
     def _save(self, anchor: Anchor) -> None:
+        self._check_in_place()
         replace_file(self._disk, self._paths.anchor, anchor.encode())
         self._anchor = anchor
 

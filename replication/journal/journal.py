@@ -9,10 +9,13 @@ If a round fails, nothing is acknowledged, and its members flush their own logs.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import Any, Final, Protocol
 
 from quorumlog._dataclasses import dataclass
+from quorumlog.errors import Closed, LogFenced
 from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.journal.entries import RoundBuilder
@@ -171,6 +174,18 @@ class Journal:
         if first_index is not None and deferred:
             self._files.keep(group, first_index, list(deferred))
 
+    async def retire_if_incomplete(self) -> bool:
+        """Stop using the journal if one of its files was deleted. Returns whether that was found
+        now. Its batches are in memory, so the groups can still write them to their segments."""
+        log = self._files.log
+        if log is None or self._checkpointer.is_retired:
+            return False
+        loss = await self._executor.run(partial(_find_loss, log))
+        if loss is None or log.is_closed or self._checkpointer.is_retired:
+            return False
+        self._checkpointer.retire(loss)
+        return True
+
     async def stop(self) -> None:
         """End the work in the background. The groups are closed next."""
         await self._checkpointer.stop()
@@ -324,6 +339,16 @@ class Journal:
         work = self._work = asyncio.ensure_future(self._executor.run(function))
         work.add_done_callback(done)
         return work
+
+
+def _find_loss(journal: Log) -> Exception | None:
+    with suppress(Closed, OSError):
+        try:
+            journal.check_open_segment()
+        except LogFenced as error:
+            return error
+        return journal.maintenance.find_missing_segment()
+    return None
 
 
 def _end_round(members: Sequence[JournalMember], *, is_durable: bool) -> None:

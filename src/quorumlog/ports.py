@@ -139,6 +139,11 @@ class Disk(Protocol):
         """
         ...
 
+    def identity_of(self, path: str) -> object:
+        """Return a value that changes when another file or directory takes the place of ``path``,
+        as long as the first one is open. Raises ``FileNotFoundError`` if there is none."""
+        ...
+
     def make_directory(self, path: str) -> None:
         """Create ``path`` and its parents durably, if they do not exist."""
         ...

@@ -261,6 +261,15 @@ class SimDisk:
         found = map(self._inode, paths)
         return [number for each in found for number in (len(each.data), each.changed)]
 
+    def identity_of(self, path: str) -> object:
+        self._check_up()
+        parent, name = self._parent_of(path)
+        entry = parent.names.get(name) if name else parent
+        if entry is None:
+            raise _error(errno.ENOENT, path)
+        # With the entry itself, so that no later one can get its id.
+        return id(entry), entry
+
     def make_directory(self, path: str) -> None:
         self._check_up()
         directory = self._root

@@ -341,6 +341,7 @@ class Node(KeepsFormerNames):
             require_level=lambda level: self._bootstrap.require_level(level),
         )
         core.scrub(stack, config.scrub_bytes_s)
+        core.host.file_watch.start()
         self._host = core.host
         self._controller = core.controller
         self._broker = core.broker

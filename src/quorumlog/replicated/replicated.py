@@ -196,6 +196,7 @@ class Replicated:
             hard_state_executor=hard_state_executor,
         )
         stack.push_async_callback(self._host.close)
+        self._host.file_watch.start()
         self._replicas = self._host.replicas
         self._wire(data, calls, executor)
         self._trimming = LogTrimming(

@@ -200,6 +200,9 @@ class MemoryDisk:
         files = [self._file(_normal(path)) for path in paths]
         return [number for file in files for number in (file.size_bytes, file.changes)]
 
+    def identity_of(self, path: str) -> object:
+        return id(self._entry(_normal(path)))
+
     def make_directory(self, path: str) -> None:
         name = _normal(path)
         if name not in self._entries:

@@ -208,6 +208,10 @@ class SystemDisk:
         found = map(os.stat, paths)
         return [number for each in found for number in (each.st_size, each.st_mtime_ns)]
 
+    def identity_of(self, path: str) -> object:
+        found = os.stat(path)
+        return found.st_dev, found.st_ino
+
     def make_directory(self, path: str) -> None:
         if os.path.isdir(path):
             return

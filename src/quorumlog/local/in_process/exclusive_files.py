@@ -172,6 +172,7 @@ class ExclusiveDisk:
         self.exists = real.exists
         self.directory_stamp = real.directory_stamp
         self.file_stamps = real.file_stamps
+        self.identity_of = real.identity_of
         self.is_locked = real.is_locked
         self.prepare_database = real.prepare_database
         _process.disks.add(self)

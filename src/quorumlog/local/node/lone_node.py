@@ -123,6 +123,7 @@ class LocalNode:
         self._run(sleeper.run())
         if self._config.scrub_bytes_s:
             self._run(self._scrub_later())
+        self.core.host.file_watch.start()
         ready = self._run(self._wait_ready())
         await asyncio.wait([ready, self.failure], return_when=asyncio.FIRST_COMPLETED)
         if self.failure.done():
