@@ -50,6 +50,10 @@ class ScrubbedLog(Protocol):
 
 def log_finding(finding: Finding, **context: object) -> None:
     """Log a finding as the event ``rot_found``, with the fields of ``context``."""
+    if finding.flaw == Flaw.MARK_SLOT:
+        # A power failure may tear the slot that is being written. That is why there are two.
+        _log.info("torn_mark_found", file=finding.file, position=finding.position, **context)
+        return
     offsets = finding.offsets
     _log.error(
         "rot_found",
@@ -176,15 +180,17 @@ class Scrubber:
         place, behind = places[at : at + 2]
         self._next_index = Index(place.first_index + 1)
         findings = self._damage_of(place, behind)
+        self.segments_checked += 1
         if findings:
             # A change by the log is no corruption. Corruption is still there the second time.
             now = self._places()
-            is_same = [each for each in now if each in (place, behind)] == [place, behind]
-            again = self._damage_of(place, behind) if is_same else None
-            findings = None if again is None else [each for each in findings if each in again]
-        self.segments_checked += 1
-        if findings is None:
-            return Checked(place.path, was_gone=True)
+            if [each for each in now if each in (place, behind)] != [place, behind]:
+                return Checked(place.path, was_gone=True)
+            again = self._damage_of(place, behind)
+            findings = [each for each in findings if each in again]
+            # The log may have deleted it during the second check.
+            if findings and place not in self._places():
+                return Checked(place.path, was_gone=True)
         for finding in findings:
             self._report(finding)
         return Checked(place.path, tuple(findings))
@@ -225,19 +231,25 @@ class Scrubber:
         # Without the last one: during a roll, the one before it may not be sealed yet.
         return [_Place(each, f"{directory}/{segment_name(each)}", 0) for each in firsts[:-1]]
 
-    def _damage_of(self, place: _Place, behind: _Place) -> list[Finding] | None:
-        """The damage of a segment, or None if the segment is gone."""
+    def _damage_of(self, place: _Place, behind: _Place) -> list[Finding]:
+        """The damage of a segment, if the log has not changed or deleted it in the meantime."""
         source = SegmentFile(place.first_index, place.path, place.path)
         bound = begin_of(self._disk, SegmentFile(behind.first_index, behind.path, behind.path))
         task = Task(source, None, bound, is_last=False, with_records=False)
         try:
             examined = examine(self._disk, task, self._spend)
         except FileNotFoundError:
-            return None
+            flaw = Flaw.MISSING_SEGMENT
+            return [Finding(Severity.DAMAGE, flaw, place.path, 0, "a segment", "no such file")]
         except OSError as error:
             found = f"an error: {error.strerror}"
             return [Finding(Severity.DAMAGE, Flaw.UNREADABLE, place.path, 0, "a segment", found)]
-        findings = [each for each in examined.findings if each.severity != Severity.NOTE]
+        # An index is never synced, so any power failure may tear it. Its next reader rebuilds it.
+        findings = [
+            each
+            for each in examined.findings
+            if each.severity != Severity.NOTE and each.flaw != Flaw.INDEX
+        ]
         if not examined.survey.holes and examined.after.index != behind.first_index:
             findings.append(
                 Finding(

@@ -11,8 +11,10 @@ from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
 from quorumlog.log.inspection.examine import examine
 from quorumlog.log.inspection.examined import Examined, Progress, Task
 from quorumlog.log.inspection.scrubber import Scrubber
+from quorumlog.log.inspection.verify import verify
 from quorumlog.log.log import Log
 from quorumlog.log.pacer import Stopped
+from quorumlog.log.segments.paths import parent_of
 from quorumlog.log.segments.segment import DATA_START
 from sim.disk import SimDisk
 from sim.storage.batches import DIRECTORY, FixedClock, append, content, open_log
@@ -243,3 +245,27 @@ def test_invalid_settings_are_refused(setting: Setting) -> None:
     with pytest.raises(ConfigError, match="not 1 and"):
         Scrubber(setting.log, setting.disk, setting.clock, setting.stop, bytes_s=1)
     assert DIRECTORY in setting.paths[0]
+
+
+def test_a_segment_that_another_program_has_deleted_is_reported(setting: Setting) -> None:
+    setting.disk.remove(setting.paths[1])
+    setting.round()
+    assert [(each.flaw, each.file) for each in setting.found] == [
+        (Flaw.MISSING_SEGMENT, setting.paths[1])
+    ]
+
+
+def test_the_indexes_that_a_power_failure_tears_are_no_findings(setting: Setting) -> None:
+    disk = setting.disk
+    disk.crash()
+    assert Flaw.INDEX in {
+        each.flaw for each in verify(disk, parent_of(setting.paths[0]))[0].findings
+    }
+    log = open_log(disk, clock=setting.clock)
+    scrubber = Scrubber(
+        log, disk, setting.clock, setting.stop, bytes_s=BYTES_S, on_finding=setting.found.append
+    )
+    while scrubber.check_next() is not None:
+        pass
+    assert scrubber.segments_checked > 2
+    assert setting.found == []

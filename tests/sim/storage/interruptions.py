@@ -47,14 +47,14 @@ def bytes_in(scenario: Scenario) -> tuple[int, int]:
 
 def power_cut(scenario: Scenario, call: int, seed: int) -> None:
     """Cut the power before the changing call with the number ``call``."""
-    disk, tracked = _crashed(scenario, call, seed)
+    disk, tracked = crashed(scenario, call, seed)
     disk.crash()
     _check(disk, tracked, power_cut=True)
 
 
 def power_cut_twice(scenario: Scenario, call: int, second: int, seed: int) -> None:
     """Cut the power as ``power_cut`` does, and again before a call of the recovery."""
-    disk, tracked = _crashed(scenario, call, seed)
+    disk, tracked = crashed(scenario, call, seed)
     disk.crash()
     disk.crash_before(second)
     with suppress(SimulatedCrash):
@@ -65,7 +65,7 @@ def power_cut_twice(scenario: Scenario, call: int, second: int, seed: int) -> No
 
 def refused_at_open(scenario: Scenario, call: int, second: int, seed: int) -> None:
     """Cut the power, and let a call of the recovery fail. The next recovery succeeds."""
-    disk, tracked = _crashed(scenario, call, seed)
+    disk, tracked = crashed(scenario, call, seed)
     disk.crash()
     disk.fail_at(second, errno.EIO if seed % 2 else errno.ENOSPC)
     with suppress(OSError, LogFenced, DiskFull):
@@ -79,7 +79,7 @@ def refused_at_open(scenario: Scenario, call: int, second: int, seed: int) -> No
 
 def killed(scenario: Scenario, call: int) -> None:
     """Kill the process before a call. Everything that the next process finds must be durable."""
-    disk, tracked = _crashed(scenario, call, 0)
+    disk, tracked = crashed(scenario, call, 0)
     disk.kill()
     tracked.kill()
     disk.crash()
@@ -155,7 +155,7 @@ def _run_full(disk: SimDisk, tracked: TrackedLog, scenario: Scenario) -> int:
     return tracked.freed
 
 
-def _crashed(scenario: Scenario, call: int, seed: int) -> tuple[SimDisk, TrackedLog]:
+def crashed(scenario: Scenario, call: int, seed: int) -> tuple[SimDisk, TrackedLog]:
     disk = SimDisk(Random(seed * _SEED_STEP + call))
     tracked = TrackedLog(disk, scenario.config)
     disk.crash_before(call)
