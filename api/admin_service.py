@@ -33,11 +33,12 @@ from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.admin.topics import TopicAdmin
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
+from quorumlog.broker.metadata.growth import count_active
 from quorumlog.broker.metadata.level_raise import available_level
 from quorumlog.broker.metadata.model import NodeInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reports.replacements import Replacement
-from quorumlog.broker.reports.usage import KEPT_INTERVALS
+from quorumlog.broker.reports.usage import KEPT_INTERVALS, Usage
 from quorumlog.broker.status.gossip_view import (
     EXPOSED_TAG,
     PUBLIC_TAG,
@@ -110,7 +111,7 @@ class AdminService:
             owner,
             assignments=_nodes_in(request.assignments),
         )
-        return topic_message(self._broker, topic)
+        return self._with_warnings(topic)
 
     async def AlterTopic(
         self, request: quorumlog_pb2.AlterTopicRequest, caller: Caller
@@ -125,7 +126,7 @@ class AdminService:
             assignments=_nodes_in(request.assignments),
             expected=settings_of(request.expected) if request.HasField("expected") else None,
         )
-        return topic_message(self._broker, topic)
+        return self._with_warnings(topic)
 
     async def DeleteTopic(
         self, request: quorumlog_pb2.DeleteTopicRequest, caller: Caller
@@ -144,7 +145,7 @@ class AdminService:
         topic = await self._topics.undelete(
             request.name, TopicId(request.topic_id), request.new_name
         )
-        return topic_message(self._broker, topic)
+        return self._with_warnings(topic)
 
     async def PurgeTopic(
         self, request: quorumlog_pb2.PurgeTopicRequest, caller: Caller
@@ -159,23 +160,36 @@ class AdminService:
         ``request.usage``, they are also asked for its size and rates."""
         topic = self._broker.metadata.topic(request.name)
         groups = [partition.group for partition in topic.partitions]
+        usage: Mapping[NodeId, Usage] = {}
         if request.usage:
             from quorumlog.api.admin.usage_messages import TopicUsage
 
             states, usage = await asyncio.gather(
                 self._broker.replica_states(groups), self._broker.usage(groups[0])
             )
-            message = topic_message(self._broker, topic)
+            message = self._with_warnings(topic)
             TopicUsage(usage, KEPT_INTERVALS).fill(message, topic)
         else:
             states = await self._broker.replica_states(groups)
-            message = topic_message(self._broker, topic)
+            message = self._with_warnings(topic)
         # Not at the start, because a script asks for its topic before it creates it.
-        from quorumlog.api.admin.cluster_status import fill_replica_states
+        from quorumlog.api.admin.cluster_status import correct_leaders, fill_replica_states
 
         if held_back := states.held_back():
             await self._open_transactions(caller).fill(message, held_back)
-        fill_replica_states(message, topic, states)
+        correct_leaders(message, self._broker.node_id, states)
+        fill_replica_states(message, topic, states, usage)
+        return message
+
+    def _with_warnings(self, topic: Topic) -> quorumlog_pb2.Topic:
+        """The topic as this node knows it, for an operator."""
+        message = topic_message(self._broker, topic)
+        if any(len(partition.target) == 2 for partition in topic.partitions):
+            from quorumlog.broker.status.redundancy import two_replicas_warning
+
+            warning = two_replicas_warning(topic, count_active(self._broker.metadata.nodes()))
+            if warning is not None:
+                message.warnings.append(". ".join(warning))
         return message
 
     def _open_transactions(self, caller: Caller) -> "OpenTransactions":
@@ -190,9 +204,13 @@ class AdminService:
         With ``request.deleted``, return the deleted topics that can still be undeleted instead."""
         usage = None
         if request.usage:
+            from quorumlog.api.admin.cluster_status import correct_leaders
             from quorumlog.api.admin.usage_messages import TopicUsage
 
-            usage = TopicUsage(await self._broker.usage(), intervals=1)
+            states, reports = await asyncio.gather(
+                self._broker.replica_states(may_be_recent=True), self._broker.usage()
+            )
+            usage = TopicUsage(reports, intervals=1)
         topics = self._broker.metadata.topics()
         kept_until_ms = {}
         if request.deleted:
@@ -201,10 +219,11 @@ class AdminService:
             kept_until_ms = {kept.first_group: kept.kept_until_ms for kept in deleted}
 
         def described(topic: Topic) -> quorumlog_pb2.Topic:
-            message = topic_message(self._broker, topic)
+            message = self._with_warnings(topic)
             message.kept_until_ms = kept_until_ms.get(topic.partitions[0].group, 0)
             if usage is not None:
                 usage.fill(message, topic)
+                correct_leaders(message, self._broker.node_id, states)
             return message
 
         if not request.HasField("cursor"):
@@ -236,10 +255,6 @@ class AdminService:
             force=request.force,
         )
         return quorumlog_pb2.DeleteBeforeResponse(log_start_offset=start)
-
-    def _describe(self, name: str) -> quorumlog_pb2.Topic:
-        """The topic as this node knows it, without asking other nodes."""
-        return topic_message(self._broker, self._broker.metadata.topic(name))
 
     # ----------------------------------------------------------------------------------- cluster
 
@@ -354,7 +369,11 @@ class AdminService:
         return quorumlog_pb2.Metadata(
             cluster_id=view.cluster_id,
             nodes=nodes_of(view, metadata),
-            topics=[self._describe(name) for name in names if metadata.has_topic(name)],
+            topics=[
+                topic_message(self._broker, metadata.topic(name))
+                for name in names
+                if metadata.has_topic(name)
+            ],
             unknown_topics=[name for name in names if not metadata.has_topic(name)],
             max_record_bytes=self._limits.max_record_bytes,
             leader=view.leader,
@@ -379,7 +398,7 @@ class AdminService:
         await self._cluster.assign_replicas(
             request.topic, request.partition, request.replicas, pin=not request.unpinned
         )
-        return self._describe(request.topic)
+        return self._with_warnings(self._broker.metadata.topic(request.topic))
 
     async def AddVoter(
         self, request: quorumlog_pb2.AddVoterRequest, caller: Caller

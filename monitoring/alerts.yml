@@ -48,6 +48,14 @@ groups:
           summary: "Some partitions have replicas that are missing or not in sync."
           description: "See `quorumlog cluster status`. Do not stop further nodes."
 
+      - alert: QuorumlogTwoReplicas
+        expr: sum by (job) (quorumlog_two_replica_partitions) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Some partitions have two replicas, and survive no failure."
+          description: "`quorumlog cluster status` names the topics. Give them three replicas."
+
       - alert: QuorumlogReplicasClosed
         expr: quorumlog_replicas{state="closed"} > 0
         for: 5m
@@ -95,6 +103,7 @@ groups:
         expr: >-
           quorumlog_disk_free_bytes / quorumlog_disk_size_bytes < 0.3
           and predict_linear(quorumlog_disk_free_bytes[1h], 6 * 3600) < 0
+          or quorumlog_disk_free_bytes < clamp_max(quorumlog_disk_size_bytes / 100, 1048576)
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -6,11 +6,12 @@ reports with the replicas that the metadata assigns.
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
+from itertools import combinations, islice
 from typing import Final
 
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.metadata.growth import count_active, replicas_due
+from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS, count_active, replicas_due
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reports.replica_states import (
@@ -19,6 +20,10 @@ from quorumlog.broker.reports.replica_states import (
     ReplicaStates,
     ReplicaView,
 )
+from quorumlog.broker.reports.usage import DiskFault, Usage
+from quorumlog.broker.status.redundancy import two_replicas_warning
+from quorumlog.broker.status.safety import names_of
+from quorumlog.broker.status.warnings import UNREACHABLE_S
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
@@ -28,6 +33,10 @@ _MAX_DESCRIPTION_BYTES: Final = 12 * 1024 * 1024
 MAX_CLOSED_NAMED: Final = 20
 """Maximum number of closed replicas that a status lists. It also has the total number."""
 MAX_LEADERLESS_NAMED: Final = 5
+MAX_PROBLEMS: Final = 5
+"""Of one kind."""
+
+TWO_REPLICAS: Final = "TwoReplicas"
 
 
 class ReplicationSummary:
@@ -134,6 +143,56 @@ class ReplicationSummary:
             for group, reason in report.closed.items():
                 if len(status.closed) < MAX_CLOSED_NAMED:
                     status.closed.append(self._closed(node, group, reason))
+        status.problems.extend(self._two_replicas())
+        status.problems.extend(islice(self._unheard(self._states), MAX_PROBLEMS))
+        if not self.under_replicated:
+            status.problems.extend(self._voters_behind(self._states))
+
+    def _two_replicas(self) -> Iterator[quorumlog_pb2.Problem]:
+        """With fewer than three nodes, no command would help. So that is no problem."""
+        nodes = count_active(self._metadata.nodes())
+        count = 0
+        for topic in self._metadata.topics() if nodes >= DEFAULT_REPLICAS else ():
+            warning = two_replicas_warning(topic, nodes)
+            count += warning is not None
+            if warning is not None and count <= MAX_PROBLEMS:
+                yield _warning(TWO_REPLICAS, *warning, topic=topic.name)
+        if count > MAX_PROBLEMS:
+            yield _warning(
+                TWO_REPLICAS,
+                f"{count:,} topics in all have two replicas",
+                "See `quorumlog topic list --all`, and give them three in the same way.",
+            )
+
+    def _unheard(self, states: ReplicaStates) -> Iterator[quorumlog_pb2.Problem]:
+        """Find nodes that both respond to this one, but not to each other."""
+        for one, other in combinations(sorted(states.reports), 2):
+            unheard_s = max(
+                states.reports[one].unheard_s.get(other, 0),
+                states.reports[other].unheard_s.get(one, 0),
+            )
+            if unheard_s >= UNREACHABLE_S:
+                both = " and ".join(names_of(self._metadata, [node]) for node in (one, other))
+                yield _warning(
+                    "NodeDown",
+                    f"{both} run, but do not hear each other",
+                    "Check the network between them, and their advertised addresses.",
+                )
+
+    def _voters_behind(self, states: ReplicaStates) -> Iterator[quorumlog_pb2.Problem]:
+        """The counts are of partitions, so they do not show a running voter of the metadata that
+        is not in sync."""
+        view = states.view(METADATA_GROUP)
+        for replica in states.replicas_of(METADATA_GROUP, view.voters if view else ()):
+            is_behind = replica.state in (ReplicaState.BEHIND, ReplicaState.SILENT)
+            if is_behind and replica.node in states.reports:
+                name = names_of(self._metadata, [replica.node])
+                yield _warning(
+                    "UnderReplicated",
+                    f"the replica of the cluster's metadata on {name} is not in sync",
+                    "Stop no other node until it has caught up. If it does not, see its log.",
+                    node=replica.node,
+                )
 
     def _closed(self, node: NodeId, group: RaftGroupId, reason: str) -> quorumlog_pb2.ClosedReplica:
         partition = self._metadata.group(group)
@@ -149,27 +208,55 @@ class ReplicationSummary:
         )
 
 
-def fill_replica_states(message: quorumlog_pb2.Topic, topic: Topic, states: ReplicaStates) -> None:
+def _warning(
+    name: str, message: str, action: str, *, node: str = "", topic: str = ""
+) -> quorumlog_pb2.Problem:
+    return quorumlog_pb2.Problem(
+        name=name, severity="warning", message=message, action=action, node=node, topic=topic
+    )
+
+
+def correct_leaders(message: quorumlog_pb2.Topic, node_id: NodeId, states: ReplicaStates) -> None:
+    """Replace the leaders that the node ``node_id`` assumes by those that have reported.
+
+    A node without a replica only guesses the leader, and has no term. A closed replica remembers
+    its last leader. An open one may know a leader that was elected during the survey."""
+    for partition in message.partitions:
+        group, assumed = RaftGroupId(partition.group), NodeId(partition.leader)
+        view = states.view(group)
+        if view is not None and states.term(group) >= partition.term:
+            partition.leader = view.leader
+            partition.term = states.term(group)
+        elif not partition.term or any(states.is_closed(group, it) for it in (node_id, assumed)):
+            partition.leader = ""
+
+
+def fill_replica_states(
+    message: quorumlog_pb2.Topic, topic: Topic, states: ReplicaStates, usage: Mapping[NodeId, Usage]
+) -> None:
     """Add the state of each replica to the description of ``topic``, as far as a message has
     room."""
+    full = {node for node, report in usage.items() if report.lacks_space}
     size_bytes = message.ByteSize()
     for described, partition in zip(message.partitions, topic.partitions, strict=True):
         nodes = tuple(dict.fromkeys([*partition.replicas, *partition.pending_replicas]))
-        replicas = _replica_messages(states.replicas_of(partition.group, nodes))
+        replicas = _replica_messages(states.replicas_of(partition.group, nodes), full)
         size_bytes += sum(replica.ByteSize() for replica in replicas)
         if size_bytes > _MAX_DESCRIPTION_BYTES:
             return
         described.replica_states.extend(replicas)
 
 
-def _replica_messages(replicas: Sequence[ReplicaView]) -> list[quorumlog_pb2.Replica]:
+def _replica_messages(
+    replicas: Sequence[ReplicaView], full: Container[NodeId]
+) -> list[quorumlog_pb2.Replica]:
     return [
         quorumlog_pb2.Replica(
             node=replica.node,
             state=replica.state,
             lag_records=0 if replica.state is ReplicaState.IN_SYNC else replica.lag_records,
             lag_bytes=0 if replica.state is ReplicaState.IN_SYNC else replica.lag_bytes,
-            reason=replica.reason,
+            reason=replica.reason or (f"its disk {DiskFault.FULL}" if replica.node in full else ""),
         )
         for replica in replicas
     ]

@@ -75,8 +75,10 @@ async def test_a_topic_is_created_with_the_requested_settings(
         each.exact for each in topic.partitions
     ]
     described = await service.DescribeTopic(pb.DescribeTopicRequest(name="orders"), caller)
-    for each in described.partitions:
+    for each, listed in zip(described.partitions, topic.partitions, strict=True):
         assert [replica.state for replica in each.replica_states] == ["in_sync"] * 2
+        assert each.term == 1
+        listed.term = 1  # without a replica, a node learns it only from the leader
         del each.replica_states[:]
     assert described == topic
 

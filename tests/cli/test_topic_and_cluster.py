@@ -188,6 +188,7 @@ def test_retention_limits_can_be_shown_set_and_removed(cluster: HookedCluster) -
     assert limits_now == {
         "replicas": 3,
         "partitions": changed["partitions"],
+        "warnings": [],
         "retention_ms": -1,
         "retention_bytes": 70000,
         "retention_records": 9,
@@ -429,3 +430,16 @@ def test_names_with_control_characters_are_escaped_on_a_terminal(
     assert "\x1b[2J" not in out
     for name in (r"\x1b[2Jgone", "[red]x[/nothing]", "übung"):
         assert name in out
+
+
+def test_two_replicas_get_a_warning_whose_command_ends_it(cluster: HookedCluster, caplog) -> None:
+    created = invoke(cluster, "topic", "create", "--replicas", "2", "--", "-t")
+    assert (created.code, created.out) == (0, "topic -t: 1 partition, 2 replicas, fsync always\n")
+    assert "two replicas, which survive no failure" in created.err
+    assert "topic_at_risk" in caplog.text
+    assert "warning: topic -t has two" in invoke(cluster, "topic", "describe", "--", "-t").out
+    status = invoke(cluster, "cluster", "status")
+    assert status.code == 0
+    altered = invoke(cluster, *status.out.split("`")[1].split()[1:])
+    assert (altered.code, altered.err) == (0, "")
+    assert "two replicas" not in invoke(cluster, "cluster", "status").out

@@ -157,6 +157,16 @@ async def test_a_node_that_does_not_reach_most_replicas_does_not_call_a_partitio
 
 
 @simulated
+async def test_a_closed_replica_is_offline_and_not_in_sync():
+    async with Brokers() as brokers, session_of(brokers) as wire:
+        await brokers.create("t", 1, 3, leader="a")
+        brokers.nodes["c"].host.inactive = lambda: {brokers.group("t"): "it is fenced"}
+        (partition,) = (await wire.metadata(["t"])).topics[0].partitions
+        assert sorted(partition.isr_nodes) == sorted(map(broker_id, "ab"))
+        assert partition.offline_replicas == (broker_id("c"),)
+
+
+@simulated
 async def test_a_leader_that_has_left_since_the_last_survey_is_replaced_in_the_answer():
     async with Brokers("abcd") as brokers, session_of(brokers) as wire:
         await create_on(brokers, "bcd", "c")

@@ -128,6 +128,38 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'quorumlog_two_replica_partitions{job="quorumlog",instance="a"}', values: 1x60}
+    alert_rule_test:
+      - eval_time: 40m
+        alertname: QuorumlogTwoReplicas
+        exp_alerts:
+          - exp_labels: {job: quorumlog, severity: warning}
+            exp_annotations:
+              summary: "Some partitions have two replicas, and survive no failure."
+              description: "`quorumlog cluster status` names the topics. Give them three replicas."
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_two_replica_partitions{job="quorumlog",instance="a"}', values: 1x8 0x51}
+    alert_rule_test:
+      - eval_time: 40m
+        alertname: QuorumlogTwoReplicas
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_disk_free_bytes{job="quorumlog",instance="a"}', values: 8192x60}
+      - {series: 'quorumlog_disk_size_bytes{job="quorumlog",instance="a"}', values: 100000000x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogDiskFillsUp
+        exp_alerts:
+          - exp_labels: {job: quorumlog, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The disk of a will be full within six hours."
+              description: "Lower the retention of topics, or add space."
+
+  - interval: 1m
+    input_series:
       - {series: 'quorumlog_replicas{job="quorumlog",instance="a",state="closed"}', values: 1x60}
     alert_rule_test:
       - eval_time: 30m

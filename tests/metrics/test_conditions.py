@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from quorumlog.api.admin import open_transactions
+from quorumlog.api.admin import cluster_status, open_transactions
 from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.client.admin import problems as of_cluster
 from quorumlog.errors import Unavailable
@@ -48,6 +48,7 @@ def test_each_alert_has_a_problem_of_the_same_name_and_severity():
         for name, (severity, _) in (*conditions.CONDITIONS.items(), *of_cluster.CONDITIONS.items())
     }
     del severities["ProblemsUnknown"]
+    severities[cluster_status.TWO_REPLICAS] = "warning"
     severities[open_transactions.PROBLEM] = open_transactions.SEVERITY
     assert RULES[open_transactions.PROBLEM]["expr"].endswith(f" > {open_transactions.MAX_OPEN_S}")
     assert severities == {name: rule["labels"]["severity"] for name, rule in RULES.items()}
@@ -266,6 +267,12 @@ def test_a_node_that_does_not_report_is_not_healthy_unless_it_was_removed():
     assert names_in({"standing": "removed", "state": "failed"}, reporting_nodes=["a"]) == []
     assert names_in(reporting_nodes=[]) == [("ProblemsUnknown", "a")]
     assert names_in(partitions_unknown=1) == [("ProblemsUnknown", "")]
+
+
+def test_a_node_that_reports_may_still_be_unreachable_or_run_twice():
+    for reporting in (["a"], ["a", "b"]):
+        assert names_in({"unreachable": "b:1"}, reporting_nodes=reporting) == [("NodeDown", "b")]
+    assert names_in({"claimed_by": ["b", "copy"]}) == [("ProblemsUnknown", "b")]
 
 
 def test_critical_problems_come_first_and_none_is_repeated():

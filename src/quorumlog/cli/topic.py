@@ -21,7 +21,7 @@ from quorumlog.cli.connect import (
     topic_id_option,
     with_client,
 )
-from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_table
+from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_note, print_table
 from quorumlog.cli.usage import RATE_HEADERS, print_consumers, print_usage, rate_cells, size_cell
 from quorumlog.client.admin.member_views import workers_of
 from quorumlog.client.reports.exact_offsets import with_exact_offsets
@@ -183,8 +183,8 @@ def topic() -> None:
     type=click.IntRange(1),
     metavar="N",
     help=(
-        "Number of replicas of each partition. [default: 3; in a smaller cluster, the topic "
-        "gets them as nodes join]"
+        "Number of replicas of each partition. Two survive no failure. [default: 3; in a smaller "
+        "cluster, the topic gets them as nodes join]"
     ),
 )
 @click.option(
@@ -301,8 +301,10 @@ def describe(context: CliContext, name: str) -> None:
         print(f"pinned, so balancing does not move them: {', '.join(pinned)}")
     for item in described.partitions:
         for replica in item.replica_states:
-            if replica.state in _LAGGING:
+            if replica.state in _LAGGING or replica.reason:
                 print(f"partition {item.partition}: {_lag(replica, names)}")
+    for warning in described.warnings:
+        print(f"warning: {warning}")
     _print_open_transactions(described)
     print_usage(described)
     print_consumers(consumers)
@@ -349,8 +351,10 @@ def _lag(replica: "ReplicaInfo", names: dict[str, str]) -> str:
             return f"{name} has closed its replica{lacks}: {replica.reason}"
         case "silent":
             return f"{name} does not answer{lacks}"
+        case "behind":
+            return f"{name} is {lag} behind{': ' * bool(replica.reason)}{replica.reason}"
         case _:
-            return f"{name} is {lag} behind"
+            return f"{name} cannot accept records: {replica.reason}"
 
 
 def _replicas(partition: "PartitionInfo", names: dict[str, str]) -> str:
@@ -551,6 +555,8 @@ def _print_topic(context: CliContext, item: "TopicInfo") -> None:
         print_json(dataclasses.asdict(item))
         return
     print(_headline(item))
+    for warning in item.warnings:
+        print_note(warning, as_json=False)
 
 
 def _headline(item: "TopicInfo") -> str:

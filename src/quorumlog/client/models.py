@@ -197,6 +197,7 @@ class TopicInfo:
     ``object_bytes`` that in object storage. They and ``rates`` are None unless the call has asked
     for ``usage``, and the nodes have reported it.
     ``kept_until_ms`` is the time until which a deleted topic can be brought back.
+    ``warnings`` say what is risky about the topic, such as two replicas, and what to do.
     """
 
     name: str
@@ -213,6 +214,7 @@ class TopicInfo:
     object_bytes: int | None = field(default=None, kw_only=True)
     rates: RatesInfo | None = field(default=None, kw_only=True)
     kept_until_ms: int | None = field(default=None, kw_only=True)
+    warnings: tuple[str, ...] = field(default=(), kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -491,6 +493,7 @@ def topic_info(message: pb.Topic) -> TopicInfo:
         object_bytes=message.object_bytes if message.HasField("size_bytes") else None,
         rates=rates_info(message.rates),
         kept_until_ms=message.kept_until_ms or None,
+        warnings=tuple(message.warnings),
     )
 
 

@@ -42,11 +42,13 @@ _POLL_S: Final = 0.05
 
 
 class Leader(NamedTuple):
-    """The leader of a partition, with its term and the replicas that are in sync with it."""
+    """The leader of a partition, with its term and the replicas that are in sync with it.
+    ``closed`` are those that their running nodes cannot use."""
 
     node: NodeId | None
     term: int
     in_sync: frozenset[NodeId]
+    closed: frozenset[NodeId] = frozenset()
 
 
 NO_LEADER: Final = Leader(None, 0, frozenset())
@@ -198,8 +200,9 @@ class Leaders:
             term = own.term
         if node is None:
             return NO_LEADER
-        is_reported = view is not None and view.leader == node
-        return Leader(node, term, view.in_sync if view and is_reported else frozenset([node]))
+        if view is None or view.leader != node:
+            return Leader(node, term, frozenset([node]))
+        return Leader(node, term, view.in_sync, view.closed)
 
     # -- new topics ----------------------------------------------------------------------------
 

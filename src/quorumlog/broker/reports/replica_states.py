@@ -67,10 +67,12 @@ class GroupView:
     replicas: tuple[ReplicaView, ...]
     """The replicas of all members, including learners."""
     in_sync: frozenset[NodeId] = field(init=False)
+    closed: frozenset[NodeId] = field(init=False)
 
     def __post_init__(self) -> None:
-        found = (each.node for each in self.replicas if each.state is ReplicaState.IN_SYNC)
-        object.__setattr__(self, "in_sync", frozenset(found))
+        for name, state in (("in_sync", ReplicaState.IN_SYNC), ("closed", ReplicaState.CLOSED)):
+            found = (each.node for each in self.replicas if each.state is state)
+            object.__setattr__(self, name, frozenset(found))
 
     @property
     def voting(self) -> tuple[NodeId, ...]:

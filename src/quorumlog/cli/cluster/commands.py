@@ -122,10 +122,10 @@ def _print_status(info: "ClusterInfo", connections: int | None, by_worker: bool)
         if node.lag_records or node.lag_bytes:
             lag = f"{plural(node.lag_records, 'record')} ({byte_size(node.lag_bytes)})"
             print(f"{node.name or node.id} is about {lag} behind")
-        if node.unreachable:
-            print(f"other nodes cannot connect to {node.name or node.id} at {node.unreachable}")
         if node.exposed or node.unauthenticated:
             print(f"{node.name or node.id} {_exposure(node)}")
+    if sum(node.role == "voter" for node in info.nodes) == 2:
+        print("two voters survive no failure, because the metadata needs both: add a third node")
     if info.available_feature_level != info.feature_level:
         print(
             f"every node runs release {info.available_feature_level} or later: `quorumlog cluster "
@@ -148,7 +148,7 @@ def _exposure(node: "NodeInfo") -> str:
 def _print_problems(info: "ClusterInfo") -> None:
     if info.problems:
         print(f"\n{plural(len(info.problems), 'problem')}:")
-    elif not any(node.unreachable or node.exposed or node.unauthenticated for node in info.nodes):
+    elif not any(node.exposed or node.unauthenticated for node in info.nodes):
         print("no problems")
     for problem in info.problems:
         print(f"{problem.severity:<8}  {problem.message}\n{'':<8}  {problem.action}")

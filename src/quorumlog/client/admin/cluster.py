@@ -40,6 +40,7 @@ from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 from quorumlog.runtime import checks
+from quorumlog.runtime.logger import get_logger
 
 T = TypeVar("T")
 
@@ -59,6 +60,8 @@ _PLAN_S: Final = 20.0
 TRANSFER_S: Final = 5.0
 """A leader that transfers its leadership responds when the new leader is elected, or after this
 time."""
+
+_log = get_logger(__name__)
 
 
 @checks_arguments
@@ -96,7 +99,8 @@ class AdminClient:
 
         Args:
             replicas: number of replicas of each partition. 0: three. In a smaller cluster, the
-                topic gets them as nodes join.
+                topic gets them as nodes join. Two survive no failure: see ``warnings`` of the
+                result.
             fsync: ``always`` or ``interval``, see :class:`TopicConfig`.
             exist_ok: if the topic exists, return it unchanged instead of raising ``TopicExists``.
             config: a :class:`TopicConfig`, or a dict with some of its fields.
@@ -154,7 +158,7 @@ class AdminClient:
                 raise
         self._routes.forget(name)
         self._routes.was_used(name, TopicId(topic.id))
-        return topic_info(topic)
+        return _logging_warnings(topic)
 
     async def alter_topic(
         self,
@@ -220,7 +224,7 @@ class AdminClient:
 
         topic = await self._change_topic(request.name, work)
         self._routes.forget(request.name)
-        return topic_info(topic)
+        return _logging_warnings(topic)
 
     async def delete_topic(self, name: str, *, force: bool = False) -> None:
         """Delete a topic and all of its records.
@@ -392,6 +396,8 @@ class AdminClient:
 
         Args:
             usage: as in :meth:`describe_topic`, but ``rates`` has only the newest interval.
+                Without it, no other node is asked, so the leader of a partition with a ``term`` of
+                0 is only the preferred one.
             deleted: return the deleted topics that can be brought back instead.
         """
         timeout_s = self._request_timeout_s
@@ -499,7 +505,7 @@ class AdminClient:
             pb.Topic,
             self._request_timeout_s,
         )
-        return topic_info(answer)
+        return _logging_warnings(answer)
 
     async def add_voter(self, node: str) -> tuple[str, ...]:
         """Let ``node`` (name or id) vote on the cluster's metadata. Returns all voters."""
@@ -630,6 +636,14 @@ class AdminClient:
             held_s=TRANSFER_S,
         )
         return response.leader
+
+
+def _logging_warnings(topic: pb.Topic) -> TopicInfo:
+    """Return a topic that was just changed. For a Kafka client, whose protocol has no warnings,
+    this runs in the node, and so writes to the node's log."""
+    for warning in topic.warnings:
+        _log.warning("topic_at_risk", topic=topic.name, hint=warning)
+    return topic_info(topic)
 
 
 def _config_message(config: Config | None, **given: int | str | None) -> pb.TopicConfig:

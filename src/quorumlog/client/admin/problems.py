@@ -75,10 +75,11 @@ def _without_leader(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Fi
             # The status names only the first partitions. The dots remain if there are more.
             names = [*status.leaderless, "..."][:count]
             message += f": {', '.join(names)}"
-        yield _Finding(
-            message,
-            "Start a majority of the replicas. `quorumlog topic describe` shows their nodes.",
-        )
+        action = "Start a majority of the replicas."
+        if status.leaderless:
+            topic = status.leaderless[0].rpartition("/")[0]
+            action += f" `quorumlog topic describe {topic}` shows their nodes."
+        yield _Finding(message, action)
 
 
 def _under_replicated(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
@@ -99,11 +100,16 @@ def _under_replicated(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_
         message = f"{_partitions_have(count)} too few replicas in sync"
         if behind:
             message += f"; replicas on {', '.join(sorted(behind))} are not in sync"
-        yield _Finding(
-            message,
+        action = (
             "Start the nodes that are down, and stop no further one until the replicas have "
-            "caught up.",
+            "caught up."
         )
+        if not any(_without_report(info, status)):
+            action = (
+                "Stop no node until the replicas have caught up. If they do not, solve the other "
+                "problems of their nodes, and see the logs there."
+            )
+        yield _Finding(message, action)
 
 
 def _node_down(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
@@ -112,12 +118,18 @@ def _node_down(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding
     for node in info.nodes:
         if any(worker.state in _RUNNING for worker in node.workers):
             yield from _workers_down(node, status)
+        if node.unreachable:
+            yield _Finding(
+                f"other nodes cannot connect to {_name(node)} at {node.unreachable}",
+                "Open that address to them, or correct the node's setting advertise.",
+                node.id,
+            )
     for node in _without_report(info, status):
         if any(worker.state in _RUNNING for worker in node.workers):
             continue
         if node.state not in _RUNNING:
             yield _not_running(node, info)
-        elif status.reporting_nodes and not _is_old(node):
+        elif status.reporting_nodes and not _is_old(node) and not node.unreachable:
             yield _Finding(
                 f"{_name(node)} does not respond to {_name_of(info, info.node_id)}, so its "
                 "problems are unknown",
@@ -167,6 +179,14 @@ def _unknown(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
                 "Upgrade it. Until then, see the logs and metrics.",
                 node.id,
             )
+    for node in info.nodes:
+        if node.claimed_by:
+            yield _Finding(
+                f"{' and '.join(node.claimed_by)} use the id of {_name(node)}, so its state is "
+                "unknown",
+                "Stop all but one. A copy of a data directory must not run as a further node.",
+                node.id,
+            )
     if count := info.partitions_unknown:
         yield _Finding(
             f"{_partitions_have(count)} replicas in an unknown state",
@@ -188,7 +208,7 @@ def _replicas_closed(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_F
     if more := info.replicas_closed - len(named):
         noun = "replica" if more == 1 else "replicas"
         message = f"{more:,} more {noun} closed"
-        yield _Finding(message, "See `quorumlog topic describe`, or the logs of the nodes.")
+        yield _Finding(message, "See replicas_closed in the logs of the nodes.")
 
 
 def _clocks_disagree(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:

@@ -335,7 +335,8 @@ class Client(Coordinator):
 
         Args:
             replicas: number of replicas of each partition. 0: three. In a smaller cluster, the
-                topic gets them as nodes join.
+                topic gets them as nodes join. Two survive no failure: see ``warnings`` of the
+                result.
             fsync: ``always`` or ``interval``, see :class:`TopicConfig`.
             exist_ok: if the topic exists, return it unchanged instead of raising ``TopicExists``.
             config: a :class:`TopicConfig`, or a dict with some of its fields.
@@ -492,6 +493,8 @@ class Client(Coordinator):
 
         Args:
             usage: as in :meth:`describe_topic`, but ``rates`` has only the newest interval.
+                Without it, no other node is asked, so the leader of a partition with a ``term`` of
+                0 is only the preferred one.
             deleted: return the deleted topics that can be brought back instead.
         """
         return self._background.run(self._client.list_topics(usage=usage, deleted=deleted))

@@ -52,6 +52,7 @@ _SUMMARY: Final = object_of(
     object_bytes=nullable(INTEGER),
     rates=nullable(schema_of(RatesInfo)),
     kept_until_ms=nullable(INTEGER),
+    warnings=array_of(STRING),
 )
 _DELETION: Final = extended(
     DELETED, "DeletedTopic", is_kept=nullable(BOOLEAN), kept_until_ms=nullable(INTEGER), note=STRING
@@ -59,7 +60,9 @@ _DELETION: Final = extended(
 _DELETED_PATH: Final = "/v1/deleted-topics/{topic}"
 
 _IF_NOT_EXISTS: Final = flag("if_not_exists", "If the topic exists, return it unchanged.")
-_USAGE: Final = flag("usage", "Ask all nodes for the sizes and `rates`, for two seconds at most.")
+_USAGE: Final = flag(
+    "usage", "Ask all nodes for the leaders, sizes and `rates`, for two seconds at most."
+)
 _ID: Final = optional("id", TEXT, "Chooses among the deleted topics with this name.")
 _NEW_NAME: Final = optional("new_name", NAME, "Give the topic this name, if its own is taken.")
 _FORCE: Final = flag("force", "Also make a change that is refused because it can lose data.")
@@ -87,7 +90,10 @@ async def list_topics(call: Call) -> object:
 
 @route("GET", "/v1/topic-summaries", _USAGE, needs=["Admin/ListTopics"], returns=array_of(_SUMMARY))
 async def list_topic_summaries(call: Call) -> object:
-    """List all topics and tables without their partitions."""
+    """List all topics and tables without their partitions.
+
+    Without `usage`, `partitions_without_leader` counts only those with a replica on this node.
+    """
     return await _summaries(call, await all_topics(call, usage=call[_USAGE]))
 
 
@@ -117,6 +123,7 @@ def _summary(topic: pb.Topic) -> Document:
         "object_bytes": topic.object_bytes if topic.HasField("size_bytes") else None,
         "rates": rates_info(topic.rates),
         "kept_until_ms": topic.kept_until_ms or None,
+        "warnings": list(topic.warnings),
     }
 
 

@@ -195,7 +195,11 @@ def _partition(
         leader_epoch=leader.term or -1,
         replica_nodes=[broker_id(replica) for replica in replicas],
         isr_nodes=[broker_id(replica) for replica in replicas if replica in leader.in_sync],
-        offline_replicas=[broker_id(replica) for replica in replicas if replica not in brokers],
+        offline_replicas=[
+            broker_id(replica)
+            for replica in replicas
+            if replica not in brokers or replica in leader.closed
+        ],
     )
 
 

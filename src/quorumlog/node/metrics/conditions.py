@@ -5,7 +5,8 @@ Each alert of ``monitoring/alerts.yml`` about one node therefore has a *conditio
 same limits: a function that reads the node's metrics, and yields a :class:`Finding` for each case.
 ``tests/metrics/test_conditions.py`` gives the alert and the condition the same series. The rules
 about the whole cluster are in ``client/admin/problems.py``, and that about open transactions in
-``api/admin/open_transactions.py``.
+``api/admin/open_transactions.py``. ``api/admin/cluster_status.py`` has those that need the reports
+of several nodes, and that about two replicas.
 
 ``problems.py`` calls :func:`problems_of`. :data:`CONDITIONS` at the end lists all conditions.
 
@@ -25,6 +26,7 @@ from typing import Final, NamedTuple
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.transaction_values import MANY_ABORTED, MAX_ABORTED
+from quorumlog.broker.reports.usage import HANGING_FLUSH_S, MIN_FREE_BYTES
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.history import History
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
@@ -82,12 +84,12 @@ _MAX_ELECTIONS: Final = 5
 _MAX_ERRORS_PER_S: Final = 0.1
 _MAX_CLOCK_OFFSET_S: Final = 5
 _MAX_SHARE_OF_FILES: Final = 0.9
-_MAX_FLUSH_DELAY_S: Final = 5
 _MAX_SHARE_OF_SLOW_FLUSHES: Final = 0.01
 _MAX_LAG_S: Final = 10 * _MINUTE_S
 
 _AMPLE_FREE_SHARE: Final = 0.3
 """A disk with this share of free space is no problem, however fast it fills."""
+_NO_FREE_SHARE: Final = 0.01
 
 
 class LatePurge(NamedTuple):
@@ -251,6 +253,10 @@ def _disk_fills_up(node: NodeFacts) -> Iterator[Finding]:
     size = node.metrics.value(f.DISK_SIZE)
     if free >= _AMPLE_FREE_SHARE * size or node.metrics.value(f.DISK_FULL):
         return
+    if free < min(MIN_FREE_BYTES, _NO_FREE_SHARE * size):
+        # A disk that another program has filled has no trend, and an idle node does not notice it.
+        yield Finding(f"the disk of {node.name} has no free space", "Free space, or add some.")
+        return
     # The times are in seconds from now, so earlier ones are negative.
     times_s, free_bytes = zip(*node.metrics.course(f.DISK_FREE), strict=True)
     # The alert waits for 15 minutes too. A shorter course is no trend.
@@ -269,21 +275,23 @@ def _disk_fills_up(node: NodeFacts) -> Iterator[Finding]:
 def _moves_wait(node: NodeFacts) -> Iterator[Finding]:
     if count := node.metrics.value(f.WAITING_MOVES):
         message = f"{count:,.0f} moves of partitions that {node.name} leads wait"
+        cancel = "quorumlog cluster cancel-moves"
         if node.waiting_moves:
             name, obstacle = min(node.waiting_moves.items())
+            cancel += f" {name.replace('/', ' ')}"
             first = f"the move of {name} waits, because {obstacle}"
             message = first if count == 1 else f"{message}; {first}"
         yield Finding(
             message,
-            "Free space there, or repair its disk or its object storage. Or choose nodes with "
-            "`quorumlog cluster move`, or run `quorumlog cluster cancel-moves`. After a start with "
-            "fewer workers, restart the node with the former number instead.",
+            "Free space there, or repair its disk or its object storage. Or run "
+            f"`{cancel}`, and choose other nodes. After a start with fewer workers, restart the "
+            "node with the former number instead.",
         )
 
 
 def _disk_hangs(node: NodeFacts) -> Iterator[Finding]:
     delay_s = node.metrics.value(f.DISK_DELAY)
-    if delay_s > _MAX_FLUSH_DELAY_S:
+    if delay_s > HANGING_FLUSH_S:
         yield Finding(f"a flush on {node.name} hangs for {delay_s:,.0f} s", "Check the disk.")
 
 
@@ -381,7 +389,8 @@ def _aborted_not_purged(node: NodeFacts) -> Iterator[Finding]:
                 "Start the nodes for which it waits, free space on their disks, or replace them."
             )
         else:
-            action = "Look for an old open transaction or a move in `quorumlog topic describe`."
+            describe = f"quorumlog topic describe {late.partition.partition('/')[0]}"
+            action = f"Look for an old open transaction or a move in `{describe}`."
         yield Finding(message, action, of_node=False, topic="" if topic == OTHER else topic)
 
 
@@ -450,8 +459,8 @@ def _group_lags(node: NodeFacts) -> Iterator[Finding]:
     for (group, topic), lag_s in _above(_MAX_LAG_S, node.metrics, f.LAG_SECONDS):
         yield _of_reader(
             f"group {group} is {lag_s // 60:,.0f} minutes behind in {topic}",
-            f"See `quorumlog group describe {group}`. Check or add members, or delete the group "
-            "if it is not used.",
+            f"See `quorumlog group describe {shlex.quote(group)}`. Check or add members, or "
+            "delete the group if it is not used.",
             node,
             group,
             topic,

@@ -130,6 +130,11 @@ UNDER_REPLICATED = _gauge(
     "quorumlog_under_replicated_partitions",
     "Partitions that this node leads, and of which a replica is missing or not in sync.",
 )
+TWO_REPLICAS = _gauge(
+    "quorumlog_two_replica_partitions",
+    "Partitions that this node leads, and that stay at two replicas although the cluster has three "
+    "nodes. They survive no failure.",
+)
 WAITING_MOVES = _gauge(
     "quorumlog_waiting_moves",
     "Partitions that this node leads, and whose new replicas have no room on their disks.",

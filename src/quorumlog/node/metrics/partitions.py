@@ -22,6 +22,7 @@ from quorumlog.broker.partition.uploaded import aborted_of, catalog_of, start_of
 from quorumlog.broker.reconcilers.buckets.erasure import ErasureStatus
 from quorumlog.broker.reports.replica_states import ReplicaState, seen_by_leader
 from quorumlog.broker.status.held_back import held_back_in
+from quorumlog.broker.status.redundancy import needs_third_replica
 from quorumlog.broker.tables import NodeTables
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.conditions import LatePurge
@@ -90,6 +91,7 @@ class PartitionMetrics:
             if replica.serving:
                 lacks = len(partition.replicas) < replicas_due(topic, partition, nodes)
                 sums.add_leader(replica, label, self._host.node_id, lacks)
+                sums.two_replicas += needs_third_replica(topic, partition, nodes)
                 if (erasure := self._controller.erasure_status(group)) is not None:
                     sums.add_erasure(erasure, label)
                 if machine.transactions.is_used:
@@ -149,6 +151,7 @@ class _Sums:
 
     def __init__(self) -> None:
         self.states = dict.fromkeys(_STATES, 0)
+        self.two_replicas = 0
         self._quiesced = self._under_replicated = self._uncommitted = self._unapplied = 0
         # By the label of the topic:
         self._records: Counter[str] = Counter()
@@ -199,6 +202,7 @@ class _Sums:
             samples.set(f.REPLICAS, count, state)
         samples.set(f.QUIESCED, self._quiesced)
         samples.set(f.UNDER_REPLICATED, self._under_replicated)
+        samples.set(f.TWO_REPLICAS, self.two_replicas)
         samples.set(f.UNCOMMITTED, self._uncommitted)
         samples.set(f.UNAPPLIED, self._unapplied)
         for label, count in self._records.items():

@@ -767,7 +767,7 @@ class ListTopicsResponse(_message.Message):
     def __init__(self, topics: _Optional[_Iterable[_Union[Topic, _Mapping]]] = ..., cursor: _Optional[int] = ...) -> None: ...
 
 class Topic(_message.Message):
-    __slots__ = ("name", "partitions", "replicas", "config", "id", "size_bytes", "kept_until_ms", "rates", "object_bytes")
+    __slots__ = ("name", "partitions", "replicas", "config", "id", "size_bytes", "kept_until_ms", "rates", "object_bytes", "warnings")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
@@ -777,6 +777,7 @@ class Topic(_message.Message):
     KEPT_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
     RATES_FIELD_NUMBER: _ClassVar[int]
     OBJECT_BYTES_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     name: str
     partitions: _containers.RepeatedCompositeFieldContainer[Partition]
     replicas: int
@@ -786,7 +787,8 @@ class Topic(_message.Message):
     kept_until_ms: int
     rates: Rates
     object_bytes: int
-    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[_Iterable[_Union[Partition, _Mapping]]] = ..., replicas: _Optional[int] = ..., config: _Optional[_Union[TopicConfig, _Mapping]] = ..., id: _Optional[int] = ..., size_bytes: _Optional[int] = ..., kept_until_ms: _Optional[int] = ..., rates: _Optional[_Union[Rates, _Mapping]] = ..., object_bytes: _Optional[int] = ...) -> None: ...
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[_Iterable[_Union[Partition, _Mapping]]] = ..., replicas: _Optional[int] = ..., config: _Optional[_Union[TopicConfig, _Mapping]] = ..., id: _Optional[int] = ..., size_bytes: _Optional[int] = ..., kept_until_ms: _Optional[int] = ..., rates: _Optional[_Union[Rates, _Mapping]] = ..., object_bytes: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Rates(_message.Message):
     __slots__ = ("interval_s", "records_in", "bytes_in", "records_out", "bytes_out")

@@ -30,7 +30,6 @@ export interface ClusterNode {
   presence: string;
   absent_since_ms: number;
   replacement: { stage: string; remaining_s: number; reason: string } | null;
-  unreachable: string;
   tls_mode: string;
   exposed: boolean;
   stored_bytes: number | null;
@@ -52,6 +51,7 @@ export interface Cluster {
   partitions_without_leader: number;
   partitions_under_replicated: number | null;
   partitions_moving: number;
+  partitions_unknown: number;
   nodes: ClusterNode[];
   problems: Problem[];
   restored: { cluster_id: string; backup_ms: number; restore_ms: number } | null;
@@ -84,6 +84,7 @@ export interface TopicSummary {
   object_bytes: number | null;
   rates: Rates | null;
   kept_until_ms: number | null;
+  warnings: string[];
 }
 
 export interface Partition {
@@ -114,6 +115,7 @@ export interface Topic {
   size_bytes: number | null;
   object_bytes: number | null;
   rates: Rates | null;
+  warnings: string[];
 }
 
 export interface Consumer {

@@ -102,12 +102,13 @@ function summary(cluster) {
   /** @type {(count: number, tone: Tone) => HTMLElement} */
   const alarming = (count, tone) =>
     h("span", { class: count > 0 && `toned ${tone}` }, number(count));
+  const unknown = cluster.partitions_unknown > 0 && `${number(cluster.partitions_unknown)} unknown`;
   return figures([
-    ["Nodes alive", `${alive} of ${nodes.length}`],
+    ["Nodes alive", `${alive} of ${nodes.length}`, nodes.length === 2 && "both are needed"],
     ["Topics", number(cluster.topics)],
     ["Partitions", number(cluster.partitions), moving > 0 && `${number(moving)} moving`],
     ["Without a leader", alarming(cluster.partitions_without_leader, "bad")],
-    ["Under-replicated", behind === null ? "unknown" : alarming(behind, "warning")],
+    ["Under-replicated", behind === null ? "unknown" : alarming(behind, "warning"), unknown],
   ]);
 }
 
@@ -179,15 +180,16 @@ function problems(cluster) {
 /** @param {Problem} problem */
 function problem({ severity, message, action }) {
   const isCritical = severity === "critical";
-  // Commands are between backticks.
-  const parts = action
-    .split("`")
-    .map((part, i) => (i % 2 ? h("code", {}, text(part)) : text(part)));
   return notice(
     isCritical ? "bad" : "warning",
     h("strong", {}, isCritical ? "Critical: " : "Warning: ", text(message)),
-    h("span", {}, parts),
+    h("span", {}, withCommands(action)),
   );
+}
+
+/** @param {string} advice has commands between backticks */
+export function withCommands(advice) {
+  return advice.split("`").map((part, i) => (i % 2 ? h("code", {}, text(part)) : text(part)));
 }
 
 /** @param {ClusterNode} node */
@@ -201,7 +203,6 @@ function warningsOf({ replacement, ...node }) {
     node.absent_since_ms > 0 &&
       `${name} has ${node.presence}, and was last seen at ${time(node.absent_since_ms)}.`,
     replacement && `Replacement of ${name}: ${progress}.`,
-    node.unreachable && `Other nodes cannot connect to ${name} at ${node.unreachable}`,
     node.exposed && `${name} accepts clear text from other machines. Require TLS.`,
   ];
 }

@@ -40,14 +40,16 @@ export function partitionsTab(page) {
   const leaderOf = ({ leader }) => (leader ? nameOf(leader) : "none");
   /** @param {Partition} partition */
   const replicasOf = ({ replicas, wanted, replica_states }) =>
-    replica_states.map(({ node, state, lag_records }) => {
+    replica_states.map(({ node, state, lag_records, reason }) => {
       const remarks = [
         state !== "in_sync" && state,
         lag_records > 0 && `by ${number(lag_records)}`,
         !replicas.includes(node) && "joining",
         wanted.length > 0 && !wanted.includes(node) && "leaving",
+        state !== "closed" && reason && `(${printable(reason)})`,
       ];
-      return { label: [nameOf(node), ...remarks].filter(Boolean).join(" "), state };
+      const tone = state === "in_sync" && reason ? "warning" : TONES[state];
+      return { label: [nameOf(node), ...remarks].filter(Boolean).join(" "), tone };
     });
   const draw = filtered(page, {
     label: "Partitions",
@@ -63,7 +65,7 @@ export function partitionsTab(page) {
       {
         title: "Replicas",
         kind: "rest",
-        cell: (row) => replicasOf(row).map(({ label, state }) => badge(label, TONES[state])),
+        cell: (row) => replicasOf(row).map(({ label, tone }) => badge(label, tone)),
       },
       { title: "Start", kind: "number", cell: (row) => offset(row, row.log_start_offset) },
       { title: "End", kind: "number", cell: (row) => offset(row, row.high_watermark) },

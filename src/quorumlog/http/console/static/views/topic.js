@@ -1,10 +1,12 @@
 /** One topic: its heading and tabs. Each tab is a view of its own. */
 
 import * as api from "../lib/api.js";
+import { h } from "../lib/dom.js";
 import { plural } from "../lib/format.js";
 import { link } from "../lib/page.js";
 import { mayReadRecords } from "../lib/permissions.js";
-import { badge, heading, tabs } from "../lib/widgets.js";
+import { badge, heading, notice, tabs } from "../lib/widgets.js";
+import { withCommands } from "./cluster.js";
 import { partitionsTab } from "./partitions.js";
 import { recordsTab } from "./records.js";
 import { searchTab } from "./search.js";
@@ -37,6 +39,7 @@ export async function topicView(page) {
   ];
   return [
     heading(topic.name, { parents: [["Topics", link(["topics"])]], extra }),
+    ...topic.warnings.map((warning) => notice("warning", h("span", {}, withCommands(warning)))),
     tabs(
       "Views of the topic",
       offered.map((tab) => [tab.title, link(["topics", topic.name, tab.path]), tab === current]),

@@ -108,6 +108,7 @@ function warningsOf(present, changes) {
   );
   return [
     "partitions" in changes && "Most keys move to another partition. Partitions cannot be removed.",
+    Number(changes.replicas) === 2 && "Two replicas survive no failure: each write needs both.",
     keepsLess && "Records beyond the new limit are deleted permanently.",
     changes.cleanup === "compact" && "Each record whose key has a newer one is deleted.",
     changes.cleanup === "scavenge" && "The cleanup cannot be changed again.",

@@ -60,8 +60,9 @@ export function topicsView(page) {
 }
 
 /** @param {TopicSummary} topic */
-function stateOf({ partitions_without_leader: count }) {
-  return count ? badge(`${number(count)} without a leader`, "bad") : badge("available", "good");
+function stateOf({ partitions_without_leader: count, warnings }) {
+  if (count) return badge(`${number(count)} without a leader`, "bad");
+  return warnings.length ? badge("at risk", "warning") : badge("available", "good");
 }
 
 /** @param {TopicSummary} topic */

@@ -1,0 +1,48 @@
+"""Finds the partitions with two replicas, and says what to do about them; pure.
+
+Two replicas look safer than one, and in Kafka they survive a failure. Here each write needs a
+majority, which is both. So the failure of either node stops the partition.
+"""
+
+import shlex
+
+from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS, replicas_due
+from quorumlog.broker.metadata.model import PartitionInfo, Topic
+
+
+def stays_at_two(topic: Topic, partition: PartitionInfo) -> bool:
+    """Whether ``partition`` has two replicas, and would not get a third with enough nodes."""
+    return len(partition.target) == 2 and replicas_due(topic, partition, DEFAULT_REPLICAS) == 2
+
+
+def needs_third_replica(topic: Topic, partition: PartitionInfo, nodes: int) -> bool:
+    """Whether an operator should and can add a replica, with this number of active ``nodes``."""
+    return nodes >= DEFAULT_REPLICAS and stays_at_two(topic, partition)
+
+
+def two_replicas_warning(topic: Topic, nodes: int) -> tuple[str, str] | None:
+    """What is wrong and what to do, with this number of active ``nodes``. None if no partition has
+    two replicas, or the cluster is adding the third."""
+    pairs = [partition for partition in topic.partitions if len(partition.target) == 2]
+    staying = [partition for partition in pairs if stays_at_two(topic, partition)]
+    affected = staying if nodes >= DEFAULT_REPLICAS else pairs
+    if not affected:
+        return None
+    subject = f"topic {topic.name} has"
+    if len(affected) < len(topic.partitions):
+        subject = f"{len(affected):,} of the partitions of topic {topic.name} have"
+        if len(affected) == 1:
+            subject = f"partition {affected[0].partition} of topic {topic.name} has"
+    message = f"{subject} two replicas, which survive no failure: each write needs both"
+    replicas = max(DEFAULT_REPLICAS, min(topic.replicas, nodes))
+    # A name that begins with a dash would be taken for an option.
+    arguments = [topic.name, "--replicas", str(replicas)]
+    if topic.name.startswith("-"):
+        arguments = [*arguments[1:], "--", topic.name]
+    command = f"`quorumlog topic alter {shlex.join(arguments)}`"
+    if nodes >= DEFAULT_REPLICAS:
+        return message, f"Run {command}."
+    third_node = "Add a third node, or end its drain"
+    if staying:
+        return message, f"{third_node}, and then run {command}."
+    return message, f"{third_node}. The topic then gets a third replica by itself."
