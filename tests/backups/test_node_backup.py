@@ -213,9 +213,9 @@ def test_the_backup_of_a_log_cannot_be_restored_as_a_node(tmp_path: Path) -> Non
     with quorumlog.open(tmp_path / "log") as log:
         log.append(b"x")
         log.backup(tmp_path / "backup")
-    with pytest.raises(UnusableDirectory, match="not the backup of a node"):
+    with pytest.raises(UnusableDirectory, match="is the backup of a log: run"):
         restore_partition(tmp_path / "backup", "events/0", tmp_path / "new")
-    with pytest.raises(UnusableDirectory, match="not the backup of a node"):
+    with pytest.raises(UnusableDirectory, match="is the backup of a log: run"):
         restore_node([tmp_path / "backup"], tmp_path / "new")
 
 

@@ -129,21 +129,25 @@ def test_a_backup_without_the_keys_does_not_take_uploaded_records_for_deleted_on
     remove_states(site["node/groups/1"])
     (unknown,) = back_up_node(site["node"], site["new"]).left_out
     assert str(unknown).startswith(f"Raft group 1: offsets [0, {UPLOADED}) may be only in object")
-    with pytest.raises(UnusableDirectory, match="may be only in object storage"):
-        restore_partition(site["new"], "1", site["log"])
+    (unknown,) = restore_partition(site["new"], "1", site["log"]).left_out
+    assert "may be only in object storage" in str(unknown)
     with_keys = back_up_node(site["node"], site["new"], keys=site["keys.toml"])
     assert [*map(str, with_keys.left_out)] == [NAMED]
     assert "t/0" not in (site.root / "new/backup.json").read_text()
 
 
 @pytest.mark.parametrize("release", ["0.3.0", quorumlog.__version__])
-def test_a_restore_without_the_bucket_needs_consent(site, release):
+def test_a_restore_without_the_bucket_names_what_it_needs_of_it(site, release):
     if release == "0.3.0":
         site.edit_manifest(release=release, has_used_object_storage=None)
+    done = command("restore", site["backup"], site["cluster"])
+    assert (done.code, f"not checked: {NAMED}" in done.out) == (0, True)
+    assert f"depends on the folder {site.object_with(0).parents[2].name}" in done.out
+    assert "and the old cluster's `--object-storage`" in done.out
+    done = command("restore", site["backup"], site["log"], "--partition", "t/0")
+    assert (done.code, f"left out: {NAMED}" in done.out) == (1, True)
+    assert min(records_in(site["log"])) == UPLOADED
     for flags in ((), ("--partition", "t/0")):
-        refused = command("restore", site["backup"], site["new"], *flags)
-        assert (refused.code, NAMED in refused.err) == (1, True)
-        assert not (site.root / "new").exists()
         done = command("restore", site["backup"], site["new"], *flags, "--allow-missing", "--json")
         assert NAMED in done.err
         assert (done.code, json.loads(done.out)["complete"]) == (0, False)
@@ -246,16 +250,16 @@ def test_the_copy_of_one_replica_says_what_it_lacks_at_each_step(site):
     lacks = f"offsets [0, {UPLOADED}) are only in object storage"
     done = command("backup", site["node/groups/1"], site["copy"])
     assert (done.code, lacks in done.out) == (1, True)
-    refused = command("restore", site["copy"], site["log"])
-    assert (refused.code, lacks in refused.err) == (1, True)
+    done = command("restore", site["copy"], site["log"])
+    assert (done.code, lacks in done.out) == (1, True)
     import_ = partial(command, "import", site["copy"], "--topic", "t", "--data-dir", site["new"])
-    refused = import_()
-    assert (refused.code, NAMED in refused.err) == (1, True)
-    assert not (site.root / "new").exists()
-    assert f"left out: {NAMED}" in import_("--allow-missing").out
+    done = import_()
+    assert (done.code, f"left out: {NAMED}" in done.out) == (1, True)
+    shutil.rmtree(site["new"])
+    assert import_("--allow-missing").code == 0
 
 
-def test_the_log_that_a_refused_import_advises_is_imported_with_all_records(site):
+def test_the_log_that_an_incomplete_import_advises_is_imported_with_all_records(site):
     restore_partition(site["backup"], "t/0", site["log"], object_storage=site["bucket"])
     imported = quorumlog.import_logs({"t": site["log"]}, site["new"])
     (topic,) = imported.topics
@@ -272,9 +276,7 @@ def test_python_names_what_the_copy_of_an_encrypted_replica_lacks(encrypted, rel
     if release == "0.3":
         site.edit_manifest(left_out=None)
         keys = site["keys.toml"]
-    with pytest.raises(UnusableDirectory, match="only in object storage"):
-        quorumlog.restore(site["backup"], site["log"], keys=keys)
-    restored = quorumlog.restore(site["backup"], site["log"], keys=keys, allow_missing=True)
+    restored = quorumlog.restore(site["backup"], site["log"], keys=keys)
     assert ranges(restored.left_out) == [(0, UPLOADED)]
 
 

@@ -5,7 +5,10 @@
 
 import gzip
 import json
+import os
+import shutil
 import sqlite3
+import subprocess
 import sys
 from contextlib import closing
 
@@ -17,10 +20,11 @@ from quorumlog import Client, UnsafeChange
 from quorumlog.cli.main import run
 from quorumlog.log.state_snapshot import read_snapshot
 from quorumlog.runtime.system import SystemDisk
+from support.waiting import wait_for
 from upgrade.make_layers import TYPES
 from upgrade.make_storage import CLICKS, EVENT_TIME_MS, ORDERS, PAYMENTS, Account, running, send
-from upgrade.opening import client_of, values
-from upgrade.release import extract_data
+from upgrade.opening import client_of, running_node, values
+from upgrade.release import RELEASE_0_3, RELEASE_0_4, environment_of, extract_data
 
 _PYTHON_OF_THE_ARCHIVE = "cpython-311"
 """Another version of Python drops the snapshots of aggregates, and folds the events."""
@@ -88,7 +92,6 @@ def test_a_node(data, release, directory, capsys):
         listed = capsys.readouterr().out
         assert "clicks/0: lacks the offsets [0, " in listed
         assert not {"verified", "damaged"} & set(listed.split())
-        assert run(restore) == 1
     if is_restored:
         assert run([*restore, "--object-storage", str(data / "bucket")]) == 0
     with client_of(data / directory, data) as (client, kafka_address):
@@ -106,6 +109,38 @@ def test_a_node(data, release, directory, capsys):
         for topic, end in (("clicks", len(CLICKS)), ("expired", 3), ("changelog", 4)):
             with client.producer(topic) as producer:
                 assert producer.send(b"more", key=b"c").offset == end
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["node", "cluster"])
+def test_a_restore_that_is_not_told_the_bucket_depends_on_it(data, release, kind, capsys):
+    (folder,) = (each.name for each in (data / "bucket").iterdir())
+    if kind == "node":
+        old = environment_of({"0.3": RELEASE_0_3, "0.4": RELEASE_0_4}[release])
+        program = "import sys, quorumlog; quorumlog.back_up_node(*sys.argv[1:])"
+        arguments = [sys.executable, "-c", program, data / "node", data / "copy"]
+        subprocess.run(arguments, env=os.environ | old, check=True, cwd=data)
+        restored = quorumlog.restore_node([data / "copy"], data / "new")
+        assert (restored.is_consistent, restored.needed_folders) == (True, (folder,))
+    else:
+        assert run(["cluster", "restore", str(data / "backups"), str(data / "new")]) == 0
+        assert f"depends on the folder {folder}" in capsys.readouterr().out
+
+    (data / "empty").mkdir()
+    for settings in ({}, {"object_storage": str(data / "empty")}):
+        with running_node(data / "new", **settings) as address:
+
+            def is_reported(address=address):
+                run(["cluster", "status", "--json", "--server", address])
+                return "WrongBucket" in capsys.readouterr().out
+
+            wait_for("the problem", is_reported, 60)
+    shutil.rmtree(data / "backups")
+    with client_of(data / "new", data) as (client, _):
+        check_uploaded(client)
+        check_removed_records(client, release)
+        server = client.cluster_status().nodes[0].address
+        assert run(["cluster", "check-objects", "--server", server]) == 0
 
 
 def check_metadata(client):

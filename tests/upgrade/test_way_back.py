@@ -1,6 +1,8 @@
 """Going back to an earlier release is harmless, or refused before anything is changed."""
 
 import os
+import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -16,6 +18,7 @@ from quorumlog.protocol.releases import level_text
 from quorumlog.protocol.shared_directory import SETTINGS_NAME, is_served
 from support.command_line import succeed, succeed_json
 from support.waiting import wait_for
+from upgrade.opening import values
 from upgrade.release import (
     DOWNGRADES,
     REFUSALS,
@@ -40,9 +43,13 @@ with_earlier_levels = pytest.mark.parametrize("earlier", REFUSALS, ids=level_tex
 def new_node(tmp_path):
     """Returns a function that makes a node. It is killed at the end."""
 
-    def new(name, *arguments):
+    def new(name, *arguments, **variables):
         addresses = {"listen": free_address(), "gossip": free_address()}
-        nodes.append(NodeProcess(name, tmp_path / name, arguments=arguments, **addresses))
+        nodes.append(
+            NodeProcess(
+                name, tmp_path / name, arguments=arguments, environment=variables, **addresses
+            )
+        )
         return nodes[-1]
 
     nodes = []
@@ -161,6 +168,52 @@ def test_release_0_3_restores_a_cluster_backup_only_from_before_the_raise(new_no
     restart(restored, RELEASE_0_3)
     use(restored, 1)
     forget_producer(restored, 1)
+
+
+def test_the_steps_of_the_guide_lead_back_to_release_0_3_with_a_bucket(new_node, tmp_path):
+    (bucket := tmp_path / "bucket").mkdir()
+    node = new_node(
+        "a", QUORUMLOG_OBJECT_STORAGE=str(bucket), QUORUMLOG_RETENTION_INTERVAL_MS="100"
+    )
+    for release in (RELEASE_0_3, None):
+        restart(node, release)
+        with Client(node.listen, connect_timeout_s=60) as client:
+            if release:
+                client.create_topic("t", config={"local_retention_ms": 100})
+            client.offset("t", 0, "latest")  # waits for the partition
+            segment = max(node.data.glob("groups/1/*.log"))
+            with client.producer("t") as producer:
+                producer.send(b"old" if release else b"new")
+            wait_for("the upload", lambda segment=segment: not segment.exists(), 60)
+    taken = run_with(None, "-m", "quorumlog", "backup", node.data, tmp_path / "before")
+    assert "For a downgrade to release 0.3, accept it and then copy the bucket" in taken.stderr
+    (advice,) = re.findall("`quorumlog (backup .*?)`", taken.stderr)
+    assert run_with(None, "-m", "quorumlog", *shlex.split(advice)).returncode == 0
+    shutil.copytree(bucket, tmp_path / "copy")
+    succeed([node.listen], "cluster", "raise-level")
+    node.kill()
+    shutil.rmtree(bucket)
+
+    restored = new_node("restored", QUORUMLOG_OBJECT_STORAGE=str(tmp_path / "copy"))
+    done = run_with(RELEASE_0_3, "-m", "quorumlog", "restore", tmp_path / "before", restored.data)
+    assert done.returncode == 0, done.stderr
+    restart(restored, RELEASE_0_3)
+    with Client(restored.listen, connect_timeout_s=60) as client:
+        assert values(client, "t") == [b"old", b"new"]
+
+
+def test_release_0_3_runs_on_the_copy_of_a_directory_from_before_the_raise(new_node, tmp_path):
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data" / SETTINGS_NAME).write_text('initial_feature_level = "0.3"')
+    copy = new_node("copy")
+    with quorumlog.connect(tmp_path / "data", exclusive=True) as client:
+        client.table("config").put("mode", b"fast")
+        with client.lock("l"):
+            client.backup(copy.data)
+    restart(copy, RELEASE_0_3)
+    with Client(copy.listen, connect_timeout_s=60) as client:
+        assert client.table("config").get("mode").value == b"fast"
+        client.table("config").put("mode", b"slow")
 
 
 def test_release_0_4_runs_on_a_new_directory_and_restores_its_backups(new_node, tmp_path):

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 from quorumlog._dataclasses import dataclass
 from quorumlog.backups.new_cluster import NewCluster
 from quorumlog.backups.rewriting import EMBEDDED_TERM, Rewriter
-from quorumlog.backups.uploads import find_uploads, summary_of, warn_of
+from quorumlog.backups.uploads import find_uploads, warn_of
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.snapshot import Contents
 from quorumlog.broker.partition.compaction_state import NOT_COMPACTED, CompactionState
@@ -36,6 +36,7 @@ from quorumlog.embedded.options import key_files
 from quorumlog.errors import ConfigError, InvalidArgument, LogLocked, OwnedByNode, UnusableDirectory
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles, check_keys
+from quorumlog.log.backup.kinds import BackupKind, check_restorable
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.backup.log_copy import LogCopy
 from quorumlog.log.config import FSYNC_NEVER, LogConfig
@@ -107,13 +108,13 @@ def import_logs(
             their names. With this argument, ``logs`` may be empty.
         keys: encryption keys, or the path of their file. Required if a log is encrypted. If the
             logs have different ones, pass a list. The node needs only the last of them.
-        allow_missing: import the copy of a replica although it lacks records in object storage.
+        allow_missing: has no effect. If the copy of a replica lacks records in object storage, the
+            function logs a warning, and returns them as ``left_out``.
 
     Raises:
         LogLocked: a log is open: close it, or import a backup of it.
         OwnedByNode: a directory belongs to a node: use :func:`quorumlog.restore_node`.
-        UnusableDirectory: there is no log in a directory, a log lacks records, or ``data_dir`` is
-            not empty.
+        UnusableDirectory: there is no log in a directory, or ``data_dir`` is not empty.
         InvalidArgument: the name of a topic is invalid, or two topics or tables have the same.
         Corrupt, KeyMissing, WrongKey, DiskFull, StorageError
     """
@@ -128,8 +129,11 @@ def import_logs(
     directories = [real_path("tables", each) for each in tables]
     disk, ring = SystemDisk(), key_files(keys)
     originals = [*sources.values(), *directories]
+    for path in originals:
+        # A data directory has an error of its own.
+        check_restorable(disk, path, target, BackupKind.LOG, BackupKind.DATA)
     with typed_errors(target), Destination(disk, target, originals, replaces=False) as destination:
-        work = _Import(disk, SystemClock(), ring, destination.path, allow_missing=allow_missing)
+        work = _Import(disk, SystemClock(), ring, destination.path)
         imported = work.run(sources, directories)
         destination.finish()
     return imported
@@ -138,10 +142,7 @@ def import_logs(
 class _Import:
     """One import into the empty directory ``data_dir``, with the topics that it has so far."""
 
-    def __init__(
-        self, disk: Disk, clock: Clock, keys: KeyFiles | None, data_dir: str, *, allow_missing: bool
-    ) -> None:
-        self._allow_missing = allow_missing
+    def __init__(self, disk: Disk, clock: Clock, keys: KeyFiles | None, data_dir: str) -> None:
         self._disk = disk
         self._keys = keys
         self._clock = clock
@@ -229,19 +230,6 @@ class _Import:
                     renumber(log, shift)
                     log.advance_commit_floor(log.last_index)
 
-    def _leave_out(self, records: Sequence[LeftOut]) -> None:
-        """Note ``records`` as missing. Raises UnusableDirectory, unless the caller has allowed
-        that.
-        """
-        if records and not self._allow_missing:
-            raise UnusableDirectory(
-                f"nothing was imported, because records would be missing: {summary_of(records)}. "
-                "Import the log that `quorumlog restore` creates from the backup of a node with "
-                "--partition and --object-storage, or the other records with --allow-missing"
-            )
-        warn_of(records)
-        self._left_out += records
-
     def _import(
         self, name: str, source: str, group: RaftGroupId, *, is_table: bool
     ) -> ImportedTopic:
@@ -273,7 +261,9 @@ class _Import:
                 uploads = find_uploads(disk, path, self._keys)
                 # The new cluster must not refer to the objects of another one.
                 is_foreign = is_foreign or uploads.catalog is not None
-                self._leave_out(uploads.listed(f"{name}/0"))
+                left_out = uploads.listed(f"{name}/0")
+                warn_of(left_out)
+                self._left_out += left_out
             # On a full disk, SQLite leaves a part of a closed index in its write-ahead log.
             is_index_whole = has_index_file and not disk.exists(f"{source}/{KEY_INDEX_NAME}-wal")
             if is_index_whole and not is_foreign and _is_closed(disk, source):

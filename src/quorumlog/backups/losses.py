@@ -14,9 +14,9 @@ from collections.abc import Callable, Sequence
 from quorumlog._dataclasses import dataclass
 from quorumlog.backups.old_bucket import OldBucket
 from quorumlog.backups.selection import Backups
-from quorumlog.backups.uploads import Uploads, find_uploads, summary_of, warn_of
+from quorumlog.backups.uploads import ONLY_UPLOADED, Uploads, find_uploads, summary_of, warn_of
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.tiering.catalog import Catalog, cluster_of
+from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.backup.key_files import KeyFiles
 from quorumlog.log.backup.left_out import LeftOut
@@ -57,11 +57,16 @@ class Losses:
         return [*map(partial_note, self.partial), *deleted]
 
     def refuse_if_any(self) -> None:
-        """Raises UnusableDirectory, unless all records of the existing topics are restored."""
-        if self.left_out:
+        """Raises UnusableDirectory, unless all records of the existing topics are restored.
+
+        Records in a bucket that was not named are no reason: a node with that bucket reads them,
+        and a node without it reports that.
+        """
+        unreadable = [each for each in self.left_out if each.reason != ONLY_UPLOADED]
+        if unreadable:
             raise UnusableDirectory(
                 "nothing was restored, because the new cluster may not be able to read these "
-                f"records: {summary_of(self.left_out)}. Name the bucket of the old cluster with "
+                f"records: {summary_of(unreadable)}. Name the bucket of the old cluster with "
                 "--object-storage, and its key file last with --keys, or restore the other records "
                 "with --allow-missing"
             )
@@ -88,8 +93,8 @@ def find_losses(
 ) -> Losses:
     """Return the losses of a restore from ``backups``. Blocks. Raises ConfigError.
 
-    With ``object_storage``, this checks each object there. Without it, all records in objects count
-    as left out.
+    With ``object_storage``, this checks each object there. Without it, all records in objects are
+    in ``left_out``, as not checked.
 
     Args:
         metadata: the newest one in ``backups``.
@@ -115,7 +120,7 @@ def find_losses(
             left_out += uploads.unexplained(name, copy.start_offset, had_bucket=copy.had_bucket)
             if uploads.catalog is not None and uploads.catalog.has_records:
                 catalogs[name] = uploads.catalog
-    folders = sorted({folder for each in catalogs.values() for folder in _cluster_folders(each)})
+    folders = sorted({folder for each in catalogs.values() for folder in Uploads(each).folders()})
     if catalogs and object_storage:
         # Unlike segments, objects are not encrypted again for the last key file.
         bucket = OldBucket(object_storage, None if keys is None else keys.last)
@@ -126,10 +131,3 @@ def find_losses(
             left_out += Uploads(catalog).listed(name)
     deleted = sorted({each.topic.name for each in metadata.deleted_topics()})
     return Losses(tuple(left_out), tuple(folders), partial, deleted)
-
-
-def _cluster_folders(catalog: Catalog) -> set[str]:
-    """The folders of the clusters that have written the objects which are still needed."""
-    later = [each.name for each in catalog.folders if each.first_number > catalog.first_number]
-    folders = [catalog.folder_of(catalog.first_number), *later]
-    return {cluster_of(folder) for folder in folders}

@@ -6,7 +6,7 @@ the log of the metadata, and the identity.
 
 The ids are new. The metadata begins with a snapshot in which the first nodes have all partitions.
 The node then starts like any other: it registers its name and address, and more nodes can join.
-The feature level is that of this release.
+The feature level is the newest one, unless the caller sets ``level``.
 """
 
 from collections.abc import Iterable, Sequence
@@ -31,6 +31,7 @@ from quorumlog.log.opening.install import create_first_segment
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, save_snapshot
 from quorumlog.node.identity import Identity, IdentityFile, Seat, random_id
 from quorumlog.ports import Clock, Disk
+from quorumlog.protocol.releases import Level
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.replication.core.members import Members
 from quorumlog.runtime.logger import get_logger
@@ -64,6 +65,7 @@ class NewCluster:
         self.node_id = node_id or NodeId(random_id())
         self.cluster_id = random_id()
         """If ``nodes`` are given, :meth:`finish` replaces it."""
+        self.level: Level = NEWEST
         self._is_planned = bool(nodes)
         self._nodes = tuple(nodes) or (self.node_id,)
         self._agreed = sha256()
@@ -122,7 +124,7 @@ class NewCluster:
             removed=tuple(sorted(removed)),
             voters=(),
             voters_index=0,
-            level=NEWEST,
+            level=self.level,
             last_backup=None,
             deleted=tuple(replace(each, topic=owned(each.topic)) for each in metadata.deleted),
             topics=tuple(map(owned, metadata.topics)),
@@ -147,7 +149,7 @@ class NewCluster:
         # A seat is the id, name and address of a first member of the cluster. The node completes
         # its seat when it starts, and finds the others by gossip.
         seats = tuple(Seat(node, "", "") for node in self._nodes)
-        identity = Identity(self.node_id, self.cluster_id, seats, level=NEWEST)
+        identity = Identity(self.node_id, self.cluster_id, seats, level=self.level)
         IdentityFile(disk, self._data_dir).save(identity)
         _warn_of_open_files(contents.topics)
 

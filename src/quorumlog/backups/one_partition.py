@@ -23,6 +23,7 @@ from quorumlog.embedded.options import key_files
 from quorumlog.errors import NotFound, UnusableDirectory
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles, check_keys
+from quorumlog.log.backup.kinds import BackupKind, check_restorable
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
 from quorumlog.log.config import FSYNC_NEVER, LogConfig
@@ -57,18 +58,20 @@ def restore_partition(
         partition: ``TOPIC/NUMBER``, or the number of its Raft group.
         keys: as in :func:`restore_node`. Without them, the partitions of an encrypted node have
             only numbers.
-        object_storage: the bucket of the node. The records in it are copied into the log.
-        allow_missing: leave out the records in object storage that cannot be read.
+        object_storage: the bucket of the node. The records in it are copied into the log. Without
+            it, the log begins after them, and the result names them as ``left_out``.
+        allow_missing: leave out the records that cannot be read from ``object_storage``.
 
     Raises:
         NotFound: the backup does not contain the partition.
-        UnusableDirectory: also if records would be left out.
+        UnusableDirectory: also if ``object_storage`` lacks records.
         Unavailable: the bucket fails.
         Corrupt, KeyMissing, WrongKey, DiskFull, StorageError
     """
     disk = SystemDisk()
-    workers = with_workers(disk, real_path("backup", backup))
-    directory = real_path("target", target)
+    path, directory = real_path("backup", backup), real_path("target", target)
+    check_restorable(disk, path, directory, BackupKind.NODE)
+    workers = with_workers(disk, path)
     ring = key_files(keys)
     bucket = OldBucket(object_storage, ring) if object_storage else None
     with (
@@ -78,7 +81,9 @@ def restore_partition(
         source = _find_copy(disk, workers, partition, ring, f"{destination.path}/{SCRATCH}")
         if ring is not None:
             check_keys(disk, source.path, ring)
-        restore = _PartitionRestore(disk, partition, ring, allow_missing=allow_missing)
+        restore = _PartitionRestore(
+            disk, partition, ring, allow_missing=allow_missing or bucket is None
+        )
         # The copied log has the catalog, the list of its objects in the bucket. Records that are
         # before the log and not in the catalog are unexplained: they were deleted, or uploaded.
         uploads = find_uploads(disk, source.path, ring, source.last_index)
@@ -139,7 +144,7 @@ class _PartitionRestore:
         if records and not self._allow_missing:
             raise UnusableDirectory(
                 f"nothing was restored, because records would be missing: {summary_of(records)}. "
-                "Name the bucket of the node with --object-storage and its key file with --keys, "
+                "Check that --object-storage is the bucket of the node and --keys its key file, "
                 "or restore the other records with --allow-missing"
             )
         warn_of(records)

@@ -13,8 +13,7 @@ or if its key is missing. No function here needs the bucket (:mod:`.uploads`).
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from quorumlog.backups.uploads import find_uploads, summary_of, warn_of
-from quorumlog.errors import UnusableDirectory
+from quorumlog.backups.uploads import find_uploads, warn_of
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.backup.log_copy import CopiedLog
 from quorumlog.log.inspection.verify import verify_log
@@ -66,18 +65,12 @@ def left_out_of_backup(source: str, keys: "KeyRing | None", copied: CopiedLog) -
 
 
 def left_out_of_restore(
-    backup: str, manifest: Mapping[str, Any], keys: "KeyRing | None", *, allow_missing: bool
+    backup: str, manifest: Mapping[str, Any], keys: "KeyRing | None"
 ) -> list[LeftOut]:
-    """What the backup of a replica lacks. Raises UnusableDirectory, unless ``allow_missing``."""
+    """Return the records that the backup of a replica lacks, and log a warning for them."""
     left_out = [LeftOut(**each) for each in manifest.get("left_out", ())]
     if not left_out:
         # Release 0.3 did not write ``left_out``, so look for a catalog in the backup's files.
         left_out = find_uploads(SystemDisk(), backup, keys).listed(backup)
-    if left_out and not allow_missing:
-        raise UnusableDirectory(
-            f"nothing was restored, because records would be missing: {summary_of(left_out)}. "
-            "Restore the partition from a backup of its node, or the other records with "
-            "--allow-missing"
-        )
     warn_of(left_out)
     return left_out

@@ -50,6 +50,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles, check_keys
+from quorumlog.log.backup.kinds import BackupKind, check_restorable
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.backup.log_copy import LogCopy
 from quorumlog.log.config import LogConfig
@@ -122,7 +123,8 @@ def restore_node(
         keep_all: leave out no record and move no checkpoint back, even if the result is then not
             consistent.
         object_storage: the bucket of the old cluster, with which the new one has to run. The
-            restore checks that it has the records that are not in the backups.
+            restore checks that it has the records that are not in the backups. Without it, the
+            result names these records in ``left_out``, and their place in ``needed_folders``.
 
     Raises:
         UnusableDirectory: a directory is not the backup of a node, the backups are of different
@@ -134,6 +136,8 @@ def restore_node(
     paths = [real_path("backup", backup) for backup in backups]
     target = real_path("data_dir", data_dir)
     ring = key_files(keys)
+    for path in paths:
+        check_restorable(SystemDisk(), path, target, BackupKind.NODE)
     with typed_errors(target):
         return restore(
             SystemDisk(),

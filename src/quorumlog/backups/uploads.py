@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.snapshot import PartitionState
 from quorumlog.broker.partition.start_command import StartCommand
-from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.broker.tiering.catalog import Catalog, cluster_of
 from quorumlog.errors import ProtocolError
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.format.batch import Kind
@@ -66,6 +66,14 @@ class Uploads:
             return []
         end_offset = catalog.recent[-1].next_offset
         return [LeftOut(partition, catalog.start_offset, end_offset, ONLY_UPLOADED)]
+
+    def folders(self) -> set[str]:
+        """The folders of the clusters that have written the objects with the ``listed`` records."""
+        catalog = self.catalog
+        if catalog is None or not catalog.has_records:
+            return set()
+        later = [each.name for each in catalog.folders if each.first_number > catalog.first_number]
+        return {cluster_of(folder) for folder in (catalog.folder_of(catalog.first_number), *later)}
 
     def unexplained(self, partition: str, log_start: int, *, had_bucket: bool) -> list[LeftOut]:
         """The records before ``log_start`` that may have been uploaded, or else deleted.

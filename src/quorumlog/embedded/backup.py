@@ -19,6 +19,7 @@ from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files, key_ring
 from quorumlog.errors import KeyMissing
 from quorumlog.log.backup.destination import read_manifest
+from quorumlog.log.backup.kinds import BackupKind, check_restorable
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.backup.log_backup import KIND, back_up_log, restore_log
 from quorumlog.log.backup.log_copy import CopiedLog
@@ -87,11 +88,13 @@ def restore(
     table of :func:`quorumlog.open_tables` continues above the revisions and tokens that were given
     out after the backup.
 
+    If the log was one replica of a node, its records in object storage are not in the backup. The
+    function logs a warning for them, and returns them as ``left_out``.
+
     Args:
         keys: they only serve to find out what a backup of release 0.3 lacks, if its log was one
             replica of an encrypted node.
-        allow_missing: restore the backup of a replica although it lacks records in object storage.
-            The result names them as ``left_out``.
+        allow_missing: restore the backup although it has lost records since it was taken.
 
     Raises:
         UnusableDirectory: ``backup`` is not a backup of a log or lacks records, or ``target`` is
@@ -101,6 +104,7 @@ def restore(
     """
     path, copy = real_path("backup", backup), real_path("target", target)
     with typed_errors(copy):
+        check_restorable(SystemDisk(), path, copy, BackupKind.LOG)
         manifest = read_manifest(SystemDisk(), path)
         left_out: Sequence[LeftOut] = ()
         is_log = manifest.get("kind") == KIND
@@ -109,7 +113,7 @@ def restore(
             from quorumlog.backups.one_replica import left_out_of_restore
 
             ring = key_files(keys)
-            left_out = left_out_of_restore(path, manifest, ring, allow_missing=allow_missing)
+            left_out = left_out_of_restore(path, manifest, ring)
         copied = restore_log(SystemDisk(), path, copy, partial(_continue_table, copy))
         return replace(copied, left_out=tuple(left_out))
 

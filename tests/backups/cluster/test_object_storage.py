@@ -682,8 +682,8 @@ async def test_a_backup_of_0_3_says_what_it_lacks_and_takes_it_from_the_old_buck
         "'of-backup' as --keys" in (await LackingSearch(site.archive, None).of(manifest)).unchecked
     )
     assert (await LackingSearch(site.archive, BACKUP_KEYS).of(manifest)).lines == [text]
-    with pytest.raises(NotFound, match="name it with --object-storage"):
-        await restore_node(site.archive, keys=BACKUP_KEYS)
+    await site.restore_topic(TOPIC, "local", keys=BACKUP_KEYS)
+    assert (site.announced[0], await site.values("local")) == (text, [])
     with pytest.raises(NotFound, match=r"key 'of-nodes'.* --keys has the keys of its nodes"):
         await restore_node(site.archive, keys=BACKUP_KEYS, bucket=site.objects)
     result, disk = await restore_node(site.archive, keys=BACKUP_KEYS, allow_missing=True)
@@ -716,15 +716,24 @@ async def test_a_point_between_backups_of_0_3_needs_the_old_bucket_or_consent(si
     await back_up_as_0_3(site)
     with pytest.raises(NotFound, match="had offset 0 in object storage"):
         await restored_values(site, time_ms=time_ms)
+    plan = Plan((await site.archive.ids())[-1], time_ms, 1_800_000_000_000, 1, 1, 1)
+    (note,) = (await restore_node(site.archive, plan))[0].notes
+    assert ("goes back" in note, "with --object-storage" in note) == (True, True)
     assert await restored_values(site, time_ms=time_ms, allow_missing=True) == []
     assert await restored_values(site, time_ms=time_ms, bucket=site.objects) == values(0, COUNT)
 
 
 @pytest.mark.long
 @with_bucket
-async def test_a_restore_without_a_bucket_is_refused(site):
+async def test_a_restore_without_a_bucket_reads_the_objects_of_the_old_cluster(site):
     await fill(site)
-    await site.back_up()
+    for back_up in (partial(back_up_as_0_3, site), site.back_up):
+        await back_up()
+        result, disk = await restore_node(site.archive)
+        assert (result.is_consistent, result.notes) == (True, ())
+        assert result.needed_folders == (site.cluster.metadata.cluster_id,)
+        assert [(each.start_offset, each.end_offset) for each in result.left_out] == [(0, COUNT)]
+        assert await Restored(site, disk, group_of(site)).values(site.objects) == values(0, COUNT)
     with pytest.raises(ConfigError, match=r"orders/0 had records .* add --object-storage"):
         await restore_node(site.archive, allow_missing=True)
 

@@ -110,7 +110,10 @@ def test_three_nodes_are_restored_from_s3_after_the_old_bucket_is_gone(tmp_path)
             == 2
         )
         restore = f"cluster restore {backups} {tmp_path}/new1/data --nodes 3 {keys}"
-        assert "add --object-storage" in command(restore, code=2, variables=variables)
+        unchecked = command(restore.replace("new1", "dependent"), variables=variables)
+        assert (
+            "restore with --object-storage, which copies these records from the backup" in unchecked
+        )
         outputs = [command(f"{restore} --object-storage {new_url}", variables=variables)]
         for number, line in re.findall(r"run on node (\d): quorumlog (.*)", outputs[0]):
             outputs.append(command(line.replace("new1", f"new{number}"), variables=variables))
@@ -151,8 +154,8 @@ def test_backups_with_release_0_3_say_what_they_lack(tmp_path):
         for flags in ("", "--verify"):
             output = command(f"cluster backups {tmp_path}/{location} {flags}", code=1)
             assert ("lacks records" in output, lacks in output) == (True, True)
-        assert lacks in command(f"cluster restore {tmp_path}/{location} {tmp_path}/none", code=1)
-        assert not (tmp_path / "none").exists()
+    assert lacks in command(f"cluster restore {tmp_path}/of-0.3 {tmp_path}/none", code=1)
+    assert not (tmp_path / "none").exists()
     restore = f"cluster restore {tmp_path}/by-0.3"
     assert lacks in command(f"{restore} {tmp_path}/partial --allow-missing")
     output = command(f"{restore} {tmp_path}/new/data --object-storage {bucket}")

@@ -131,13 +131,16 @@ class _Copy:
         point = await Point.find(self.archive, self._keys)
         now_ms = SystemClock().wall_ms()
         plan = Plan.new(point.last.id, time_ms=0, restore_ms=now_ms, nodes=1, rng=SystemRandom())
-        try:
-            await restore_cluster(
-                point, plan, self._disk, self._destination, self._keys, on_end=self._complete
-            )
-        except ConfigError as error:
-            # A topic that uploads no more has passed `_check_can_copy`, but still has objects.
-            raise _needs_bucket("a topic has moved") from error
+        # A copy from before a raise of the feature level is the way back to the earlier release.
+        await restore_cluster(
+            point,
+            plan,
+            self._disk,
+            self._destination,
+            self._keys,
+            on_end=self._complete,
+            keeps_level=True,
+        )
 
     def end(self) -> None:
         """Remove the directory if it is not complete."""
@@ -147,6 +150,9 @@ class _Copy:
         """Check the result, remove the backup, and name the key file in the settings of the copy.
         The restore calls this just before the draft gets its name.
         """
+        if restored.needed_folders:
+            # A topic that uploads no more has passed `_check_can_copy`, but still has objects.
+            raise _needs_bucket("a topic has moved")
         if not restored.is_consistent or restored.left_out:
             raise Unavailable(
                 f"no backup was made, because the copy is not consistent: try again "

@@ -10,6 +10,7 @@ that it lacks, such as those in object storage. A restore is *consistent* if con
 and transactions are in a state that the cluster could have had.
 """
 
+import shlex
 from collections.abc import Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Final
@@ -69,12 +70,30 @@ def backup(
     is_complete = back_up(context, path, target, keys)
     if is_complete or allow_missing:
         return 0
-    print_note(
-        "the backup is incomplete: use `quorumlog cluster backup`, which copies all records, or "
-        "accept this with --allow-missing",
-        context.json,
-    )
+    print_note(f"the backup is incomplete: {_way_to_back_up(path, target, keys)}", context.json)
     return INCOMPLETE
+
+
+def _way_to_back_up(source: str, target: str, keys: str | None) -> str:
+    """Return the advice for a backup that lacks records."""
+    from quorumlog.backups.copying import identity_in, is_node
+    from quorumlog.broker.metadata.levels import LEVEL_0_4
+    from quorumlog.node.storage import has_used_bucket
+    from quorumlog.runtime.system import SystemDisk
+
+    disk = SystemDisk()
+    command = ["quorumlog", "backup", source, target, *(["--keys", keys] if keys else [])]
+    advice = (
+        "use `quorumlog cluster backup`, which copies all records, or accept this with "
+        f"`{shlex.join(command)} --allow-missing`"
+    )
+    has_bucket = is_node(disk, source) and has_used_bucket(disk, source)
+    if has_bucket and identity_in(disk, source).level < LEVEL_0_4:
+        advice += (
+            ". For a downgrade to release 0.3, accept it and then copy the bucket, because that "
+            "release cannot restore a cluster backup with records from object storage"
+        )
+    return advice
 
 
 def _back_up_node(context: CliContext, source: str, target: str, keys: str | None) -> bool:
@@ -171,8 +190,16 @@ def restore(
     from quorumlog.backups import restore_node, restore_partition
     from quorumlog.embedded.backup import restore as restore_log
     from quorumlog.log.backup.destination import read_manifest
+    from quorumlog.log.backup.kinds import BackupKind, check_restorable, restored_otherwise
+    from quorumlog.net.buckets.locations import is_cloud, resolved_location
     from quorumlog.runtime.system import SystemDisk, absolute_path
 
+    if is_cloud(sources[0]):
+        raise restored_otherwise(
+            resolved_location("BACKUP", sources[0]), BackupKind.CLUSTER, target
+        )
+    kinds = BackupKind.LOG, BackupKind.NODE
+    check_restorable(SystemDisk(), absolute_path("BACKUP", sources[0]), target, *kinds)
     manifest = read_manifest(SystemDisk(), absolute_path("BACKUP", sources[0]))
     is_one_log = manifest.get("kind") == "log" or partition is not None
     if is_one_log and len(sources) > 1:
@@ -188,11 +215,11 @@ def restore(
             allow_missing=allow_missing,
         )
         _print_restored_log(context, target, copied)
-        return 0
+        return exit_code_of_log(context, copied.left_out, allow_missing)
     if is_one_log:
         copied = restore_log(sources[0], target, keys=keys, allow_missing=allow_missing)
         _print_restored_log(context, target, copied)
-        return 0
+        return exit_code_of_log(context, copied.left_out, allow_missing)
     restored = restore_node(
         sources,
         target,
@@ -205,8 +232,23 @@ def restore(
         print_json({"directory": target, **asdict(restored), "complete": has_everything(restored)})
     else:
         _print_restored_node(target, restored)
-        print_next_steps(target, keys, object_storage if restored.needed_folders else None)
+        print_next_steps(target, keys, object_storage, needs_bucket=bool(restored.needed_folders))
     return 0 if restored.is_consistent or allow_missing or keep_all else INCOMPLETE
+
+
+def exit_code_of_log(
+    context: CliContext, left_out: "Sequence[LeftOut]", allow_missing: bool
+) -> int:
+    """Return the exit code of a command that has copied a log, and advise if it lacks records."""
+    if not left_out or allow_missing:
+        return 0
+    print_note(
+        "the result can be used, but lacks the records named above. To get them, restore the "
+        "backup of the node to a new directory, with --partition and --object-storage. "
+        "--allow-missing accepts the result",
+        context.json,
+    )
+    return INCOMPLETE
 
 
 def has_everything(restored: "RestoredNode") -> bool:
@@ -229,7 +271,15 @@ def _print_restored_node(target: str, restored: "RestoredNode") -> None:
         f"cluster {restored.cluster_id}"
     )
     print_findings(restored)
-    print_left_out(restored.left_out)
+    print_bucket_findings(restored)
+
+
+def print_bucket_findings(restored: "RestoredNode") -> None:
+    """Print the records in object storage that the new cluster lacks, or reads from the old one."""
+    from quorumlog.backups.uploads import ONLY_UPLOADED
+
+    for records in restored.left_out:
+        print(f"{'not checked' if records.reason == ONLY_UPLOADED else 'left out'}: {records}")
     for folder in restored.needed_folders:
         print(dependence_on(folder))
 
@@ -274,13 +324,29 @@ def print_warnings() -> None:
 
 
 def print_next_steps(
-    data_dir: str, keys: tuple[str, ...], object_storage: str | None = None
+    data_dir: str,
+    keys: tuple[str, ...],
+    object_storage: str | None = None,
+    *,
+    needs_bucket: bool = False,
 ) -> None:
     """Print how to continue with ``data_dir``, the first node of a new cluster."""
-    flags = f"--data-dir {data_dir}" + (f" --keys {keys[-1]}" if keys else "")
+    start = how_to_start(data_dir, keys, object_storage if needs_bucket else None, needs_bucket)
+    print(f"{start}, then further nodes with `--join`: the topics get their replicas by themselves")
+
+
+def how_to_start(
+    data_dir: str, keys: Sequence[str], object_storage: str | None, needs_old_bucket: bool
+) -> str:
+    """Return the advice on how to start a restored node."""
+    flags = ["--data-dir", data_dir]
+    if keys:
+        flags += ["--keys", keys[-1]]
     if object_storage:
-        flags += f" --object-storage {object_storage}"
-    print(
-        f"start the node with `quorumlog serve {flags}`, then further nodes with `--join`: the "
-        "topics get their replicas by themselves"
-    )
+        flags += ["--object-storage", object_storage]
+    advice = f"start the node with `quorumlog serve {shlex.join(flags)}`"
+    if needs_old_bucket and not object_storage:
+        advice += (
+            " and the old cluster's `--object-storage`, without which it cannot read those records"
+        )
+    return advice

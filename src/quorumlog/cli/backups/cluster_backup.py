@@ -26,7 +26,14 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 
-from quorumlog.cli.backups.backup import INCOMPLETE, has_everything, print_findings, print_warnings
+from quorumlog.cli.backups.backup import (
+    INCOMPLETE,
+    has_everything,
+    how_to_start,
+    print_bucket_findings,
+    print_findings,
+    print_warnings,
+)
 from quorumlog.cli.connect import (
     CliContext,
     chosen_directories,
@@ -162,6 +169,13 @@ def _resolved_bucket(location: str | None) -> str | None:
     if not is_cloud(location) and not os.path.isdir(location):
         raise ConfigError(f"{location} is not a folder: check the path, or create or mount it")
     return location
+
+
+def _as_folders(location: str) -> list[str]:
+    """Return the path of ``location``, or an empty list if it is in a bucket."""
+    from quorumlog.net.buckets.locations import is_cloud, resolved_location
+
+    return [] if is_cloud(location) else [resolved_location("LOCATION", location)]
 
 
 def _prepare_folder(location: str, sources: Sequence[str]) -> None:
@@ -375,7 +389,11 @@ def cluster_backups(context: CliContext, location: str, verify: bool, keys: tupl
     the objects that --verify finds damaged.
     """
     from quorumlog.embedded.options import key_files
+    from quorumlog.log.backup.kinds import check_verifiable
+    from quorumlog.runtime.system import SystemDisk
 
+    for folder in _as_folders(location):
+        check_verifiable(SystemDisk(), folder, expects_cluster=True)
     ring = key_files(keys)
 
     async def main() -> list[dict[str, Any]]:
@@ -477,7 +495,8 @@ def _row(backup: dict[str, Any], is_verified: bool) -> list[object]:
 @_backup_option
 @_keys_option
 @_object_storage_option(
-    "Copy the records that were in object storage to this bucket, which the new nodes will use."
+    "Copy the records that were in object storage to this bucket, which the new nodes will use. "
+    "Without it, they read these records in the bucket of the old cluster."
 )
 @_allow_missing_option
 @json_option
@@ -505,7 +524,7 @@ def cluster_restore(
     from quorumlog.embedded.directory import typed_errors
     from quorumlog.embedded.options import key_files
     from quorumlog.log.backup.destination import Destination
-    from quorumlog.net.buckets.locations import is_cloud, resolved_location
+    from quorumlog.log.backup.kinds import BackupKind, check_restorable
     from quorumlog.runtime.system import SystemDisk, real_path
 
     given_plan = _parse_plan(planned, has_other_options=bool(nodes or time_ms or backup_id))
@@ -541,10 +560,13 @@ def cluster_restore(
             print_json(_restore_document(target, point, others, restored, shortfalls.lines))
         else:
             _print_restored(target, point, plan, restored)
-            _print_how_to_serve(target, object_storage, keys, plan)
+            start = how_to_start(target, keys, object_storage, bool(restored.needed_folders))
+            print(f"{start}, and the other nodes in `--join`" if plan.nodes > 1 else start)
         return restored.is_consistent
 
-    sources = [] if is_cloud(location) else [resolved_location("LOCATION", location)]
+    sources = _as_folders(location)
+    for source in sources:
+        check_restorable(disk, source, target, BackupKind.CLUSTER)
     with typed_errors(path), Destination(disk, path, sources, replaces=False) as destination:
         is_consistent = run_async(main(destination))
     if not is_consistent and not allow_missing:
@@ -597,6 +619,8 @@ def _print_restored(target: str, point: "Point", plan: "Plan", restored: "Restor
         f"{target}, node {plan.number} of {plan.nodes} of the new cluster {restored.cluster_id}"
     )
     print_findings(restored)
+    if restored.needed_folders:
+        _print_dependence(point, restored)
 
 
 def _restore_command(
@@ -613,16 +637,14 @@ def _restore_command(
     return command
 
 
-def _print_how_to_serve(
-    target: str, object_storage: str | None, keys: Sequence[str], plan: "Plan"
-) -> None:
-    flags = ["--data-dir", target]
-    if keys:
-        flags += ["--keys", keys[-1]]
-    if object_storage:
-        flags += ["--object-storage", object_storage]
-    join = " and the other nodes in `--join`" if plan.nodes > 1 else ""
-    print(f"start the node with `quorumlog serve {shlex.join(flags)}`{join}")
+def _print_dependence(point: "Point", restored: "RestoredNode") -> None:
+    """Print what a restore without ``--object-storage`` needs of the old cluster's bucket."""
+    print_bucket_findings(restored)
+    source = "the backup" if point.last.knows_uploads else "the old bucket"
+    print(
+        "for a cluster that does not depend on it, restore with --object-storage, which copies "
+        f"these records from {source}"
+    )
 
 
 class _Shortfalls:
@@ -716,7 +738,11 @@ def topic_restore(
     from quorumlog.backups.cluster.restoring.point import Point
     from quorumlog.backups.cluster.restoring.topic import restore_topic
     from quorumlog.embedded.options import key_files
+    from quorumlog.log.backup.kinds import BackupKind, check_restorable
+    from quorumlog.runtime.system import SystemDisk
 
+    for folder in _as_folders(location):
+        check_restorable(SystemDisk(), folder, f"{folder}-restored", BackupKind.CLUSTER)
     context.creates_directory = True
     ring = key_files(keys)
     topic = new_name or name

@@ -9,7 +9,12 @@ from dataclasses import asdict
 
 import click
 
-from quorumlog.cli.backups.backup import print_left_out, print_next_steps, print_warnings
+from quorumlog.cli.backups.backup import (
+    exit_code_of_log,
+    print_left_out,
+    print_next_steps,
+    print_warnings,
+)
 from quorumlog.cli.connect import CliContext, pass_context
 from quorumlog.cli.logs.commands import json_option
 from quorumlog.cli.output import print_json
@@ -43,7 +48,7 @@ from quorumlog.cli.output import print_json
 @click.option(
     "--allow-missing",
     is_flag=True,
-    help="Import the copy of a replica even if it lacks records in object storage.",
+    help="Exit with 0 even if the copy of a replica lacks records in object storage.",
 )
 @json_option
 @pass_context
@@ -55,7 +60,7 @@ def import_(
     data_dir: str,
     keys: tuple[str, ...],
     allow_missing: bool,
-) -> None:
+) -> int:
     """Create a new cluster from the embedded log or event store in DIR, and from tables.
 
     The records keep their offsets, versions and ids. DIR is not changed, and must not be open. NEW
@@ -74,11 +79,10 @@ def import_(
         data_dir,
         tables=tables,
         keys=keys,
-        allow_missing=allow_missing,
     )
     if context.json:
         print_json({"directory": data_dir, **asdict(imported), "complete": not imported.left_out})
-        return
+        return exit_code_of_log(context, imported.left_out, allow_missing)
     for topic in imported.topics:
         records = f"offsets [{topic.start_offset}, {topic.end_offset})"
         print(f"imported {records} as topic {topic.name}")
@@ -88,3 +92,4 @@ def import_(
     print_next_steps(data_dir, keys)
     if not keys:
         print(f'or use it without `quorumlog serve`: quorumlog.connect("file:{data_dir}")')
+    return exit_code_of_log(context, imported.left_out, allow_missing)

@@ -73,9 +73,11 @@ def verify(context: CliContext, directory: str, keys: str | None, fast: bool) ->
     in object storage are named, and not checked.
     """
     from quorumlog.backups.one_replica import uploaded_records
+    from quorumlog.log.backup.kinds import check_verifiable
     from quorumlog.log.inspection.verify import verify as verify_logs
     from quorumlog.runtime.system import SystemDisk
 
+    check_verifiable(SystemDisk(), directory, expects_cluster=False)
     ring = ring_of(keys)
     with Meter() as meter:
         reports = verify_logs(

@@ -7,6 +7,7 @@
    (:mod:`quorumlog.backups.restore`). That makes the logs agree, and gives them the new members.
 4. It writes the records that were in object storage to the bucket of the new cluster, and not to
    the disk. Each of their logs gets a command that lists the new objects.
+   If no bucket is named, the logs keep their lists of the old cluster's objects instead.
 5. The directory gets its name. Until then, no node can start on it.
 
 Every node does all this by itself, and computes the same batches from the backups and the *plan*,
@@ -34,7 +35,9 @@ from quorumlog.backups.cluster.restoring.point import LogAtPoint, Point
 from quorumlog.backups.new_cluster import GROUPS, NewCluster
 from quorumlog.backups.restore import RestoredNode, restore_copies
 from quorumlog.backups.selection import Backups
+from quorumlog.backups.uploads import Uploads, find_uploads
 from quorumlog.broker.metadata.deleted import DeletedTopic, is_staged
+from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
@@ -65,6 +68,8 @@ async def restore_cluster(
     keys: KeyFiles | None,
     on_start: Callable[[Sequence[str], bool], None] = lambda shortfalls, has_objects: None,
     on_end: Callable[[RestoredNode], None] = lambda restored: None,
+    *,
+    keeps_level: bool = False,
 ) -> RestoredNode:
     """Write the data directory of a node to ``destination``, and finish that. Disk work blocks.
 
@@ -72,10 +77,12 @@ async def restore_cluster(
         on_start: is called when nothing can refuse the restore any more, before the first write.
             It gets a line for everything that will be left out, and whether objects will be copied.
         on_end: is called with the result before the directory gets its name, and may refuse it.
+        keeps_level: the result has the feature level of the backup, and not the newest one.
 
     Raises:
         NotFound: the backups do not reach back to the point, or lack records.
-        ConfigError: they have records from object storage, and ``point`` has no bucket.
+        ConfigError: they have records from object storage, and ``point`` allows missing ones but
+            has no bucket.
         Corrupt, Unavailable, StorageError, OSError
     """
     # Step 1: find out what there is.
@@ -99,10 +106,18 @@ async def restore_cluster(
 
     disk.make_directory(f"{download}/{GROUPS}")
     await for_each(partitions, copy)
+    inherited = {
+        each.name: find_uploads(disk, f"{download}/{GROUPS}/{group}", keys)
+        for group, each in partitions.items()
+        if each.keeps_catalog
+    }
 
     # Step 3: make the logs agree, and write the node.
     nodes = [each.node_id for each in plan.of_all_nodes]
     cluster = NewCluster(disk, clock, LogConfig(keys=keys), destination.path, nodes, plan.node_id)
+    if keeps_level:
+        # Release 0.2 would drop what says that a cluster is restored.
+        cluster.level = max(metadata.level, LEVEL_0_3)
     with_uploads = {group: each for group, each in partitions.items() if each.has_uploads}
     # Nodes that would write different objects must get different cluster ids.
     for group, partition in with_uploads.items():
@@ -121,7 +136,7 @@ async def restore_cluster(
             if partition.pieces and point.storage is not None:
                 catalog = await write_objects(point.storage, cluster.cluster_id, group, partition)
             _add_catalog(disk, cluster.path_of(group), settings[group], keys, clock, catalog)
-    restored = _with_findings(restored, notes, list(partitions.values()))
+    restored = _with_findings(restored, notes, list(partitions.values()), inherited)
     on_end(restored)
     disk.sync_directory(destination.path)
     destination.finish()
@@ -146,8 +161,11 @@ async def _survey(
     point: Point, metadata: MetadataState, groups: Sequence[RaftGroupId]
 ) -> dict[RaftGroupId, PartitionAtPoint]:
     """Find out what the backups have of each partition, and raise if the restore must refuse."""
+    # With `allow_missing`, the operator asks for a cluster that needs no bucket.
+    may_keep = point.storage is None and not point.allow_missing
     partitions = {
-        group: PartitionAtPoint(point, group, name_of(metadata, group)) for group in groups
+        group: PartitionAtPoint(point, group, name_of(metadata, group), may_keep_catalog=may_keep)
+        for group in groups
     }
     await for_each(partitions.values(), PartitionAtPoint.survey)
     check_complete(point, partitions.values())
@@ -156,21 +174,29 @@ async def _survey(
 
 
 def _with_findings(
-    restored: RestoredNode, notes: Sequence[str], partitions: Sequence[PartitionAtPoint]
+    restored: RestoredNode,
+    notes: Sequence[str],
+    partitions: Sequence[PartitionAtPoint],
+    inherited: Mapping[str, Uploads],
 ) -> RestoredNode:
-    """Add ``notes`` to the result, and all that the ``partitions`` lack."""
+    """Add ``notes`` to the result, all that the ``partitions`` lack, and the records that they have
+    ``inherited`` in the old cluster's bucket."""
     all_notes = [*notes, *(note for partition in partitions for note in partition.notes)]
     is_whole = not any(partition.lacking for partition in partitions)
     reason = "were in object storage, and not in the backup"
+    holes = [
+        LeftOut(partition.name, hole.start, hole.end, reason)
+        for partition in partitions
+        for hole in partition.holes
+    ]
+    unchecked = [each for name, uploads in inherited.items() for each in uploads.listed(name)]
+    folders = {folder for uploads in inherited.values() for folder in uploads.folders()}
     return replace(
         restored,
         notes=(*sorted(all_notes), *restored.notes),
         is_consistent=restored.is_consistent and is_whole,
-        left_out=tuple(
-            LeftOut(partition.name, hole.start, hole.end, reason)
-            for partition in partitions
-            for hole in partition.holes
-        ),
+        left_out=(*holes, *unchecked),
+        needed_folders=tuple(sorted(folders)),
     )
 
 

@@ -95,6 +95,8 @@ class PartitionAtPoint:
         log: the local log.
         has_uploads: records before ``log`` were in the bucket. The restore then has to end the log
             with a command that says where they are now.
+        keeps_catalog: the log is restored as it was, and still lists the old cluster's objects.
+            It then has no pieces.
         first_offset: the records before it are deleted.
         pieces: have the records from ``first_offset`` up to ``log``, except for the ``holes``.
         holes: the offsets before ``log`` that the partition had, and that no piece has.
@@ -105,8 +107,13 @@ class PartitionAtPoint:
         failure: why an original in the bucket could not be used, or empty.
     """
 
-    def __init__(self, point: Point, group: RaftGroupId, name: str) -> None:
+    def __init__(
+        self, point: Point, group: RaftGroupId, name: str, *, may_keep_catalog: bool = False
+    ) -> None:
+        """With ``may_keep_catalog``, the result may read the objects of the old cluster."""
         self.name = name
+        self.keeps_catalog = False
+        self._may_keep_catalog = may_keep_catalog
         self.log = LogAtPoint(point, group, name)
         self.has_uploads = False
         self.first_offset = 0
@@ -140,8 +147,13 @@ class PartitionAtPoint:
             if part is not None:
                 uploads[entry] = part
                 self.failure = self.failure or part.failure
-        if not uploads:
-            self.shortfalls += await LogAtPoint(self._point, self.group, self.name).foresee()
+        # If a backup has found objects to be lost, the old bucket is of no use for them.
+        has_lost = any(entry.uploaded and entry.uploaded.lacking for entry in uploads)
+        self.keeps_catalog = bool(uploads) and self._may_keep_catalog and not has_lost
+        if not uploads or self.keeps_catalog:
+            notes = await LogAtPoint(self._point, self.group, self.name).foresee()
+            advice = ". If its records were uploaded, a restore with --object-storage finds them"
+            self.shortfalls += (note + advice if uploads else note for note in notes)
             return
         self.log = LogAtPoint(self._point, self.group, self.name, uploads)
         # A reader can be used only once, so the scan gets one of its own.
@@ -163,14 +175,15 @@ class PartitionAtPoint:
             self._choose(uploads, rewritten, origins)
 
     async def parts(self) -> AsyncIterator[list[Batch]]:
-        """Yield the batches of the local log, without any reference to the old
-        cluster's objects."""
+        """Yield the batches of the local log. They refer to the old cluster's objects only with
+        ``keeps_catalog``."""
         async for batches in self.log.parts():
-            yield [batch_without_catalog(each) for each in batches]
+            yield batches if self.keeps_catalog else list(map(batch_without_catalog, batches))
 
     def read_again(self) -> LogAtPoint:
         """Return another reader of the local log."""
-        log = LogAtPoint(self._point, self.group, self.name, self._uploads)
+        uploads = None if self.keeps_catalog else self._uploads
+        log = LogAtPoint(self._point, self.group, self.name, uploads)
         log.begin_at(self.log.start)
         return log
 
@@ -197,12 +210,12 @@ class PartitionAtPoint:
 
     async def state(self) -> StateSnapshot | None:
         """Return the snapshot for the local log. None: the nodes replay the log instead. That is so
-        for a snapshot with a catalog, which would name the old cluster's objects.
+        for a snapshot with a catalog, which would name the old cluster's objects by mistake.
         """
         state = await self.log.state()
-        if state is None or PartitionState.decode(state.state).catalog is not None:
-            return None
-        return state
+        if state is None or self.keeps_catalog:
+            return state
+        return state if PartitionState.decode(state.state).catalog is None else None
 
     def within_history(self, blocks: Iterable[Block]) -> list[Block]:
         """Return the ``blocks`` of a piece without the batches that the local log has. Only the

@@ -103,9 +103,17 @@ async def restore_topic(
     ]
     # The survey only reads the backup, so the restore can refuse before it changes the cluster.
     await for_each(sources, PartitionAtPoint.survey)
-    check_complete(point, sources)
+    # Release 0.3 restores its backups without the records in the bucket, unless a key index would
+    # then be wrong. So their absence is only a shortfall, if no bucket is named.
+    is_as_in_0_3 = not point.last.knows_uploads and point.storage is None
+    if not is_as_in_0_3 or topic.config.key_index:
+        check_complete(point, sources)
     on_deleted = [] if metadata.has_topic(name) else point.notes_on_deleted(topic)
     shortfalls = [line for source in sources for line in (*source.lacking, *source.shortfalls)]
+    if is_as_in_0_3 and any(source.lacking for source in sources):
+        shortfalls.append(
+            "if the old cluster's bucket still has them, name it with --object-storage"
+        )
     on_start(shortfalls + on_deleted)
     staged = await _stage(calls, topic, new_name, replicas or topic.target_replicas)
     first_group = staged.partitions[0].group

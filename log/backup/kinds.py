@@ -1,0 +1,74 @@
+"""Tells the kinds of backups apart, so that a command can name the one that reads a directory.
+
+The backup of a log or a node has a manifest with its kind. The location of a cluster's backups has
+a folder of compressed manifests. The copy that ``client.backup`` makes is a data directory.
+"""
+
+import json
+from contextlib import closing, suppress
+from enum import Enum
+from shlex import quote
+
+from quorumlog.errors import UnusableDirectory
+from quorumlog.log.backup.destination import MANIFEST_NAME
+from quorumlog.ports import Disk
+from quorumlog.protocol.directory_address import spelling_of
+from quorumlog.protocol.shared_directory import IDENTITY_NAME
+
+
+class BackupKind(Enum):
+    """What a directory is. The values are for messages."""
+
+    LOG = "the backup of a log"
+    NODE = "the backup of a node"
+    CLUSTER = "a cluster backup"
+    DATA = "a data directory"
+
+
+def kind_of(disk: Disk, path: str) -> BackupKind | None:
+    """Return the kind of backup in ``path``. None: it is none, or cannot be read."""
+    with suppress(OSError, ValueError, LookupError, TypeError):
+        if disk.exists(f"{path}/{MANIFEST_NAME}"):
+            with closing(disk.open_readonly(f"{path}/{MANIFEST_NAME}")) as file:
+                kind = json.loads(file.read_at(0, file.size_bytes()))["kind"]
+            return {"log": BackupKind.LOG, "node": BackupKind.NODE}[kind]
+        if disk.exists(f"{path}/{IDENTITY_NAME}"):
+            return BackupKind.DATA
+        if any(name.endswith(".json.gz") for name in disk.list_directory(f"{path}/backups")):
+            return BackupKind.CLUSTER
+    return None
+
+
+def check_restorable(disk: Disk, path: str, target: str, *expected: BackupKind) -> None:
+    """Raise UnusableDirectory if ``path`` is a backup of another kind than the ``expected`` ones.
+    The error names the command that restores it to ``target``."""
+    kind = kind_of(disk, path)
+    if kind is not None and kind not in expected:
+        raise restored_otherwise(path, kind, target)
+
+
+def restored_otherwise(path: str, kind: BackupKind, target: str) -> UnusableDirectory:
+    """Return the error of :func:`check_restorable`."""
+    paths = f"{quote(path)} {quote(target)}"
+    if kind is BackupKind.CLUSTER:
+        advice = f"run `quorumlog cluster restore {paths}`"
+    elif kind is BackupKind.DATA:
+        advice = (
+            "a copy that `client.backup` has made needs no restore, and `quorumlog topic list "
+            f"--server {quote(spelling_of(path))}` opens it"
+        )
+    else:
+        advice = f"run `quorumlog restore {paths}`"
+    if kind is BackupKind.NODE:
+        advice += ", and name the backups of the other nodes too"
+    return UnusableDirectory(f"{path} is {kind.value}: {advice}")
+
+
+def check_verifiable(disk: Disk, path: str, *, expects_cluster: bool) -> None:
+    """Raise UnusableDirectory if the other of the two commands that verify has to read ``path``."""
+    kind = kind_of(disk, path)
+    if kind is not None and (kind is BackupKind.CLUSTER) != expects_cluster:
+        command = "log verify {}" if expects_cluster else "cluster backups {} --verify"
+        raise UnusableDirectory(
+            f"{path} is {kind.value}: run `quorumlog {command.format(quote(path))}`"
+        )
