@@ -9,6 +9,7 @@ import pytest
 from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.reconcilers.buckets import object_check
 from quorumlog.broker.reconcilers.leaders.leader_balance import BalanceConfig
+from quorumlog.broker.tiering.storage import PATIENCE_S
 from quorumlog.errors import UnsafeChange
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.ports import MemberState
@@ -21,6 +22,42 @@ WRONG = {
     "other_bucket": lambda: {"bucket": CountingBucket()},
     "missing_key": lambda: {"keys": KeyRing.generate("second")},
 }
+
+
+def count_failures(cluster):
+    return sum(each.controller.bucket_reader.storage.failures for each in cluster.nodes.values())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("cleanup", ["delete", "scavenge"])
+@simulated
+async def test_a_rolling_restart_during_uploads_is_no_failure_of_the_bucket(cleanup):
+    async with ChangingBuckets() as cluster:
+        await cluster.tiered(records=8, cleanup=cleanup, key_index=cleanup == "scavenge")
+        for node in "abc":
+            await cluster.lead("t", "b" if node == "a" else "a")
+            # Gossip has the token of a new process before it has announced itself in the bucket.
+            cluster.tags[node]["bucket"] = "starting"
+            await cluster.write(records=8)
+            await cluster.restart(node)
+            await asyncio.sleep(1)
+            before = len(cluster.bucket.with_records())
+            await cluster.write(records=8)
+            await asyncio.sleep(3)
+            assert len(cluster.bucket.with_records()) > before
+            assert count_failures(cluster) == 0
+
+
+@pytest.mark.long
+@simulated
+async def test_uploads_that_wait_for_long_are_a_failure():
+    async with ChangingBuckets() as cluster:
+        await cluster.tiered(records=8)
+        await cluster.lead("t", "a")
+        cluster.tags["c"]["bucket"] = "never announced"
+        await cluster.write(records=8)
+        await asyncio.sleep(PATIENCE_S)
+        assert count_failures(cluster)
 
 
 # -- the verdict -------------------------------------------------------------------------------

@@ -1,11 +1,11 @@
 """During an upgrade, nodes of release 0.3 tell an upgraded node whether its bucket is right."""
 
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 
 from examples.local_cluster import LocalCluster
-from quorumlog import Client
+from quorumlog import Client, OutcomeUnknown
 from support.command_line import run
 from support.waiting import wait_for
 from upgrade.release import RELEASE_0_3, environment_of
@@ -56,3 +56,43 @@ def test_a_node_that_is_upgraded_with_another_bucket_is_a_problem(tmp_path):
 
 def node_id_of(client, process):
     return next(node.id for node in client.cluster_status().nodes if node.address == process.listen)
+
+
+def test_a_rolling_upgrade_during_uploads_leaves_no_problem_with_the_bucket(tmp_path):
+    (bucket := tmp_path / "bucket").mkdir()
+    settings = {_BUCKET: str(bucket), "QUORUMLOG_RETENTION_INTERVAL_MS": "100"}
+    cluster = LocalCluster(tmp_path, 3, settings)
+    with ExitStack() as stack:
+        for node in cluster.nodes:
+            node.start(environment_of(RELEASE_0_3))
+            stack.callback(node.kill)
+        for node in cluster.nodes:
+            node.wait_serving(90)
+        client = stack.enter_context(Client(*cluster.servers))
+        client.create_topic("t", 3, config={"local_retention_ms": 200})
+
+        def write_until(what, condition):
+            def has_happened():
+                # A producer may be forgotten when its batches have left the disks.
+                with suppress(OutcomeUnknown), client.producer("t") as producer:
+                    for partition in range(3):
+                        producer.send(b"value", partition=partition)
+                return condition()
+
+            wait_for(what, has_happened, 90)
+
+        def count_objects():
+            return sum(1 for _ in bucket.rglob("*-*-*-????????"))
+
+        for node in cluster.nodes:
+            write_until("the replicas", lambda name=node.name: client.can_stop(name).can_stop)
+            assert node.terminate(60) == 0
+            node.start()
+            write_until(
+                "the start", lambda: not client.cluster_status().partitions_under_replicated
+            )
+            node.wait_serving(90)
+            before = count_objects()
+            write_until("uploads", lambda before=before: count_objects() >= before + 3)
+        lasting = {"ObjectStorageFails", "CleaningFails", "MetricsIncomplete", "Corruption"}
+        assert [each for each in client.cluster_status().problems if each.name in lasting] == []

@@ -128,7 +128,9 @@ class PurgeReconciler:
                     await Registry(self._storage, self._metadata.cluster_id).partitions()
                 )
                 await self._bucket.check_is_unchanged()
-            except (Unavailable, StorageError, ConfigError) as error:
+            except (Unavailable, ConfigError):
+                return []
+            except StorageError as error:
                 self._storage.failed(error)
                 return []
             for deleted in unknown:

@@ -547,10 +547,10 @@ class BucketReader:
 
     @contextmanager
     def _counting(self) -> Iterator[None]:
-        """Count an error in the block as a failure of object storage, and raise it."""
+        """Count an unreadable object as a failure of object storage, and raise the error."""
         try:
             yield
-        except QuorumlogError as error:
+        except StorageError as error:
             self.storage.failed(error)
             raise
 

@@ -6,11 +6,12 @@ the bucket may not be the cluster's. A restore uses the class too, without that 
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.errors import ConfigError
+from quorumlog.errors import ConfigError, Unavailable
 from quorumlog.ports import Bucket
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import for_each
@@ -25,6 +26,9 @@ NOT_CONFIGURED: Final = (
     "this node has no object storage: start all nodes with the same --object-storage, or for "
     "a file: address, set object_storage in the quorumlog.toml of its directory"
 )
+
+PATIENCE_S: Final = 60.0
+"""Work on objects that is held up for longer counts as failed."""
 
 MAX_DOWNLOADS: Final = 16
 _MAX_DELETIONS: Final = 8
@@ -61,8 +65,9 @@ class ObjectStorage:
     if the node has none.
 
     Attributes:
-        failure: the text of the last failure. The requests do not count their errors: their callers
-            pass them to :meth:`failed`.
+        failure: the text of the last failure or hold-up. A request counts it if the bucket fails.
+            Only its caller can judge a missing or damaged object, and passes that to
+            :meth:`failed`.
         check_may_change: awaited before each upload and deletion. That of a node raises ConfigError
             if the bucket is not the cluster's, and Unavailable if that is not known.
             ``BucketIdentity`` sets it.
@@ -79,11 +84,15 @@ class ObjectStorage:
         self._downloads = asyncio.Semaphore(MAX_DOWNLOADS)
         self._logged_s = -_LOG_INTERVAL_S
 
-    @property
-    def _bucket(self) -> Bucket:
-        if self.config.bucket is None:
-            raise ConfigError(NOT_CONFIGURED)
-        return self.config.bucket
+    @contextmanager
+    def _request(self) -> Iterator[Bucket]:
+        try:
+            if self.config.bucket is None:
+                raise ConfigError(NOT_CONFIGURED)
+            yield self.config.bucket
+        except (Unavailable, ConfigError) as error:
+            self.failed(error)
+            raise
 
     async def put(self, name: str, data: bytes) -> None:
         await self.check_may_change()
@@ -92,13 +101,15 @@ class ObjectStorage:
     async def put_unchecked(self, name: str, data: bytes) -> None:
         """Upload without ``check_may_change``. This is for a node's *announcement*, a small object
         by which the nodes find out whether they have the same bucket."""
-        await self._bucket.put(name, data)
+        with self._request() as bucket:
+            await bucket.put(name, data)
         self.uploaded_bytes += len(data)
 
     async def get(self, name: str, position: int = 0, size_bytes: int | None = None) -> bytes:
         async with self._downloads:
             try:
-                data = await self._bucket.get(name, position, size_bytes)
+                with self._request() as bucket:
+                    data = await bucket.get(name, position, size_bytes)
             except FileNotFoundError as error:
                 raise FileNotFoundError(
                     f"the object {error} is missing: check the setting object_storage, and that no "
@@ -108,16 +119,18 @@ class ObjectStorage:
         return data
 
     async def names_in(self, folder: str) -> Sequence[str]:
-        return [each.name for each in await self._bucket.list(folder)]
+        return list(await self.sizes_in(folder))
 
     async def sizes_in(self, folder: str) -> dict[str, int]:
-        return {each.name: each.size_bytes for each in await self._bucket.list(folder)}
+        with self._request() as bucket:
+            return {each.name: each.size_bytes for each in await bucket.list(folder)}
 
     async def delete(self, names: Iterable[str]) -> None:
         # Check also if there are no names. The caller has listed them in this bucket, and in a
         # wrong bucket it would take the empty list for a finished deletion.
         await self.check_may_change()
-        await for_each(names, self._bucket.delete, _MAX_DELETIONS)
+        with self._request() as bucket:
+            await for_each(names, bucket.delete, _MAX_DELETIONS)
 
     def failed(self, error: Exception) -> None:
         """Count an error of the bucket, or of what it contains."""
@@ -127,6 +140,29 @@ class ObjectStorage:
         if now_s - self._logged_s >= _LOG_INTERVAL_S:
             self._logged_s = now_s
             _log.warning("object_storage_failed", error=self.failure)
+
+
+class HoldUp:
+    """Counts work on the objects of one partition as failed if it cannot continue for long.
+
+    Short hold-ups are normal, and no fault of the bucket. After each restart, for example, uploads
+    wait until the node has confirmed its bucket and has announced itself there.
+    """
+
+    def __init__(self, storage: ObjectStorage) -> None:
+        self._storage = storage
+        self._since_s: float | None = None
+
+    def note(self, error: Exception) -> None:
+        now_s = asyncio.get_running_loop().time()
+        if self._since_s is None:
+            self._since_s = now_s
+        self._storage.failure = str(error)
+        if now_s - self._since_s >= PATIENCE_S:
+            self._storage.failed(error)
+
+    def end(self) -> None:
+        self._since_s = None
 
 
 async def _allow() -> None:

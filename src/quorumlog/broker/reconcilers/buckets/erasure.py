@@ -42,10 +42,12 @@ from quorumlog.broker.tiering.catalog import Catalog, Erasure, is_of_a_catalog, 
 from quorumlog.broker.tiering.deletions import Deletions
 from quorumlog.broker.tiering.objects import Extent, encode_object, encode_page
 from quorumlog.broker.tiering.reader import BY_OFFSET, BucketReader, ListedObject
+from quorumlog.broker.tiering.storage import HoldUp
 from quorumlog.errors import (
     Closed,
     ConfigError,
     Corrupt,
+    DiskFull,
     IndexOutOfRange,
     LogFenced,
     NotLeader,
@@ -163,6 +165,7 @@ class PartitionErasure:
         self._writer = writer
         self._prepare_writes = prepare_writes
         self._leader: _Leader | None = None
+        self._hold_up = HoldUp(context.reader.storage)
         self._is_working = False
         self._due_s = 0.0
         self._forgotten: tuple[Index, bool] | None = None
@@ -210,11 +213,14 @@ class PartitionErasure:
                     await self._forget_erased(partition)
                     if self._leader is not None:
                         await self._leader.work()
+                    self._hold_up.end()
                 except (NotLeader, OutcomeUnknown, IndexOutOfRange):
                     pass  # the leader has changed, or records have left the disk
                 except (Closed, Corrupt, LogFenced):
                     raise  # these concern the replica, and must not count as failures of the bucket
-                except (Unavailable, StorageError, ConfigError, FileNotFoundError) as error:
+                except (Unavailable, ConfigError, DiskFull) as error:
+                    self._hold_up.note(error)
+                except (StorageError, FileNotFoundError) as error:
                     context.reader.storage.failed(error)
         finally:
             self._is_working = False

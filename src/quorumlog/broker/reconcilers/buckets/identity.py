@@ -385,7 +385,8 @@ class BucketIdentity:
                 await self._judge()
         except (Unavailable, StorageError, TimeoutError) as error:
             failure = Unavailable(str(error) or f"the bucket has not answered in {_JUDGE_S:g} s")
-            self._storage.failed(failure)
+            if not isinstance(error, Unavailable):  # which its request has counted
+                self._storage.failed(failure)
             if not self._verdict.is_right and not self._verdict.is_wrong:
                 self._verdict = Verdict(reason=str(failure))
 

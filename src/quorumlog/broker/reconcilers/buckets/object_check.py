@@ -214,8 +214,7 @@ class ObjectCheck:
             pause_s = await self._take_turn(now_s)
         except NotLeader:
             return None
-        except Unavailable as error:
-            self._storage.failed(error)
+        except Unavailable:
             self._retry_s = self._host.clock.monotonic_s() + self._backoff.next_s()
             return None
         self._backoff.reset()

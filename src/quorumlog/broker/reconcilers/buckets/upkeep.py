@@ -75,9 +75,8 @@ class BucketUpkeep:
                 self._sweep_s = now_s + _AGAIN_S
                 self._swept_term = replica.core.term
                 await self._sweep(registry, now_s)
-        except (Unavailable, ConfigError) as error:
+        except (Unavailable, ConfigError):
             self._swept_term = 0
-            self._storage.failed(error)
             return self._backoff.next_s()
         self._backoff.reset()
         return None

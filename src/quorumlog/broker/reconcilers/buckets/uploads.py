@@ -46,10 +46,12 @@ from quorumlog.broker.tiering.objects import Extent, encode_object, encode_page
 from quorumlog.broker.tiering.reader import BY_OFFSET, BucketReader
 from quorumlog.broker.tiering.registry import Registry
 from quorumlog.broker.tiering.small_uploads import SmallUploads
+from quorumlog.broker.tiering.storage import HoldUp
 from quorumlog.errors import (
     Closed,
     ConfigError,
     Corrupt,
+    DiskFull,
     IndexOutOfRange,
     LogFenced,
     NotLeader,
@@ -117,6 +119,7 @@ class _Progress:
     backoff: Backoff
     log_start: LogStart
     writer: "CatalogWriter"
+    hold_up: HoldUp
     erasure: "PartitionErasure" = field(init=False)
     is_working: bool = False
     is_registered: bool = False
@@ -241,7 +244,9 @@ class UploadReconciler:
 
                 backoff = Backoff(min(self._interval_s, _INTERVAL_S), self._interval_s)
                 writer = CatalogWriter(replica, machine, self._host.clock, self._max_lag_s)
-                progress = _Progress(replica, backoff, machine.log_start, writer)
+                progress = _Progress(
+                    replica, backoff, machine.log_start, writer, HoldUp(self._storage)
+                )
                 prepare_writes = partial(self._prepare_writes, progress)
                 progress.erasure = PartitionErasure(self._erasure, writer, prepare_writes)
                 replica.declines_leadership = partial(self._declines_leadership, replica)
@@ -303,6 +308,8 @@ class UploadReconciler:
             progress.give_up_s = now_s + _GIVE_UP_S
             if replica.serving:
                 replica.give_up_leadership()
+        if not replica.serving:
+            progress.hold_up.end()
         if not replica.serving or progress.is_working or now_s < progress.retry_s:
             return
         # A segment becomes due as the active one grows.
@@ -343,7 +350,10 @@ class UploadReconciler:
                         progress.due_s = 0.0  # the leader has changed, or records were deleted
                     except (Closed, Corrupt, LogFenced):
                         raise  # these concern the replica, and are no failures of the bucket
-                    except (Unavailable, StorageError, ConfigError, FileNotFoundError) as error:
+                    except (Unavailable, ConfigError, DiskFull) as error:
+                        has_failed = True
+                        progress.hold_up.note(error)
+                    except (StorageError, FileNotFoundError) as error:
                         has_failed = True
                         self._storage.failed(error)
         finally:
@@ -353,6 +363,7 @@ class UploadReconciler:
             progress.retry_s = self._host.clock.monotonic_s() + progress.backoff.next_s()
         else:
             progress.backoff.reset()
+            progress.hold_up.end()
 
     # -- uploads -------------------------------------------------------------------------------
 
