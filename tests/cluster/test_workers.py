@@ -14,6 +14,7 @@ import pytest
 from examples.local_cluster import LocalCluster, NodeProcess, Place, free_address
 from quorumlog import Client
 from quorumlog.backups import back_up_node, restore_node, restore_partition
+from quorumlog.errors import Unavailable
 from quorumlog.protocol.workers import machine_of, machines_of
 from support.certificates import Issuer, environment_of
 from support.command_line import run, succeed
@@ -124,6 +125,27 @@ def test_two_workers_are_one_node_and_one_that_is_killed_returns(machine, tmp_pa
     start(machine)
     with Client(machine.listen) as client:
         assert has_all_values(client)
+
+
+@pytest.mark.slow
+def test_a_topic_that_is_created_while_workers_start_is_spread_over_them(machine):
+    for topic, workers in ("new-node", 2), ("more-workers", 3):
+        machine.start({"QUORUMLOG_WORKERS": str(workers)})
+        with Client(machine.listen) as client:
+            wait_for("worker 0", lambda: has_node(client), 60)
+            client.create_topic(topic, partitions=12)
+            # At once on an idle machine, and otherwise long before the usual balancing.
+            wait_for("the spread", lambda: is_spread(client, topic, workers), 20)  # noqa: B023
+        assert machine.terminate(60) == 0
+
+
+def is_spread(client, topic, workers):
+    return len({nodes[0] for nodes in replicas(client, topic)}) == workers
+
+
+def has_node(client):
+    with suppress(Unavailable):
+        return client.cluster_status().nodes
 
 
 @pytest.mark.slow

@@ -15,6 +15,7 @@ no records: if another node leads, it raises ``NotLeader`` with that node's addr
 
 import asyncio
 from bisect import bisect_right
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -87,6 +88,7 @@ from quorumlog.ports import Membership, MemberState
 from quorumlog.protocol.leader_epochs import Admission, LeaderEpochs
 from quorumlog.protocol.topic_config import AS_PRODUCED
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
+from quorumlog.protocol.workers import machine_of
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.turn_cache import TurnCache
@@ -985,6 +987,15 @@ class Broker:
             for node in self._metadata.nodes()
             if seen.get(node.id) is MemberState.ALIVE or node.id == self.node_id
         ]
+
+    def expects_workers(self) -> bool:
+        """Whether a live node has only just started, and some of its workers are not up yet."""
+        starting = self._controller.gossip.starting_workers()
+        if not starting:
+            return False
+        alive = self.alive_nodes()
+        up = Counter(map(machine_of, alive))
+        return any(up[node] < count for node, count in starting.items() if node in alive)
 
     def leads_or_follows(self) -> bool:
         """Whether this node hears the metadata's leader, or leads a group itself. Unlike a survey,

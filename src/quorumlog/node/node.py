@@ -176,6 +176,7 @@ class Node(KeepsFormerNames):
         self.failure: QuorumlogError | None = None
         self.failed = asyncio.Event()
         self._ready = asyncio.Event()
+        self._loss_tags: dict[str, str] = {}
         self._rng = random.Random()
         self._process_id = uuid.uuid4().hex
         self._lifecycle = Lifecycle(
@@ -644,8 +645,8 @@ class Node(KeepsFormerNames):
             self._peers.is_absent = self._controller.gossip.is_absent
             self._peers.on_removed = self._was_removed
             self._peers.cluster_id = identity.cluster_id
-            lost = await loss_tags(self._host)
-            self._members.set_tags(self._tags(identity.cluster_id) | lost)
+            self._loss_tags = await loss_tags(self._host)
+            self._publish_tags()
             voters = Members(tuple(seat.node_id for seat in identity.voters))
             await self._controller.start(
                 identity.cluster_id, voters, identity.first_level, _FIRST_SETTINGS
@@ -723,6 +724,10 @@ class Node(KeepsFormerNames):
             process_id=self._process_id,
             address=self.address,
         )
+
+    def _publish_tags(self) -> None:
+        """Give gossip the present tags of this node, which is in a cluster."""
+        self._members.set_tags(self._tags(self._peers.cluster_id) | self._loss_tags)
 
     def _tags(self, cluster_id: str) -> dict[str, str]:
         """Return the gossip tags of this node. ``cluster_id`` is empty until it has a cluster."""

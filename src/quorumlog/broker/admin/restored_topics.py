@@ -11,7 +11,7 @@ from typing import Final
 
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.admin.metadata_commands import apply_command
-from quorumlog.broker.admin.topics import Settings, creation
+from quorumlog.broker.admin.topics import Settings, creation, wait_for_workers
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.broker.metadata.deleted import check_not_reserved, is_staged
@@ -40,6 +40,7 @@ async def stage_topic(
         raise InvalidArgument("a table cannot be restored alone: restore the whole cluster")
     if broker.metadata.has_topic(name):
         raise TopicExists(name)
+    await wait_for_workers(broker)
     staged = STAGED + name[:_NAME_CHARACTERS]
     # A smaller cluster begins with fewer replicas, and adds the others as nodes join.
     nodes = count_active(broker.metadata.nodes())

@@ -60,6 +60,9 @@ Assignments = Sequence[Sequence[NodeId]]
 
 _SURVEY_S: Final = 0.5
 """A deletion waits this long for the state of the disks. A node that hangs must not prevent it."""
+_WORKERS_WAIT_S: Final = 2.0
+"""New partitions wait this long for starting workers. A client's first attempt lasts 2.5 s."""
+_WORKERS_POLL_S: Final = 0.05
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +110,8 @@ class TopicAdmin:
         counts against the quotas of the principal ``owner``."""
         check_not_reserved(name)
         await self._guard.check_creation(name)
+        if not assignments and not self._broker.metadata.has_topic(name):
+            await wait_for_workers(self._broker)
         if _is_tiered(settings):
             # Wait until it is known which nodes can read the bucket: only those are candidates.
             await self._broker.bucket.settled_access()
@@ -145,6 +150,8 @@ class TopicAdmin:
         from quorumlog.broker.admin.cluster import eligible_nodes
 
         config = _config_of(self._broker, settings)
+        if (partitions or replicas) and not assignments:
+            await wait_for_workers(self._broker)
         if not force:
             # The checks hold only for the topic that has the name now, so the command names its id.
             topic_id = await self._guard.identify(name, topic_id)
@@ -367,6 +374,15 @@ def _with_bucket(broker: Broker, topic: Topic, nodes: list[NodeId], replicas: in
         bucket.check_none_unfit(topic, active)
     left_out = set(active).difference(usable)
     return [node for node in nodes if node not in left_out]
+
+
+async def wait_for_workers(broker: Broker) -> None:
+    """Wait a moment for the workers of nodes that have just started. Worker 0 serves before the
+    others are up, and would get all new replicas of its node until balancing moves them."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_WORKERS_WAIT_S):
+            while broker.expects_workers():  # noqa: ASYNC110
+                await asyncio.sleep(_WORKERS_POLL_S)
 
 
 def creation(

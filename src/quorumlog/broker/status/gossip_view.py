@@ -28,6 +28,9 @@ EXPOSED_TAG: Final = "exposed"
 PUBLIC_TAG: Final = "public"
 """The gossip tag of a node that needs no certificates beyond loopback."""
 
+WORKERS_TAG: Final = "workers"
+"""The tag with the number of workers that a node is starting. It is removed when they are ready."""
+
 RUNNING = (MemberState.ALIVE, MemberState.SUSPECT)
 """A suspect member counts as running, because it may refute the suspicion."""
 
@@ -117,6 +120,15 @@ class GossipView:
             if limit.isascii() and limit.isdigit() and len(limit) < 10:
                 limits[node] = int(limit) * DESCRIPTORS_PER_PARTITION
         return limits
+
+    def starting_workers(self) -> dict[NodeId, int]:
+        """The number of workers of each node that has the tag ``WORKERS_TAG``."""
+        counts: dict[NodeId, int] = {}
+        for node, members in self.claims().items():
+            count = members[0].tags.get(WORKERS_TAG, "")
+            if count.isascii() and count.isdigit():
+                counts[node] = int(count)
+        return counts
 
     def address_of(self, node: NodeId) -> str | None:
         """The address of the node's gRPC endpoint. None if the node is not running, or if two

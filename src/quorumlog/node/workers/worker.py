@@ -20,6 +20,7 @@ from typing import Final
 
 from quorumlog.broker.admin.worker_count import WorkerCount
 from quorumlog.broker.metadata.levels import LEVEL_0_3
+from quorumlog.broker.status.gossip_view import WORKERS_TAG
 from quorumlog.errors import NodeRemoved
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.identity import random_id
@@ -50,6 +51,9 @@ _ID_DIGITS: Final = 12
 worker 0, and all gossip tags of a node must fit into 512 bytes."""
 
 _log = get_logger(__name__)
+
+_STARTING_S: Final = 10.0
+"""After this time, new partitions no longer wait for a worker that has not become ready."""
 
 _SCRAPE_TIMEOUT_S: Final = 7.0
 """For the metrics of another worker. The time limit of Prometheus is 10 s by default."""
@@ -121,6 +125,9 @@ class FirstWorker(WorkerNode):
     """Worker 0. It has the addresses of the node, so its health and its metrics are those of all
     workers."""
 
+    _is_starting = True
+    """The other workers are expected soon, which gossip tells the cluster."""
+
     async def _hold_directory(
         self, stack: AsyncExitStack, disk: Disk, threads: list[ThreadExecutor]
     ) -> DataDirectory:
@@ -129,7 +136,23 @@ class FirstWorker(WorkerNode):
         return await hold_directory(stack, disk, threads, self.config.data_dir)
 
     def _begin(self) -> list[asyncio.Task[None]]:
-        return [*super()._begin(), asyncio.create_task(self._keep_count())]
+        own = self._keep_count(), self._end_start()
+        return [*super()._begin(), *map(asyncio.create_task, own)]
+
+    def _tags(self, cluster_id: str) -> dict[str, str]:
+        # The tag fits, because the limit allows for the longer id of a further worker.
+        starting = {WORKERS_TAG: str(self._assignment.count)} if self._is_starting else {}
+        return super()._tags(cluster_id) | starting
+
+    async def _end_start(self) -> None:
+        """Remove ``WORKERS_TAG`` when the other workers are ready, or take too long."""
+        await self._ready.wait()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_STARTING_S):
+                while not self._others.readiness:  # noqa: ASYNC110
+                    await asyncio.sleep(REPORT_INTERVAL_S)
+        self._is_starting = False
+        self._publish_tags()
 
     async def _keep_count(self) -> None:
         """Remove this machine's surplus workers from the cluster, if the node is to have fewer."""

@@ -101,3 +101,20 @@ async def test_an_upgraded_cluster_cannot_turn_it_on_before_its_level_is_raised(
         await ClusterAdmin(brokers.broker).alter(balance=False)
         with pytest.raises(InvalidArgument, match=r"needs feature level 0\.3"):
             await ClusterAdmin(brokers.broker).alter(balance=True)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("late", "is_soon"), [("a+1-new", True), ("d", False)])
+@simulated
+async def test_a_new_worker_gets_replicas_sooner_than_a_new_node(late, is_soon):
+    class WithUsualWait(Balancing):
+        balance = BalanceConfig()
+
+    async with WithUsualWait([*"abc", late]) as brokers:
+        brokers.states[late] = MemberState.FAILED
+        await brokers.pile(4)
+        await brokers.propose(set_cluster={"balance": True})
+        await asyncio.sleep(2)
+        del brokers.states[late]
+        await asyncio.sleep(8)
+        assert (late in sum(brokers.placed(), ())) == is_soon

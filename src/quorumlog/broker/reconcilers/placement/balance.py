@@ -31,6 +31,7 @@ from quorumlog.broker.status.safety import check_reassignments, names_of
 from quorumlog.broker.status.usage import UsageSurvey
 from quorumlog.errors import UnsafeChange
 from quorumlog.ports import Clock, MemberState
+from quorumlog.protocol.workers import is_further_worker, machine_of
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId, RaftGroupId
@@ -45,6 +46,8 @@ _PLAN_AGE_S: Final = 300.0
 """The rest of an older plan is dropped, because disks fill and operators move replicas."""
 _IDLE_PLANS: Final = 10
 """While the metadata stays the same, plans are made this number of times less often."""
+_NEW_WORKER_SHARE: Final = 0.1
+"""The share of the usual wait after which a new worker of a node with replicas gets some."""
 
 _log = get_logger(__name__)
 
@@ -99,6 +102,8 @@ class BalanceReconciler:
         """The nodes that were up and active at the last call."""
         self._changed_at_s = 0.0
         """When these nodes last changed, or this reconciler last planned or had moves to begin."""
+        self._has_new_worker = False
+        """An empty worker has just joined a node with replicas. That is no restart."""
         self._planned_at_s = 0.0
         self._balanced_at = -1
         """An index of the metadata at which no partition had to move. -1: none is known."""
@@ -151,6 +156,8 @@ class BalanceReconciler:
         nodes = self._active(up)
         if nodes != self._nodes:
             # The plan was made for other nodes. Drop it, and wait until they are steady.
+            added = set(nodes).difference(self._nodes)
+            self._has_new_worker = any(map(self._is_new_worker, added))
             self._nodes = nodes
             self._changed_at_s = now_s
             self._balanced_at = -1
@@ -161,8 +168,12 @@ class BalanceReconciler:
             self._due.clear()
         if not self._due:
             is_idle = self._balanced_at == metadata.applied_index
-            if now_s - self._changed_at_s < self._calm_s * (_IDLE_PLANS if is_idle else 1):
+            wait_s = self._calm_s * (_IDLE_PLANS if is_idle else 1)
+            if self._has_new_worker:
+                wait_s *= _NEW_WORKER_SHARE
+            if now_s - self._changed_at_s < wait_s:
                 return None
+            self._has_new_worker = False
             index = metadata.applied_index
             plan = await self.plan()
             self._changed_at_s = self._planned_at_s = now_s
@@ -173,6 +184,10 @@ class BalanceReconciler:
         await self._begin(self._take_next(), up)
         self._changed_at_s = now_s
         return _BUSY_INTERVAL_S
+
+    def _is_new_worker(self, node: NodeId) -> bool:
+        groups_of = self._metadata.groups_of
+        return is_further_worker(node) and not groups_of(node) and bool(groups_of(machine_of(node)))
 
     def _nodes_up(self) -> list[NodeId]:
         states = self._gossip.states()
