@@ -9,8 +9,9 @@ RUN python -m venv /opt/quorumlog \
 
 FROM ${BASE}
 COPY --from=build /opt/quorumlog /opt/quorumlog
+# Any user can create the data directory in a new volume, for `docker run --user`.
 RUN useradd --uid 10001 --user-group --no-create-home --shell /usr/sbin/nologin quorumlog \
-    && install -d -o quorumlog -g quorumlog -m 0750 /var/lib/quorumlog
+    && install -d -o quorumlog -g quorumlog -m 1777 /var/lib/quorumlog
 ENV PATH=/opt/quorumlog/bin:$PATH
 # Below the volume, because a restore needs a directory without lost+found.
 ENV QUORUMLOG_DATA_DIR=/var/lib/quorumlog/data

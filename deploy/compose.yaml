@@ -10,6 +10,7 @@ x-settings: &settings
   QUORUMLOG_HTTP_API: "on"
   QUORUMLOG_KAFKA: 0.0.0.0:9092
   QUORUMLOG_JOIN: node-1:7946,node-2:7946,node-3:7946
+  # Only three empty volumes form a cluster. A node that has lost its own joins the other two.
   QUORUMLOG_BOOTSTRAP_EXPECT: "3"
   # For `docker compose exec node-1 quorumlog ...`.
   QUORUMLOG_SERVER: node-1:7400,node-2:7400,node-3:7400

@@ -15,6 +15,8 @@ from support.waiting import wait_for
 
 CHART = DEPLOY / "helm/quorumlog"
 NAMESPACE = "shop"
+ASSIGNED_USER = 1_000_680_000
+"""What a platform such as OpenShift gives a pod that names no user and no group."""
 
 
 def template(
@@ -74,7 +76,7 @@ class Kubernetes:
                 variables[each["name"]] = expand(each["value"], variables)
             else:
                 variables[each["name"]] = fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
-        user = release.pod["spec"]["securityContext"]["runAsUser"]
+        user = release.pod["spec"]["securityContext"].get("runAsUser", ASSIGNED_USER)
         pod = Pod(self._network, number, image.ENVIRONMENT | variables, user)
         pod.container, pod.name = release.container, name
         for mount in release.container["volumeMounts"]:
@@ -97,7 +99,8 @@ class Kubernetes:
 
     def _volume(self, release: Release, name: str, pod: str):
         """Volumes belong to root, and the pod uses them through ``fsGroup``."""
-        owner, path = (0, release.pod["spec"]["securityContext"]["fsGroup"]), f"{name}-{pod}"
+        group = release.pod["spec"]["securityContext"].get("fsGroup", ASSIGNED_USER)
+        owner, path = (0, group), f"{name}-{pod}"
         claims = release.stateful_set["spec"]["volumeClaimTemplates"]
         if name in [claim["metadata"]["name"] for claim in claims]:
             volume = self._network.volume(path, owner, 0o2775)

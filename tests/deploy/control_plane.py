@@ -64,13 +64,15 @@ class ControlPlane:
         path.chmod(0o600)
         return path
 
-    def helm(self, *arguments: str | Path, stdin: str = "") -> None:
+    def helm(self, *arguments: str | Path, stdin: str = "") -> str:
         options = ["--kubeconfig", self.configuration("admin"), "--namespace", NAMESPACE]
-        output(run(program("helm"), *arguments, *options, stdin=stdin))
+        return output(run(program("helm"), *arguments, *options, stdin=stdin))
 
-    def apply(self, name: str, values: Mapping[str, Any]) -> None:
-        """Install or upgrade a release."""
-        self.helm("upgrade", "--install", name, CHART, "--values", "-", stdin=json.dumps(values))
+    def apply(self, name: str, values: Mapping[str, Any], chart: Path = CHART) -> str:
+        """Install or upgrade a release, and return what Helm prints."""
+        return self.helm(
+            "upgrade", "--install", name, chart, "--values", "-", stdin=json.dumps(values)
+        )
 
 
 @contextmanager

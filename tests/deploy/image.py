@@ -17,6 +17,7 @@ def instructions(name: str) -> list[str]:
 (ENTRYPOINT,) = map(json.loads, instructions("ENTRYPOINT"))
 (COMMAND,) = map(json.loads, instructions("CMD"))
 USER, GROUP = map(int, instructions("USER")[0].split(":"))
+VOLUME_MODE = int(re.search(rf"-m (\d+) {VOLUME}", DOCKERFILE)[1], 8)
 ENVIRONMENT = {
     name: Template(value).substitute(PATH="/usr/bin:/bin")
     for name, value in (line.split("=", 1) for line in instructions("ENV"))

@@ -75,7 +75,7 @@ class Sandbox:
     def json(self, *arguments: str, **variables: str) -> Any:
         return json.loads(self.quorumlog(*arguments, "--json", **variables))
 
-    def get(self, port: int, path: str, scheme: str = "HTTP") -> int | None:
+    def get(self, port: int, path: str, scheme: str = "HTTP", host: str = "") -> int | None:
         """Return the status, or None without a response. As the kubelet, it has no certificate and
         verifies none."""
         assert self.process.poll() is None, self.log.read_text()
@@ -85,7 +85,7 @@ class Sandbox:
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
             connection = http.client.HTTPSConnection(self.address, port, timeout=5, context=context)
         try:
-            connection.request("GET", path)
+            connection.request("GET", path, headers={"Host": f"{host or self.address}:{port}"})
             return connection.getresponse().status
         except OSError:
             return None
@@ -112,7 +112,9 @@ class Sandbox:
                 words += [option, str(source), target]
         words += ["--proc", "/proc", "--dev", "/dev", "--remount-ro", "/"]
         words += ["--chdir", self.working_directory]
-        for name, value in (self.environment | variables).items():
+        # The environment may have been installed from another checkout.
+        source = {"PYTHONPATH": str(ROOT / "src")}
+        for name, value in (source | self.environment | variables).items():
             words += ["--setenv", name, value]
         words += [program("setpriv"), f"--reuid={self.user}", f"--regid={self.user}"]
         words += ["--clear-groups", "--no-new-privs", "--bounding-set=-all"]

@@ -11,6 +11,7 @@ from deploy import image
 from deploy.programs import DEPLOY, ROOT, output, program, run
 from deploy.sandbox import Network, Sandbox
 from quorumlog.node.config import unknown_variables
+from support.waiting import wait_for
 
 KAFKA_CLIENT = """
 import confluent_kafka
@@ -41,7 +42,8 @@ def test_nodes_start_in_any_order_and_publish_ports_only_on_loopback(services) -
 
 def up(network: Network, name: str, service: Any, number: int) -> Sandbox:
     (volume,) = service["volumes"]
-    mounts = {volume["target"]: network.volume(volume["source"], (image.USER, image.GROUP), 0o750)}
+    data = network.volume(volume["source"], (image.USER, image.GROUP), image.VOLUME_MODE)
+    mounts = {volume["target"]: data}
     mounts |= {path: network.volume(f"{name}-tmp", mode=0o1777) for path in service["tmpfs"]}
     environment = image.ENVIRONMENT | service["environment"]
     container = Sandbox(network, number, environment, image.USER, mounts)
@@ -75,3 +77,14 @@ def test_the_nodes_form_a_cluster_and_keep_its_records_at_new_addresses(
     for node in nodes:
         node.wait_ready()
     assert client.quorumlog("consume", "orders", "--server", "node-3:7400") == "pear\n" * 3
+
+    # The first node loses its volume, and starts while the others are down.
+    assert [node.stop() for node in nodes] == [0, 0, 0]
+    shutil.rmtree(nodes[0].writable[image.VOLUME])
+    nodes[0].log.unlink()
+    nodes = [up(network, *first[1], first[0])]
+    wait_for("its wait", lambda: "waiting_for_nodes" in nodes[0].log.read_text(), 40)
+    assert nodes[0].run(check).returncode == 1
+    nodes += [up(network, *each, number) for number, each in others]
+    nodes[1].wait_ready()
+    assert client.quorumlog("consume", "orders", "--server", "node-2:7400") == "pear\n" * 3

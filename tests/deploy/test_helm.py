@@ -72,8 +72,16 @@ def test_the_objects_refer_to_each_other_also_with_the_longest_name() -> None:
 def test_the_values_of_an_earlier_chart_give_the_same_objects() -> None:
     """``helm upgrade --reuse-values`` does not add the defaults of the new chart."""
     added = "env envFrom serviceAccount extraVolumes extraVolumeMounts rackLabel guardUpdates"
+    added += " runAsUser"
     earlier = dict.fromkeys(added.split()) | {"tls": {"caBundle": None}}
     assert Release(earlier).objects == Release({}).objects
+
+
+def test_the_user_is_chosen_or_left_to_the_platform() -> None:
+    for user, expected in (1_000_680_000, 1_000_680_000), ("", None):
+        context = Release({"runAsUser": user}).pod["spec"]["securityContext"]
+        assert {context.get(key) for key in ("runAsUser", "runAsGroup", "fsGroup")} == {expected}
+        assert context["runAsNonRoot"]
 
 
 def test_an_old_kubernetes_gets_no_admission_policy() -> None:
@@ -117,6 +125,7 @@ def test_new_settings_restart_the_pods_and_new_replicas_do_not() -> None:
         ({"env": {"AWS_REGION": "a"}}, "env"),
         ({"env": [{"name": "QUORUMLOG_DATA_DIR", "value": "/"}]}, "is set by the chart"),
         ({"serviceAccount": {"annotations": {"a": "b"}}}, "set serviceAccount.create"),
+        ({"runAsUser": 0}, "runAsUser"),
         ({"rackLabel": "zone"}, "rackLabel needs an account"),
         (RACKS | {"settings": {"rack": "a"}}, "settings.rack is set by the chart"),
     ],
@@ -226,13 +235,42 @@ def test_one_pod_with_tokens_passes_its_probes_and_its_hook(
     network: Network, tmp_path: Path
 ) -> None:
     values = {"replicas": 1, "bootstrapExpect": 1, "settings": {"auth_mode": "tokens"}}
-    release = Release(SECURE | values)
+    release = Release(SECURE | values | {"runAsUser": ""})
     pod = Kubernetes(network, secrets_of(release, tmp_path / "certs")).start(release, 0, 0)
     pod.wait("readiness")
     admin = pod.quorumlog("token", "create", "admin").strip()
     pod.quorumlog("permissions", "allow", "admin", "--operator")
     pod.quorumlog("permissions", "enable", QUORUMLOG_TOKEN=admin)
     assert output(pod.run(pod.hook)).startswith(f"{pod.name} can be stopped")
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"settings": {"http_api": "on", "http_hosts": ["a.example.org", "ingress.example.org"]}},
+        {
+            "settings": {"http_api": "on"},
+            "env": [{"name": "QUORUMLOG_HTTP_HOSTS", "value": "ingress.example.org"}],
+        },
+    ],
+    ids=["setting", "variable"],
+)
+def test_the_json_api_accepts_each_name_of_the_pod_and_its_services(
+    network: Network, values
+) -> None:
+    release = Release(values | {"replicas": 1, "bootstrapExpect": 1, "runAsUser": 1234})
+    pod = Kubernetes(network, {}).start(release, 0, 0)
+    pod.wait("readiness")
+    hosts = [
+        name + domain
+        for name in ("quorumlog", "quorumlog-nodes", "quorumlog-0.quorumlog-nodes")
+        for domain in ("", ".shop", ".shop.svc", ".shop.svc.cluster.local")
+    ]
+    for host in *hosts, pod.name, pod.address, "localhost", "ingress.example.org":
+        assert pod.get(7480, "/v1/topics", host=host) == 200, host
+    assert pod.get(7480, "/v1/topics", host="quorumlog.other.svc") == 403
 
 
 @pytest.mark.slow

@@ -25,9 +25,12 @@ def test_the_build_context_has_what_the_package_is_built_from_and_nothing_else()
 
 @pytest.mark.slow
 @pytest.mark.cluster
-def test_the_default_command_runs_one_node_that_stops_as_process_1(network: Network) -> None:
-    volume = network.volume("data", (image.USER, image.GROUP), 0o750)
-    container = Sandbox(network, 0, image.ENVIRONMENT, image.USER, {image.VOLUME: volume})
+@pytest.mark.parametrize("user", [image.USER, 1234])
+def test_the_default_command_runs_one_node_that_stops_as_process_1(
+    network: Network, user: int
+) -> None:
+    volume = network.volume("data", (image.USER, image.GROUP), image.VOLUME_MODE)
+    container = Sandbox(network, 0, image.ENVIRONMENT, user, {image.VOLUME: volume})
     container.start([*image.ENTRYPOINT, *image.COMMAND])
     container.wait_ready()
     container.quorumlog("topic", "create", "orders")

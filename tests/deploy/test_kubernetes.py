@@ -1,6 +1,9 @@
 """The Helm chart in a real control plane of Kubernetes, under the security standard restricted."""
 
+import json
 import os
+import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -10,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from deploy.chart import NAMESPACE
+from deploy.chart import CHART, NAMESPACE
 from deploy.control_plane import ControlPlane, running_control_plane
 from quorumlog.testing.ports import HOST
 from support.waiting import wait_for
@@ -36,8 +39,9 @@ class Pods:
         self._plane = plane
         self._name = name
 
-    def apply(self, number: int, **values: Any) -> None:
-        self._plane.apply(self._name, {"podAnnotations": {"round": str(number)}, **values})
+    def apply(self, number: int, chart: Path = CHART, **values: Any) -> str:
+        values |= {"podAnnotations": {"round": str(number)}}
+        return self._plane.apply(self._name, values, chart)
 
     def all(self) -> list[Any]:
         query = f"labelSelector=app.kubernetes.io/instance={self._name}"
@@ -122,6 +126,34 @@ def test_a_release_is_guarded_again_after_it_was_uninstalled(plane: ControlPlane
         pods.delete(ordinal)
     pods.start_with_first_not_ready()
     wait_for("the policy", lambda: is_guarded(plane, "quorumlog-again-2"), WAIT_S)
+
+
+def test_pods_of_release_0_3_are_not_stopped_without_a_drain(
+    plane: ControlPlane, tmp_path: Path
+) -> None:
+    old = Path(shutil.copytree(CHART, tmp_path / "old"))
+    (old / "Chart.yaml").write_text(
+        "{apiVersion: v2, name: quorumlog, version: 0.3.0, appVersion: 0.3.0}"
+    )
+    pods = Pods(plane, "quorumlog-old")
+    path = f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/quorumlog-old"
+    pods.apply(1, old, guardUpdates=False)
+    pods.wait_for_rounds(1, 1, 1)
+    for ordinal in range(3):
+        pods.report(ordinal, is_ready=True)
+
+    # Each further upgrade finds the new chart, and continues with the old pods that are left.
+    for ordinal in 2, 1, 0:
+        notes = pods.apply(2, guardUpdates=False)
+        strategy = plane.request("GET", path)["spec"]["updateStrategy"]
+        assert strategy["rollingUpdate"]["partition"] == ordinal + 1
+        drained = re.findall(r"cluster drain quorumlog-old-(\d) --wait", notes)
+        assert drained == ["2", "1", "0"][2 - ordinal :]
+        plane.request("PATCH", path, json.loads(re.findall(r"-p '(.*)'", notes)[0]))
+        pods.wait_for_rounds(*[1] * ordinal, *[2] * (3 - ordinal))
+        pods.report(ordinal, is_ready=True)
+    assert "drain" not in pods.apply(3, guardUpdates=False, runAsUser="")
+    pods.wait_for_rounds(2, 2, 3)
 
 
 def is_guarded(plane: ControlPlane, pod: str) -> bool:

@@ -11,7 +11,8 @@ NOT_OURS = {
     "docs/guides/http.md": ["--data-binary"],  # curl
     "docs/guides/processes.md": ["--preload", "--enable-threads", "--lazy-apps"],  # web servers
     "docs/internals/testing.md": ["--no-skips"],  # pytest
-    "docs/operations/deployment.md": ["--set"],  # Helm
+    "docs/operations/deployment.md": ["--set", "--user"],  # Helm, Docker
+    "deploy/helm/quorumlog/templates/NOTES.txt": ["--reuse-values", "--set"],  # Helm
     "docs/operations/encryption.md": ["segment v1"],  # a label in the derivation of keys
     "docs/operations/security.md": ["permissions are on"],  # a line of output
     "log/segments/cipher.py": ["segment v1"],

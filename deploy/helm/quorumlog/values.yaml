@@ -8,7 +8,8 @@ image:
 
 # Before you lower this, run `quorumlog cluster remove` for the last pods.
 replicas: 3
-# The first N pods form the cluster, and all others only join. Set it to 0 when the cluster has formed.
+# The first N pods form the cluster, and all others only join. Set it to 0 when the cluster has formed,
+# so that pods with empty volumes never form a second one.
 bootstrapExpect: 3
 
 # Further settings of the nodes, such as `election_timeout_ms: 1000`. A change restarts the pods.
@@ -19,6 +20,10 @@ env: []
 # Secrets and ConfigMaps whose keys become variables: [{secretRef: {name: bucket}}]. Nodes read them
 # only when they start.
 envFrom: []
+
+# The user and the group of the pods, which also gets the volumes. "": the platform assigns them, as
+# OpenShift does.
+runAsUser: 10001
 
 # Without create and name, the pods use the default account of the namespace.
 serviceAccount:

@@ -11,11 +11,15 @@ from pathlib import Path
 
 def main(label: str, account: Path, target: Path) -> None:
     machine = os.environ["NODE_NAME"]
+    context = ssl.create_default_context(cafile=account / "ca.crt")
+    # Python 3.13 also demands key identifiers, which the authorities of older clusters lack. The
+    # certificate and the host name are still verified.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     connection = http.client.HTTPSConnection(
         os.environ["KUBERNETES_SERVICE_HOST"],
         int(os.environ["KUBERNETES_SERVICE_PORT"]),
         timeout=30,
-        context=ssl.create_default_context(cafile=account / "ca.crt"),
+        context=context,
     )
     token = (account / "token").read_text("ascii").strip()
     connection.request(

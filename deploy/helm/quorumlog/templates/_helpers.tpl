@@ -27,6 +27,31 @@ After `helm upgrade --reuse-values`, the values that an earlier chart did not ha
 {{ include "quorumlog.name" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{/* The names of the services and of the pod, with and without each search domain, for a shell. */}}
+{{- define "quorumlog.httpHosts" -}}
+{{- $name := include "quorumlog.name" . }}
+{{- $namespace := printf ".%s" .Release.Namespace }}
+{{- $hosts := list "$QUORUMLOG_NAME" }}
+{{- range $host := list $name (printf "%s-nodes" $name) (printf "$QUORUMLOG_NAME.%s-nodes" $name) }}
+{{- range list "" $namespace (printf "%s.svc" $namespace) (printf "%s.svc.%s" $namespace $.Values.clusterDomain) }}
+{{- $hosts = append $hosts (print $host .) }}
+{{- end }}
+{{- end }}
+{{- join "," $hosts -}}
+{{- end }}
+
+{{/* How many of the first pods still run release 0.2 or 0.3. They must be drained before
+they stop, which their hook does not do. `helm template` sees no StatefulSet, so it cannot tell. */}}
+{{- define "quorumlog.podsToDrain" -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorumlog.name" .) }}
+{{- if regexMatch "^0[.][23][.]" (dig "metadata" "labels" "app.kubernetes.io/version" "" .) }}
+{{- .spec.replicas }}
+{{- else if dig "metadata" "annotations" "quorumlog/needs-drain" "" . }}
+{{- dig "spec" "updateStrategy" "rollingUpdate" "partition" 0 . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "quorumlog.selector" -}}
 app.kubernetes.io/name: quorumlog
 app.kubernetes.io/instance: {{ .Release.Name | quote }}

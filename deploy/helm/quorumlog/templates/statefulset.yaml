@@ -21,15 +21,21 @@
 {{- end }}
 {{- $image := printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) }}
 {{- $restricted := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
+{{- $user := ternary .Values.runAsUser 10001 (hasKey .Values "runAsUser") }}
+{{- $podsToDrain := include "quorumlog.podsToDrain" . | atoi }}
 {{- $secrets := dict "tls" .Values.tls.secretName "gossip" .Values.gossipKeysSecret "encryption" .Values.encryptionKeysSecret -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   {{- include "quorumlog.metadata" . | nindent 2 }}
-  {{- if include "quorumlog.guardsUpdates" . }}
-  annotations: {quorumlog/guard-updates: "true"}
-  {{- end }}
+  annotations:
+    {{- if include "quorumlog.guardsUpdates" . }}
+    quorumlog/guard-updates: "true"
+    {{- end }}
+    {{- if $podsToDrain }}
+    quorumlog/needs-drain: "true"
+    {{- end }}
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ $replicas }}
@@ -37,6 +43,9 @@ spec:
   # update-guard.yaml makes an update wait for a pod that is not ready.
   podManagementPolicy: Parallel
   minReadySeconds: 10
+  {{- if $podsToDrain }}
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: {{ $podsToDrain }}}}
+  {{- end }}
   selector:
     matchLabels:
       {{- include "quorumlog.selector" . | nindent 6 }}
@@ -59,9 +68,11 @@ spec:
       terminationGracePeriodSeconds: {{ add .Values.stopWaitSeconds 60 }}
       securityContext:
         runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
+        {{- if $user }}
+        runAsUser: {{ int64 $user }}
+        runAsGroup: {{ int64 $user }}
+        fsGroup: {{ int64 $user }}
+        {{- end }}
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       {{- if .Values.rackLabel }}
@@ -99,6 +110,9 @@ spec:
               {{- if .Values.rackLabel }}
               export QUORUMLOG_RACK="`cat /etc/quorumlog/rack/name`"
               {{- end }}
+              # A variable takes precedence over the file, so it has to repeat the setting.
+              [ -n "$QUORUMLOG_HTTP_HOSTS" ] || QUORUMLOG_HTTP_HOSTS={{ join "," .Values.settings.http_hosts | squote }}
+              export QUORUMLOG_HTTP_HOSTS="{{ include "quorumlog.httpHosts" . }},$QUORUMLOG_HTTP_HOSTS"
               exec quorumlog serve --bootstrap-expect "$expect"
           env:
             - {name: QUORUMLOG_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
