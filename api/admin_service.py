@@ -411,6 +411,13 @@ class AdminService:
         moving = await self._cluster.remove_node(request.node, request.replacement)
         return quorumlog_pb2.RemoveNodeResponse(moving=moving)
 
+    async def RecoverPartitions(
+        self, request: quorumlog_pb2.RecoverPartitionsRequest, caller: Caller
+    ) -> quorumlog_pb2.RecoverPartitionsResponse:
+        from quorumlog.api.admin.partition_recovery import recover_partitions
+
+        return await recover_partitions(self._broker, request)
+
     async def DrainNode(
         self, request: quorumlog_pb2.DrainNodeRequest, caller: Caller
     ) -> quorumlog_pb2.DrainNodeResponse:

@@ -24,6 +24,7 @@ from quorumlog.replication.catch_up.replica_removal import (
     is_removed,
     remove_replica,
     removed_at,
+    set_replica_aside,
     unfinished_removals,
 )
 from quorumlog.replication.catch_up.resync import (
@@ -268,12 +269,21 @@ class GroupFiles:
             fallback = HardState()
         return start_resync(self._disk, directory, reason, now_ms, fallback, has_own_votes=False)
 
-    def remove_replica(self, group: RaftGroupId, settled_index: Index) -> None:
-        """See :func:`~quorumlog.replication.catch_up.replica_removal.remove_replica`."""
-        remove_replica(self._disk, self.path_of(group), settled_index, self._clock.wall_ms())
+    def remove_replica(
+        self, group: RaftGroupId, settled_index: Index, *, is_kept: bool = False
+    ) -> str | None:
+        """See :mod:`~quorumlog.replication.catch_up.replica_removal`. With ``is_kept``, the log is
+        quarantined, and its new path is returned."""
+        directory, now_ms = self.path_of(group), self._clock.wall_ms()
+        path = None
+        if is_kept:
+            path = set_replica_aside(self._disk, directory, settled_index, now_ms)
+        else:
+            remove_replica(self._disk, directory, settled_index, now_ms)
         self.journal.forget(group)
         # The term and vote that were kept belong to this node only.
         self._owner_of(group).take()
+        return path
 
     def stored(self) -> list[RaftGroupId]:
         """The groups that have data on this node, or had data that was lost and not deleted;

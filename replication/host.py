@@ -13,6 +13,7 @@ from quorumlog.log.log import LogConfig
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.ports import Clock, ClockReading, Disk, Executor, PeerTransport, Space
 from quorumlog.replication.catch_up.clean_points import FIRST_CLEAN_TYPE, CleanPoints
+from quorumlog.replication.catch_up.generations import Generation, is_left_behind
 from quorumlog.replication.catch_up.messages import FIRST_TYPE, is_repair_message
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.catch_up.resync import ONLY_COPY_ADVICE
@@ -40,6 +41,7 @@ from quorumlog.replication.replica import Replica
 from quorumlog.replication.saved_state import MachineState
 from quorumlog.replication.space_monitor import SPACE_GROUP, SpaceMonitor
 from quorumlog.replication.state_machine import Compacting, StateMachine
+from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, Index, NodeId, RaftGroupId
@@ -48,6 +50,7 @@ if TYPE_CHECKING:
     from quorumlog.log.cleaning.compaction import Compactor
     from quorumlog.log.cleaning.compaction_pass import OnRemoved
     from quorumlog.log.segments.key_ring import KeyRing
+    from quorumlog.replication.catch_up.takeover import SkipOffsets, Takeover
 
 HARD_STATE_THREADS: Final = 4
 """Threads that save terms and votes and flush the journal, in addition to those of the executor for
@@ -420,6 +423,7 @@ class GroupHost:
         finally:
             self.journal.group_opened()
         self.replicas[group] = replica
+        replica.start_empty = partial(self.clean_points.empty, group)
         self._quiescer.opened(replica)
         if not self._config.is_alone:
             self._clocks.start()
@@ -608,7 +612,8 @@ class GroupHost:
         self, group: RaftGroupId, settled_without: Callable[[Replica], Index | None]
     ) -> bool:
         """Close the group and delete its data, except term and vote: the replica may be added
-        again.
+        again. A log that a recovery has left behind is quarantined instead, because it may have
+        acknowledged records that the group has lost.
 
         Only for a group whose committed configuration does not contain this node.
         ``settled_without`` is called at the moment from which on the replica takes no part. It
@@ -626,16 +631,42 @@ class GroupHost:
         async with self._lock_of(group):
             replica = self.replicas.get(group)
             settled_index = None if replica is None else settled_without(replica)
-            if settled_index is None:
+            if replica is None or settled_index is None:
                 return False
+            term, last_index = replica.core.term, replica.log.last_index
+            is_kept = last_index > 0 and is_left_behind(term, last_index, settled_index)
             try:
                 await self._close_group(group)
             except StorageError as error:
                 _log.warning("group_closed_unflushed", group=group, error=str(error))
-            await self.executor.run(partial(self._files.remove_replica, group, settled_index))
+            remove = partial(self._files.remove_replica, group, settled_index, is_kept=is_kept)
+            if path := await self.executor.run(remove):
+                end_offset = replica.log.end_offset
+                _log.warning("old_replica_set_aside", group=group, path=path, end_offset=end_offset)
             self._specs.pop(group, None)
         _log.info("replica_removed", group=group)
         return True
+
+    async def has_taken_over(self, group: RaftGroupId, generation: Generation) -> bool:
+        """Whether :meth:`take_over` has ever been completed with these arguments."""
+        return await self.executor.run(self._takeover(group, generation).is_complete)
+
+    async def take_over(
+        self, group: RaftGroupId, generation: Generation, config: LogConfig, skip: "SkipOffsets"
+    ) -> None:
+        """Make this node the only voter of the closed ``group``, whatever its members are
+        (:mod:`quorumlog.replication.catch_up.takeover`). Raises as :meth:`open_group`."""
+        await self.space.start()
+        async with self._lock_of(group):
+            if group in self.replicas:
+                raise InvariantViolation(f"group {group} is open")
+            run = partial(self._takeover(group, generation).run, config, skip)
+            await finish(self.executor.run(partial(self.space.reserve.covering, run)))
+
+    def _takeover(self, group: RaftGroupId, generation: Generation) -> "Takeover":
+        from quorumlog.replication.catch_up.takeover import Takeover
+
+        return Takeover(self._files, self._disk, self.clock, self.node_id, group, generation)
 
     async def is_replica_removed(self, group: RaftGroupId) -> bool:
         """Whether only term and vote of ``group`` are on disk. The group must not be open.

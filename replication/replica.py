@@ -30,10 +30,11 @@ from quorumlog.ports import Clock, Executor
 from quorumlog.replication.applier import Applier
 from quorumlog.replication.barriers import Barriers
 from quorumlog.replication.catch_up.catch_up import CatchUp
+from quorumlog.replication.catch_up.generations import Admission, admission_of, first_index_in
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.leadership import Responses
 from quorumlog.replication.core.members import Members
-from quorumlog.replication.core.messages import AppendResponse, TimeoutNow, VoteRequest
+from quorumlog.replication.core.messages import AppendResponse, Message, TimeoutNow, VoteRequest
 from quorumlog.replication.core.raft import RaftCore, Role
 from quorumlog.replication.core.ready import (
     Event,
@@ -124,6 +125,9 @@ class Replica:
         closed."""
         self.declines_leadership: Callable[[], bool] = lambda: False
         """Whether to refuse a transfer of the leadership. It can still win an election."""
+        self.start_empty: Callable[[Index], None] = lambda settled_index: None
+        """Replaces this replica by an empty one. Its group was recovered without it, and has
+        committed everything through the index."""
         self._config = config
         self._clock = clock
         self._saver = saver
@@ -393,6 +397,8 @@ class Replica:
         except ProtocolError as error:
             _log.warning("peer_message_refused", group=self.group, peer=sender, error=str(error))
             return
+        if message.term != self.core.term and not self._admits(message):
+            return
         if isinstance(message, TimeoutNow) and (self._space.is_low or self.declines_leadership()):
             return  # it would have to refuse requests that the present leader may accept
         core, now = self.core, self._clock.monotonic_s()
@@ -410,6 +416,16 @@ class Replica:
         # The acknowledgement of a batch that is committed already usually leaves nothing to do.
         elif core.commit_index > commit_index or core.has_outputs:
             self._driver.drain_after_response()
+
+    def _admits(self, message: Message) -> bool:
+        """The fence between the generations of a recovered group."""
+        core = self.core
+        may_vote = bool(core.members.voters) and not core.recovering
+        has_history = self.log.last_index > 0 or may_vote
+        admission = admission_of(message, core.term, has_history=has_history)
+        if admission is Admission.START_EMPTY:
+            self.start_empty(first_index_in(message.term))
+        return admission is Admission.ACCEPT
 
     def receive_catch_up(self, sender: NodeId, payload: memoryview) -> None:
         """Handle a message of :mod:`quorumlog.replication.catch_up.messages`."""

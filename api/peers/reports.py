@@ -17,6 +17,7 @@ from quorumlog.broker.reports.replacements import replacements_reply
 from quorumlog.broker.reports.replica_states import replica_states_reply
 from quorumlog.broker.reports.usage import usage_reply
 from quorumlog.broker.status.backlogs import MAX_POSITIONS, backlogs_here, backlogs_reply
+from quorumlog.broker.status.survey import MAX_GROUPS
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
 from quorumlog.replication.host import GroupHost
@@ -61,6 +62,14 @@ class ReportService:
         ``groups`` asks about all Raft groups that this node leads."""
         groups = [RaftGroupId(group) for group in request.groups]
         return replica_states_reply(await self._controller.survey.states_here(groups))
+
+    async def Copies(self, request: peer_pb2.CopiesRequest, caller: Caller) -> peer_pb2.CopiesReply:
+        """Report where this node's replicas of the ``groups`` end, also without a leader."""
+        if len(request.groups) > MAX_GROUPS:
+            raise InvalidArgument(
+                f"a call must have at most {MAX_GROUPS} groups, not {len(request.groups)}"
+            )
+        return self._controller.survey.copies_here(request.groups)
 
     async def Usage(self, request: peer_pb2.UsageRequest, caller: Caller) -> peer_pb2.UsageReply:
         """Report the disk space and the traffic of this node's replicas. ``topic`` is the Raft

@@ -216,7 +216,13 @@ class CleanPoints:
         elif replica.log.last_index < replica.log.start_index:
             self._send(sender, replica.group, CleanMessage(CleanType.EMPTY_ANSWER, number).encode())
         else:
-            self._begin(replica.group, self._empty(replica.group, Index(number)))
+            self.empty(replica.group, Index(number))
+
+    def empty(self, group: RaftGroupId, settled_index: Index) -> None:
+        """Begin to remove the log of ``group``, which is committed through ``settled_index``
+        without this node. Does nothing while other work for the group is under way."""
+        if not self._is_closed and group not in self._tasks:
+            self._begin(group, self._empty(group, settled_index))
 
     def _begin(self, group: RaftGroupId, work: Coroutine[Any, Any, None]) -> None:
         self._tasks[group] = task = asyncio.create_task(work)

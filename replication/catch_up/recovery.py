@@ -124,10 +124,12 @@ class Recovery:
             way_out=(
                 "this replica lost its log because of damage, and cannot vote until it has "
                 "copied the whole log from a leader. Start the other replicas. If a majority of "
-                "them is damaged too, stop the nodes, replace groups/<group> on one of them with "
-                "the quarantined directory (groups/<group>.damaged-<n>), delete `lock` in it, and "
-                "run `quorumlog log repair` on it: what this cannot repair is lost. If a majority "
-                "has lost its journal instead, stop the nodes and delete groups/<group>/recovering "
-                "on them: the records that only these journals had are lost"
+                "them is damaged too, run `quorumlog cluster recover-partitions`. For the "
+                "metadata, or if no replica has a copy left, stop the nodes, replace "
+                "groups/<group> on one of them with the quarantined directory "
+                "(groups/<group>.damaged-<n>), delete `lock` in it, and run `quorumlog log repair` "
+                "on it: what this cannot repair is lost. If a majority has lost its journal "
+                "instead, stop the nodes and delete groups/<group>/recovering on them: the records "
+                "that only these journals had are lost"
             ),
         )

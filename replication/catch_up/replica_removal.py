@@ -15,6 +15,7 @@ from quorumlog.replication.catch_up.resync import (
     ResyncMarker,
     finish_replacement,
     is_recovering,
+    next_quarantine,
     read_marker,
     replace_directory,
 )
@@ -22,6 +23,7 @@ from quorumlog.types import Index
 
 _LEFT_SUFFIX: Final = ".left"
 _REASON: Final = "the replica was moved to another node"
+_RECOVERED: Final = "the partition was recovered from another replica"
 
 
 def remove_replica(disk: Disk, directory: str, settled_index: Index, now_ms: int) -> None:
@@ -37,6 +39,14 @@ def remove_replica(disk: Disk, directory: str, settled_index: Index, now_ms: int
     _remove(disk, left)
     replace_directory(disk, directory, left, ResyncMarker(now_ms, 0, _REASON, settled_index))
     _remove(disk, left)
+
+
+def set_replica_aside(disk: Disk, directory: str, settled_index: Index, now_ms: int) -> str:
+    """As :func:`remove_replica`, but quarantine the data, and return their new path."""
+    number, target = next_quarantine(disk, directory)
+    marker = ResyncMarker(now_ms, number, _RECOVERED, settled_index)
+    replace_directory(disk, directory, target, marker)
+    return target
 
 
 def removed_at(disk: Disk, directory: str) -> Index | None:

@@ -112,8 +112,7 @@ def start_resync(
             f"{directory} is damaged, and so were {', '.join(kept)}: check the disk, remove "
             "those directories, and restart the node"
         )
-    number = 1 + max((_number_of(path) for path in kept), default=0)
-    target = f"{directory}{QUARANTINE_INFIX}{number}"
+    number, target = next_quarantine(disk, directory)
     replace_directory(disk, directory, target, ResyncMarker(now_ms, number, reason), hard_state)
     return target
 
@@ -238,6 +237,12 @@ def quarantined_directories(disk: Disk, directory: str) -> list[str]:
         if name.startswith(prefix) and name.removeprefix(prefix).isdecimal()
     ]
     return sorted(found, key=_number_of)
+
+
+def next_quarantine(disk: Disk, directory: str) -> tuple[int, str]:
+    """The number and the path under which ``directory`` is quarantined next."""
+    number = 1 + max(map(_number_of, quarantined_directories(disk, directory)), default=0)
+    return number, f"{directory}{QUARANTINE_INFIX}{number}"
 
 
 def write_marker(disk: Disk, directory: str, marker: ResyncMarker) -> None:

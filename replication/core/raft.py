@@ -64,6 +64,8 @@ class RaftCore:
     """This is a quiesced leader that stays quiesced for proposals and reads."""
     has_unfinished_work: bool = False
     """This is a quiesced leader that needs calls of :meth:`check_progress`."""
+    leader_commit_index = Index(0)
+    """The commit index in the last request of a leader. This log may not reach it yet."""
     _noticed_commit_index = Index(0)
     """On a follower: the newest commit index of this term that has arrived without a request."""
     _unquiesced_at = float("-inf")
@@ -680,6 +682,7 @@ class RaftCore:
             self._outbox.hard_state_messages.append((sender, AppendResponse(self.term, False)))
             return
         self._follow(sender, request.term, now)
+        self.leader_commit_index = request.commit_index
         configurations = self._configurations
         before = configurations.current
         accepted = accept(self._log, configurations, self.commit_index, request)

@@ -94,6 +94,17 @@ async def test_a_node_that_lost_its_group_list_receives_no_existing_partition(
     assert list(cluster.metadata.partition("t", 0).pending_replicas) == wanted
 
 
+async def test_a_replacement_that_has_just_started_is_awaited(
+    cluster: Brokers, service: AdminService, caller: Caller
+) -> None:
+    victim, spare = held(cluster)[2], spare_of(cluster)
+    cluster.states[spare] = MemberState.FAILED
+    request = pb.RemoveNodeRequest(node=victim, replacement=spare)
+    assert "is not up" in str(await failure(service.RemoveNode(request, caller)))
+    asyncio.get_running_loop().call_later(1.0, cluster.states.clear)
+    assert (await service.RemoveNode(request, caller)).moving == 1
+
+
 async def test_replicas_of_a_failed_node_move_to_the_replacement(
     cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:

@@ -116,7 +116,9 @@ def make() -> Controller:
 async def test_a_replica_that_resyncs_has_caught_up_only_when_it_has_recovered() -> None:
     """Its log contains a part of the leader's log, and all of that is committed and applied."""
     controller = make()
-    core = SimpleNamespace(leader_id=NodeId("n2"), commit_index=3, recovering=True)
+    core = SimpleNamespace(
+        leader_id=NodeId("n2"), commit_index=3, leader_commit_index=3, recovering=True
+    )
     log = SimpleNamespace(last_index=3)
     replica = SimpleNamespace(core=core, log=log, pending_state=None, applied_index=3)
     controller._host.replicas[METADATA_GROUP] = cast(Replica, replica)

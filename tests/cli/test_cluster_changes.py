@@ -29,6 +29,25 @@ def test_remove_moves_replicas_to_the_replacement() -> None:
     assert json.loads(reported.out) == expected
 
 
+@pytest.mark.parametrize("flags", [(), ("--replace", "node3")])
+def test_remove_tells_a_lost_node_from_its_successor_of_the_same_name(flags) -> None:
+    cluster = HookedCluster(4)
+    ids = {}
+
+    def give_both_one_name(address: str, status: pb.ClusterStatus) -> None:
+        lost, new = status.nodes[2:]
+        lost.name, lost.state, new.name = "node3", "", "node3"
+        ids.update(node=lost.id, replacement=new.id if flags else "")
+
+    cluster.intercept("Status", after=give_both_one_name)
+    requests = []
+    cluster.intercept(
+        "RemoveNode", before=lambda _, request: requests.append(request) or pb.RemoveNodeResponse()
+    )
+    assert invoke(cluster, "cluster", "remove", "node3", *flags).code == 0
+    assert requests == [pb.RemoveNodeRequest(**ids)]
+
+
 def with_deleted_topics() -> HookedCluster:
     """Only ``three`` keeps a majority without node4."""
     cluster = HookedCluster(4)
@@ -89,7 +108,7 @@ def test_drain_can_be_undone(cluster: HookedCluster) -> None:
     drained = invoke(cluster, "cluster", "drain", "node1", "--replicas")
     assert drained.out == (
         "node1 is transferring its leaderships to other nodes; 2 partitions to move; "
-        "`cluster drain node1 --undo` cancels this\n"
+        "`quorumlog cluster drain node1 --undo` cancels this\n"
     )
     undone = invoke(cluster, "cluster", "drain", "node1", "--undo")
     assert undone.out == "node1 can lead partitions and receive replicas again\n"

@@ -26,6 +26,7 @@ cluster drain n
 cluster members
 cluster move t 0 --to n
 cluster raise-level
+cluster recover-partitions
 cluster remove n --yes
 cluster settings
 cluster status

@@ -108,7 +108,7 @@ class Operator:
         try:
             os.write(keyboard, f"{answer}\n".encode())
             command = [*COMMAND, *self._arguments(line, machine)]
-            options = {"stdin": terminal, "env": environment_for([]), "timeout": 60}
+            options = {"stdin": terminal, "env": environment_for(self.servers), "timeout": 60}
             result = subprocess.run(command, capture_output=True, text=True, check=False, **options)
         finally:
             os.close(keyboard)
@@ -188,21 +188,40 @@ def test_a_disk_is_damaged(operator):
     assert operator.orders() == ORDERS
 
 
-def sees_alive(machine, other):
-    with Client(machine.listen) as client:
-        nodes = client.cluster_status().nodes
-    return any((each.name, each.state) == (other.name, "alive") for each in nodes)
-
-
 def test_a_node_is_lost_for_good(operator):
-    first, second, third = operator.cluster()
+    first, _, third = operator.cluster()
     third.lose()
-    operator.starts(spare := operator.spare(4, first))
-    # The new node serves before gossip has told all others of it.
-    wait_for("the new node", lambda: sees_alive(first, spare) and sees_alive(second, spare))
+    operator.starts(operator.spare(4, first))
     operator.runs(first)
     operator.repeats(first)
     assert operator.orders() == ORDERS
+
+
+def test_a_partition_has_lost_its_majority(operator):
+    first, _, third = operator.cluster()
+    with operator.client() as client:
+        ids = {node.name: node.id for node in client.cluster_status().nodes}
+        client.create_topic("clicks", assignments=[[ids[first.name], ids[third.name]]])
+        with client.producer("clicks") as producer:
+            producer.send(b"before")
+    third.lose()
+
+    def is_planned():
+        return "clicks/0" in run(operator.servers, "cluster", "recover-partitions").stdout
+
+    wait_for("the loss to be noticed", is_planned, timeout_s=60)
+    operator.answers(first, "n", code=130)
+    operator.answers(first, "y", code=0)
+    operator.starts(operator.spare(4, first))
+    operator.runs(first)
+    with operator.client() as client:
+        with client.producer("clicks") as producer:
+            producer.send(b"after")
+        with client.consumer("clicks", start=0, follow=False) as consumer:
+            assert [record.value for record in consumer] == [b"before", b"after"]
+        wait_for(
+            "two replicas", lambda: len(client.describe_topic("clicks").partitions[0].replicas) == 2
+        )
 
 
 def grow_and_lose_the_first(operator, first):

@@ -86,7 +86,11 @@ class MovingCluster:
     it."""
 
     def __init__(
-        self, size: int, settings: NodeSettings = SETTINGS, tiering: TieringConfig | None = None
+        self,
+        size: int,
+        settings: NodeSettings = SETTINGS,
+        tiering: TieringConfig | None = None,
+        checker: Any = None,
     ) -> None:
         self.loop = loop = SimLoop(end_s=LIMIT_S)
         self.trace = Trace(loop.time)
@@ -107,7 +111,7 @@ class MovingCluster:
         )
         self.machines = Machines(world, seed=0)
         self.nodes = self.machines.nodes
-        self.checker = Checker(self.nodes)
+        self.checker: Checker = checker or Checker(self.nodes)
         self.network.tap(self.checker.sent)
         self.after_turn: Callable[[], None] = lambda: None
         loop.after_turn = self._after_turn

@@ -92,6 +92,7 @@ cluster can-stop node-1
 cluster add node-1
 cluster move spare 0 --to node-1
 cluster cancel-moves
+cluster recover-partitions
 cluster transfer spare 0 --to node-1
 cluster drain node-1 --undo
 cluster raise-level

@@ -89,6 +89,7 @@ from quorumlog.protocol.leader_epochs import Admission, LeaderEpochs
 from quorumlog.protocol.topic_config import AS_PRODUCED
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.protocol.workers import machine_of
+from quorumlog.replication.catch_up.generations import is_left_behind
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.turn_cache import TurnCache
@@ -102,6 +103,7 @@ if TYPE_CHECKING:
     from quorumlog.broker.partition.transaction_state import OpenTransaction
     from quorumlog.broker.reconcilers.buckets.object_check import ObjectCheck
     from quorumlog.broker.reconcilers.placement.balance import Plan
+    from quorumlog.broker.reports.copies import Copy
     from quorumlog.log.format.transaction_end import TransactionEnd
     from quorumlog.log.reading.aborted import AbortedRanges
 
@@ -1039,8 +1041,12 @@ class Broker:
     async def disk_faults(self) -> dict[NodeId, DiskFault]:
         """The running nodes whose disks are not known to accept records."""
         return await self._controller.usage.disk_faults(
-            sorted({self.node_id, *self._running_nodes()})
+            sorted({self.node_id, *self.running_nodes()})
         )
+
+    async def copies_on(self, node: NodeId, groups: Sequence[RaftGroupId]) -> "Sequence[Copy]":
+        """What ``node`` has of ``groups``. Raises the error of the call."""
+        return await self._controller.survey.copies_on(node, groups)
 
     async def replica_states(
         self, groups: Sequence[RaftGroupId] = (), *, may_be_recent: bool = False
@@ -1049,7 +1055,7 @@ class Broker:
 
         All nodes that are up are asked, for two seconds at most. With ``may_be_recent``, the result
         may be up to one second old."""
-        survey, nodes = self._controller.survey, self._running_nodes()
+        survey, nodes = self._controller.survey, self.running_nodes()
         if may_be_recent and not groups:
             return await survey.recent_states(nodes, self._metadata.next_group)
         return await survey.replica_states(groups, nodes)
@@ -1062,7 +1068,7 @@ class Broker:
         With the first group of a ``topic``, a report has the history of that topic's rates.
         Otherwise it has only the newest rates of each topic.
         """
-        nodes = nodes or sorted({self.node_id, *self._running_nodes()})
+        nodes = nodes or sorted({self.node_id, *self.running_nodes()})
         return await self._controller.usage.of(nodes, topic)
 
     def cluster_time_ms(self) -> int:
@@ -1074,7 +1080,7 @@ class Broker:
         self._controller.check_is_member()
         return await self._controller.balance.plan()
 
-    def _running_nodes(self) -> list[NodeId]:
+    def running_nodes(self) -> list[NodeId]:
         """The registered nodes that may answer: gossip sees them running, or their messages
         arrive."""
         seen = self._controller.gossip.states()
@@ -1201,6 +1207,9 @@ class Broker:
             raise NotLeader(
                 "this node's replica of the partition is catching up", self._leader_address(info)
             )
+        term, last_index = replica.core.term, replica.log.last_index
+        if replica.serving and is_left_behind(term, last_index, info.config_index):
+            raise NotLeader("the partition has continued without this node's replica")
         return replica
 
     def _leading(self, info: PartitionInfo) -> Replica:

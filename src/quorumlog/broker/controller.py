@@ -735,6 +735,8 @@ class Controller:
                 and not core.recovering
                 and replica.applied_index >= min(self.first_last_index, log.last_index)
                 and replica.applied_index >= core.commit_index > 0
+                # The rest of the log may say that a partition has continued without this node.
+                and replica.applied_index >= core.leader_commit_index
             )
         return self._caught_up
 

@@ -339,6 +339,7 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "AssignReplicas": _MANAGE_CLUSTER,
         "AddVoter": _MANAGE_CLUSTER,
         "RemoveNode": _MANAGE_CLUSTER,
+        "RecoverPartitions": _MANAGE_CLUSTER,
         "DrainNode": _MANAGE_CLUSTER,
         "AlterCluster": _MANAGE_CLUSTER,
         "RaiseFeatureLevel": _MANAGE_CLUSTER,

@@ -16,7 +16,8 @@ workers that a node no longer needs. The terms:
 """
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -31,6 +32,7 @@ from quorumlog.broker.metadata.levels import LEVEL_0_2, LEVEL_0_3, NEWEST, raise
 from quorumlog.broker.metadata.model import (
     MAX_NAMED_VOTERS,
     ClusterSettings,
+    Liveness,
     MembershipStatus,
     NodeInfo,
     PartitionInfo,
@@ -49,13 +51,21 @@ from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.status.room import DiskRoom, moving_partitions
 from quorumlog.broker.status.safety import (
+    argument_for,
     check_metadata_voters,
     check_reassignments,
     names_of,
     voters_without,
 )
 from quorumlog.broker.status.stopping import StopCheck, check_stop
-from quorumlog.errors import InvalidArgument, NotFound, QuorumlogError, UnsafeChange
+from quorumlog.errors import (
+    InvalidArgument,
+    NotFound,
+    OutcomeUnknown,
+    QuorumlogError,
+    Unavailable,
+    UnsafeChange,
+)
 from quorumlog.protocol.releases import Level
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.workers import (
@@ -72,6 +82,9 @@ _FIRST_WORKER: Final = f"{SEPARATOR}0"
 _NEWS_TIMEOUT_S: Final = 1.0
 """After a refusal, the time to wait for a change of the voters that would explain it."""
 _PREFER_TIMEOUT_S: Final = 2.0
+_GOSSIP_TIMEOUT_S: Final = 5.0
+"""The time to wait for the news of a node that has just started."""
+_GOSSIP_POLL_S: Final = 0.05
 
 _log = get_logger(__name__)
 
@@ -111,6 +124,7 @@ class ClusterAdmin:
         self, name: str, number: int, replicas: Sequence[str], *, pin: bool = True
     ) -> None:
         """Move partition ``number`` of the topic ``name`` to these nodes."""
+        await self._await_started([node.removesuffix(_FIRST_WORKER) for node in replicas])
         metadata = self._broker.metadata
         partition = metadata.partition(name, number)
         wanted = tuple(
@@ -178,6 +192,7 @@ class ClusterAdmin:
     async def add_voter(self, name: str) -> tuple[NodeId, ...]:
         """Let a node vote on the metadata, and return the planned voters. The loop plans again if
         the voters have changed meanwhile."""
+        await self._await_started([name], must_be_up=True)
         metadata = self._broker.metadata
         while True:
             node, voters = known_node(metadata, name), self._metadata_voters()
@@ -202,9 +217,11 @@ class ClusterAdmin:
     async def remove_node(self, name: str, replaced_by: str = "") -> int:
         """Begin to remove a node, and return the number of replicas that move off it. The loop
         plans again if the voters have changed meanwhile."""
-        metadata, alive = self._broker.metadata, self._broker.alive_nodes()
+        metadata = self._broker.metadata
         if metadata.is_removed(NodeId(name)):
             return 0
+        await self._await_started([replaced_by] if replaced_by else [], must_be_up=True)
+        alive = self._broker.alive_nodes()
         node = known_node(metadata, name)
         replacement = None
         if replaced_by:
@@ -235,6 +252,8 @@ class ClusterAdmin:
 
     async def drain_node(self, name: str, *, undo: bool = False, replicas: bool = False) -> int:
         """Drain a node, or with ``undo`` end that. Returns the number of replicas that move."""
+        if replicas:
+            await self._await_started([])
         metadata, alive = self._broker.metadata, self._broker.alive_nodes()
         node = known_node(metadata, name)
         if is_further_worker(node.id):
@@ -313,6 +332,35 @@ class ClusterAdmin:
                     await self._assign(group, wanted, pin=True)
         except (QuorumlogError, TimeoutError) as error:
             _log.warning("leader_not_preferred", group=group, error=str(error))
+
+    async def _await_started(self, names: Sequence[str], *, must_be_up: bool = False) -> None:
+        """Wait a moment for the news of nodes that have just started: they serve as soon as the
+        metadata's leader knows them, and an operator's script continues at once.
+
+        Args:
+            names: the nodes that the request needs.
+            must_be_up: they may also have restarted, so that gossip still shows them as down.
+        """
+        broker, metadata = self._broker, self._broker.metadata
+
+        def is_awaited(node: NodeInfo, seen: Container[str], alive: Container[NodeId]) -> bool:
+            if must_be_up and (node.id in names or node.name in names):
+                return node.id not in alive
+            return node.id not in seen and node.liveness is Liveness.PRESENT
+
+        def is_any_awaited() -> bool:
+            alive = set(broker.alive_nodes())
+            seen = alive | {member.tags.get("id", "") for member in broker.cluster_status().members}
+            return any(is_awaited(node, seen, alive) for node in metadata.nodes())
+
+        # The checks that follow report whatever is still missing.
+        with suppress(Unavailable, OutcomeUnknown, TimeoutError):
+            async with asyncio.timeout(_GOSSIP_TIMEOUT_S):
+                known = {text for node in metadata.nodes() for text in (node.id, node.name)}
+                if not known.issuperset(names):
+                    await apply_command(broker, BARRIER)
+                while is_any_awaited():  # noqa: ASYNC110 (gossip and the metadata may change)
+                    await asyncio.sleep(_GOSSIP_POLL_S)
 
     async def _evacuation(
         self, node: NodeInfo, alive: Iterable[NodeId], replacement: NodeId | None
@@ -426,7 +474,9 @@ def _check_may_keep(
         if metadata.may_lead(machine):
             way_out = "restart its node with the former --workers"
         else:
-            way_out = f"first run `quorumlog cluster drain {names_of(metadata, [machine])} --undo`"
+            way_out = (
+                f"first run `quorumlog cluster drain {argument_for(metadata, machine)} --undo`"
+            )
         raise InvalidArgument(
             f"{node.name or node.id} is {node.status}, and cannot keep its replicas: {way_out}"
         )
@@ -456,7 +506,7 @@ def known_node(metadata: MetadataState, name_or_id: str) -> NodeInfo:
     if named:
         raise InvalidArgument(
             f"{len(named)} nodes have the name {name_or_id}: use the id, one of "
-            + ", ".join(node.id for node in named)
+            + ", ".join(f"{node.id} ({node.liveness}, at {node.address})" for node in named)
         )
     known = ", ".join(node.name or node.id for node in metadata.nodes())
     raise NotFound(f"there is no node {name_or_id!r}: the nodes are {known}")

@@ -20,6 +20,7 @@ from typing import Final
 from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo, PartitionInfo, Topic
 from quorumlog.protocol.names import DEAD_LETTERS, is_internal_table
 from quorumlog.protocol.workers import machines_of
+from quorumlog.replication.catch_up.generations import is_after_recovery
 
 DEFAULT_REPLICAS: Final = 3
 
@@ -83,11 +84,20 @@ def all_have_replicas(topic: Topic, count: int) -> bool:
     return all(len(partition.target) == count for partition in topic.partitions)
 
 
+def is_regrowing(topic: Topic, partition: PartitionInfo) -> bool:
+    """Whether ``partition`` was recovered from one replica, and still has fewer than its topic."""
+    is_recovered = is_after_recovery(partition.config_index) and not partition.is_pinned
+    return is_recovered and len(partition.target) < topic.replicas
+
+
 def replicas_due(topic: Topic, partition: PartitionInfo, nodes: int) -> int:
     """The number of replicas that ``partition`` should and could have on this number of ``nodes``.
 
-    If it has fewer than its topic, an operator has chosen that for this partition."""
+    If it has fewer than its topic, an operator has chosen that for this partition, unless a
+    recovery has left it so."""
     count = len(partition.target)
+    if is_regrowing(topic, partition):
+        return max(count, min(topic.replicas, nodes))
     if count < topic.replicas or count >= nodes:
         return count
     return max(count, min(target_of(topic), nodes))

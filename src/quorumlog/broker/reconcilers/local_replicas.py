@@ -10,7 +10,8 @@ consumer group. One call takes these steps:
    only closed.
 3. *Release* the replicas that have moved to other nodes: delete them once their Raft group no
    longer relies on them.
-4. Open the assigned partitions, and reopen those whose settings have changed.
+4. Open the assigned partitions, and reopen those whose settings have changed. A partition that an
+   operator has recovered on this node is taken over first (:mod:`.takeovers`).
 
 A node also keeps a *group list* on disk, by which it notices that the directory of a replica was
 lost. Such a replica must not start again as if it were new, because it would vote without the
@@ -31,6 +32,7 @@ from quorumlog.broker.metadata.past_groups import first_new_group
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.reconcilers.leaders.first_elections import ROUND_SIZE, FirstElections
+from quorumlog.broker.reconcilers.takeovers import Takeovers
 from quorumlog.errors import (
     Corrupt,
     DiskFull,
@@ -136,6 +138,7 @@ class LocalReplicaReconciler:
         self._new_machine = new_machine
         self._capacity = capacity
         self._is_down = is_down
+        self._takeovers = Takeovers(node_id, host, metadata, is_confirmed)
         self._stored: frozenset[RaftGroupId] = frozenset()
         """The Raft groups that were on disk when the node started."""
         self._opened_with: dict[RaftGroupId, LogConfig] = {}
@@ -395,7 +398,8 @@ class LocalReplicaReconciler:
             group, config = partition.group, config_of(topic.config)
             is_open = group in self._host.replicas and self._opened_with[group] == config
             is_reserved = self._reserved.get(group) == descriptors_of(topic.config)
-            if not is_open or not is_reserved or group in self._failures:
+            is_ready = is_open and is_reserved and self._takeovers.due(partition) is None
+            if not is_ready or group in self._failures:
                 due.append((group, config))
         self._elections = FirstElections(len(due))
         for first in range(0, len(due), ROUND_SIZE):
@@ -421,11 +425,14 @@ class LocalReplicaReconciler:
             return  # deleted or reassigned while others were opened: the next call removes it
         needed = self._descriptors_of(group)
         if group in self._host.replicas:
-            if self._opened_with[group] == config and not self._refusal(group, needed):
+            is_same = self._opened_with[group] == config and self._takeovers.due(partition) is None
+            if is_same and not self._refusal(group, needed):
                 self._reserve(group, needed)
                 return
             await self._host.close_group(group)
         if group not in self._opened_with and not await self._may_open(group):
+            return
+        if not await self._takeovers.complete(partition, config):
             return
         try:
             if refusal := self._refusal(group, needed):

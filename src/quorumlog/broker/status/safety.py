@@ -14,6 +14,7 @@ A change that passes the check is safe even if a node fails afterwards: the memb
 change only if a majority answers (:mod:`quorumlog.broker.reconcilers.placement.reassignment`).
 """
 
+import shlex
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import field, replace
 from typing import Final
@@ -31,6 +32,8 @@ from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 MAX_NAMED: Final = 5
 """The number of partitions that an error names. The others are only counted."""
+
+_RECOVER: Final = "`quorumlog cluster recover-partitions`"
 
 FAR_BEHIND_BYTES: Final = 16 * 1024 * 1024
 
@@ -81,13 +84,14 @@ def check_reassignments(
         raise UnsafeChange(
             f"{alone.list_names()}: the only replica does not answer "
             f"({alone.reason(metadata, alive)}), and its records would be lost: "
-            f"{alone.remedy(alive)}, or delete the topic"
+            f"{alone.remedy(alive)}, or delete the topic. If the replica is lost for good, run "
+            f"{_RECOVER}"
         )
     if without.names:
         raise UnsafeChange(
             f"{without.list_names()} {without.has} no quorum "
             f"({without.reason(metadata, alive)}), so no replica can be moved safely: "
-            f"{without.remedy(alive)} first"
+            f"{without.remedy(alive)} first. If the majority is lost for good, run {_RECOVER}"
         )
     if unsafe.names:
         raise UnsafeChange(
@@ -176,6 +180,15 @@ def voters_without(
 def names_of(metadata: MetadataState, nodes: Iterable[NodeId]) -> str:
     found = ((metadata.node(node), node) for node in nodes)
     return ", ".join(known.name or node if known is not None else node for known, node in found)
+
+
+def argument_for(metadata: MetadataState, node: NodeId) -> str:
+    """How a command names ``node``: by its id, unless its name is unique and needs no quotes."""
+    known = metadata.node(node)
+    if known is None or shlex.quote(known.name) != known.name:
+        return node
+    is_unique = sum(other.name == known.name for other in metadata.nodes()) == 1
+    return known.name if is_unique else node
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from quorumlog.broker.peer_calls import QUICK_TIMEOUT_S, PeerCalls
+from quorumlog.broker.reports.copies import Copy, copies_reply
 from quorumlog.broker.reports.held_back import HeldBack
 from quorumlog.broker.reports.led_groups import LedGroup, LedGroups, led_groups_of
 from quorumlog.broker.reports.replica_states import (
@@ -129,6 +130,19 @@ class GroupSurvey:
             if loop.time() + _RETRY_S > deadline:
                 return found | dict.fromkeys(missing)
             await asyncio.sleep(_RETRY_S)
+
+    # -- copies --------------------------------------------------------------------------------
+
+    def copies_here(self, groups: Iterable[int]) -> peer_pb2.CopiesReply:
+        return copies_reply(self._host, self._closed(), groups)
+
+    async def copies_on(self, node: NodeId, groups: Sequence[RaftGroupId]) -> Sequence[Copy]:
+        """What ``node`` has of at most ``MAX_GROUPS`` groups. Raises the error of the call."""
+        if node == self._node_id:
+            return self.copies_here(groups).copies
+        request = peer_pb2.CopiesRequest(groups=groups)
+        reply: peer_pb2.CopiesReply = await self._calls.ask_node("Copies", request, node)
+        return reply.copies
 
     # -- replica states ------------------------------------------------------------------------
 

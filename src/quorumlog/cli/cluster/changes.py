@@ -10,6 +10,7 @@ ids. While a partition moves, its ``wanted`` has the ids that it moves to. Other
 """
 
 import asyncio
+import shlex
 import sys
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from quorumlog.client.models import ClusterInfo, PartitionInfo, TopicInfo
 
 _CHECK_INTERVAL_S: Final = 0.5
+_NAMESAKE_POLLS: Final = 6
 _MAX_NAMED: Final = 5
 _FOLLOW: Final = "`quorumlog cluster status` shows the progress"
 
@@ -115,8 +117,12 @@ def remove(
 
     The replicas of deleted topics do not move. The command names those that then cannot be brought
     back, and on a terminal asks first.
+
+    If a new machine has the name of the lost one, NODE means the one that is down, and --replace
+    the one that is up.
     """
-    lost = with_client(context, lambda client: _lost_without(client, node))
+    old, new = with_client(context, lambda client: _tell_apart(client, node, replacement))
+    lost = with_client(context, lambda client: _lost_without(client, old))
     if lost:
         more = f" and {len(lost) - _MAX_NAMED:,} more" if len(lost) > _MAX_NAMED else ""
         print_note(
@@ -129,9 +135,8 @@ def remove(
             click.confirm(f"Remove {node}?", abort=True, err=True)
 
     async def work(client: "AsyncClient") -> int:
-        before = await client.cluster_status()
-        leaving = _ids_of(before, node)
-        moving = await client.remove_node(node, replacement)
+        leaving = _ids_of(await client.cluster_status(), old)
+        moving = await client.remove_node(old, new)
 
         def is_removed(info: "ClusterInfo") -> bool:
             members = {worker.id for worker in workers_of(info) if worker.standing != "removed"}
@@ -148,6 +153,31 @@ def remove(
         print(f"{node} is removed, {plural(moving, 'partition')} moved")
     else:
         print(f"{node} is being removed, {plural(moving, 'partition')} to move; {_FOLLOW}")
+
+
+async def _tell_apart(
+    client: "AsyncClient", node: str, replacement: str | None
+) -> tuple[str, str | None]:
+    """Replace a name that several nodes have by an id: of the one that is down for ``node``, and of
+    the one that is up for ``replacement``. The node cannot do that, because the name would mean the
+    new machine when the client retries. A name that stays ambiguous is left for it to refuse."""
+
+    def among(info: "ClusterInfo", name: str, *, is_up: bool) -> str | None:
+        named = [each for each in info.nodes if each.name == name and each.standing != "removed"]
+        if len(named) <= 1 and node != replacement:
+            return name
+        chosen = [each for each in named if (each.state in ("alive", "suspect")) == is_up]
+        return chosen[0].id if len(chosen) == 1 else None
+
+    # The responding node may not have heard of a machine that has just started.
+    for _ in range(_NAMESAKE_POLLS):
+        info = await client.cluster_status()
+        old = among(info, node, is_up=False)
+        new = among(info, replacement, is_up=True) if replacement else ""
+        if old is not None and new is not None:
+            return old, new or None
+        await asyncio.sleep(_CHECK_INTERVAL_S)
+    return node, replacement
 
 
 async def _lost_without(client: "AsyncClient", node: str) -> list[str]:
@@ -215,8 +245,8 @@ def drain(context: CliContext, node: str, replicas: bool, undo: bool, wait_s: fl
     else:
         what = f"; {plural(moving, 'partition')} to move" if replicas else ""
         print(
-            f"{node} is transferring its leaderships to other nodes{what}; `cluster drain {node} "
-            "--undo` cancels this"
+            f"{node} is transferring its leaderships to other nodes{what}; "
+            f"`quorumlog cluster drain {shlex.quote(node)} --undo` cancels this"
         )
         if alone:
             print(

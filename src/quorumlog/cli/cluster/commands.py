@@ -21,6 +21,7 @@ from quorumlog.cli.cluster.balance import balance
 from quorumlog.cli.cluster.changes import add, cancel_moves, drain, move, raise_level, remove
 from quorumlog.cli.cluster.check_objects import check_objects
 from quorumlog.cli.cluster.clients import clients, count_clients
+from quorumlog.cli.cluster.recover_partitions import recover_partitions
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_note, print_table
 from quorumlog.cli.usage import RATE_HEADERS, rate_cells
@@ -56,6 +57,7 @@ def cluster() -> None:
 for command in (add, remove, drain, move, cancel_moves, balance, raise_level, recover, clients):
     cluster.add_command(command)
 cluster.add_command(check_objects)
+cluster.add_command(recover_partitions)
 
 
 @cluster.command()

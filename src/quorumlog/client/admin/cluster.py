@@ -54,6 +54,9 @@ know it."""
 _RAISE_S: Final = 10.0
 """Before it raises the feature level, the leader waits twice for up to 5 s for the other nodes."""
 
+_SAFETY_CHECK_S: Final = 10.0
+"""Before it refuses a change, a node waits for elections, and for nodes that have just started."""
+
 _PLAN_S: Final = 20.0
 """A plan for 50,000 partitions takes some seconds."""
 
@@ -504,6 +507,7 @@ class AdminClient:
             ),
             pb.Topic,
             self._request_timeout_s,
+            _SAFETY_CHECK_S,
         )
         return _logging_warnings(answer)
 
@@ -514,6 +518,7 @@ class AdminClient:
             pb.AddVoterRequest(node=node),
             pb.AddVoterResponse,
             self._request_timeout_s,
+            _SAFETY_CHECK_S,
         )
         return tuple(answer.voters)
 
@@ -533,6 +538,7 @@ class AdminClient:
             pb.RemoveNodeRequest(node=node, replacement=replacement or ""),
             pb.RemoveNodeResponse,
             self._request_timeout_s,
+            _SAFETY_CHECK_S,
         )
         return answer.moving
 
@@ -552,6 +558,7 @@ class AdminClient:
             pb.DrainNodeRequest(node=node, undo=undo, replicas=replicas),
             pb.DrainNodeResponse,
             self._request_timeout_s,
+            _SAFETY_CHECK_S,
         )
         return answer.moving
 

@@ -10,6 +10,7 @@ nodes of earlier releases.
 runs several. The ``state`` of a node or a worker is what gossip says about it.
 """
 
+import shlex
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -79,6 +80,8 @@ def _without_leader(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Fi
         if status.leaderless:
             topic = status.leaderless[0].rpartition("/")[0]
             action += f" `quorumlog topic describe {topic}` shows their nodes."
+        if info.has_majority:
+            action += " If they are lost for good, run `quorumlog cluster recover-partitions`."
         yield _Finding(message, action)
 
 
@@ -146,7 +149,9 @@ def _not_running(node: NodeInfo, info: ClusterInfo) -> _Finding:
     action = "Start it"
     # A removal changes the metadata, which needs a majority.
     if info.has_majority:
-        action += f", or run `quorumlog cluster remove {_name(node)}` if it will not return"
+        is_unique = sum(other.name == node.name for other in info.nodes) == 1
+        name = shlex.quote(_name(node) if is_unique else node.id)
+        action += f", or run `quorumlog cluster remove {name}` if it will not return"
     return _Finding(f"{_name(node)} is down: {reason}", f"{action}.", node.id)
 
 

@@ -204,11 +204,16 @@ class Nodes:
             return await self._call(clock, method, request, response_type, timeout_s, doubt, held_s)
 
     async def write(
-        self, method: str, request: Message, response_type: type[MessageT], timeout_s: float
+        self,
+        method: str,
+        request: Message,
+        response_type: type[MessageT],
+        timeout_s: float,
+        held_s: float = 0.0,
     ) -> MessageT:
         """As :meth:`call`, but raises OutcomeUnknown if a failed attempt may take effect."""
         with Doubt() as doubt:
-            return await self.call(method, request, response_type, timeout_s, doubt)
+            return await self.call(method, request, response_type, timeout_s, doubt, held_s)
 
     async def _call(
         self,

@@ -429,6 +429,43 @@ class BacklogsReply(_message.Message):
     backlogs: _containers.RepeatedCompositeFieldContainer[BacklogsReply.Backlog]
     def __init__(self, backlogs: _Optional[_Iterable[_Union[BacklogsReply.Backlog, _Mapping]]] = ...) -> None: ...
 
+class CopiesRequest(_message.Message):
+    __slots__ = ("groups",)
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    groups: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, groups: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class CopiesReply(_message.Message):
+    __slots__ = ("copies",)
+    class Copy(_message.Message):
+        __slots__ = ("group", "closed", "term", "last_term", "last_index", "end_offset", "last_write_ms", "voters", "outgoing", "is_leader", "is_recovering")
+        GROUP_FIELD_NUMBER: _ClassVar[int]
+        CLOSED_FIELD_NUMBER: _ClassVar[int]
+        TERM_FIELD_NUMBER: _ClassVar[int]
+        LAST_TERM_FIELD_NUMBER: _ClassVar[int]
+        LAST_INDEX_FIELD_NUMBER: _ClassVar[int]
+        END_OFFSET_FIELD_NUMBER: _ClassVar[int]
+        LAST_WRITE_MS_FIELD_NUMBER: _ClassVar[int]
+        VOTERS_FIELD_NUMBER: _ClassVar[int]
+        OUTGOING_FIELD_NUMBER: _ClassVar[int]
+        IS_LEADER_FIELD_NUMBER: _ClassVar[int]
+        IS_RECOVERING_FIELD_NUMBER: _ClassVar[int]
+        group: int
+        closed: str
+        term: int
+        last_term: int
+        last_index: int
+        end_offset: int
+        last_write_ms: int
+        voters: _containers.RepeatedScalarFieldContainer[str]
+        outgoing: _containers.RepeatedScalarFieldContainer[str]
+        is_leader: bool
+        is_recovering: bool
+        def __init__(self, group: _Optional[int] = ..., closed: _Optional[str] = ..., term: _Optional[int] = ..., last_term: _Optional[int] = ..., last_index: _Optional[int] = ..., end_offset: _Optional[int] = ..., last_write_ms: _Optional[int] = ..., voters: _Optional[_Iterable[str]] = ..., outgoing: _Optional[_Iterable[str]] = ..., is_leader: bool = ..., is_recovering: bool = ...) -> None: ...
+    COPIES_FIELD_NUMBER: _ClassVar[int]
+    copies: _containers.RepeatedCompositeFieldContainer[CopiesReply.Copy]
+    def __init__(self, copies: _Optional[_Iterable[_Union[CopiesReply.Copy, _Mapping]]] = ...) -> None: ...
+
 class ProblemsRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

@@ -1286,6 +1286,48 @@ class RemoveNodeResponse(_message.Message):
     moving: int
     def __init__(self, moving: _Optional[int] = ...) -> None: ...
 
+class RecoverPartitionsRequest(_message.Message):
+    __slots__ = ("topics", "allow_missing", "confirmed")
+    TOPICS_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_MISSING_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    topics: _containers.RepeatedScalarFieldContainer[str]
+    allow_missing: bool
+    confirmed: _containers.RepeatedCompositeFieldContainer[PartitionRecovery]
+    def __init__(self, topics: _Optional[_Iterable[str]] = ..., allow_missing: bool = ..., confirmed: _Optional[_Iterable[_Union[PartitionRecovery, _Mapping]]] = ...) -> None: ...
+
+class RecoverPartitionsResponse(_message.Message):
+    __slots__ = ("partitions", "omitted")
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    OMITTED_FIELD_NUMBER: _ClassVar[int]
+    partitions: _containers.RepeatedCompositeFieldContainer[PartitionRecovery]
+    omitted: int
+    def __init__(self, partitions: _Optional[_Iterable[_Union[PartitionRecovery, _Mapping]]] = ..., omitted: _Optional[int] = ...) -> None: ...
+
+class PartitionRecovery(_message.Message):
+    __slots__ = ("topic", "partition", "is_table", "down", "obstacle", "node", "loss", "end_offset", "last_write_ms", "reuses_offsets")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    IS_TABLE_FIELD_NUMBER: _ClassVar[int]
+    DOWN_FIELD_NUMBER: _ClassVar[int]
+    OBSTACLE_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    LOSS_FIELD_NUMBER: _ClassVar[int]
+    END_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    LAST_WRITE_MS_FIELD_NUMBER: _ClassVar[int]
+    REUSES_OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    partition: int
+    is_table: bool
+    down: _containers.RepeatedScalarFieldContainer[str]
+    obstacle: str
+    node: str
+    loss: str
+    end_offset: int
+    last_write_ms: int
+    reuses_offsets: bool
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., is_table: bool = ..., down: _Optional[_Iterable[str]] = ..., obstacle: _Optional[str] = ..., node: _Optional[str] = ..., loss: _Optional[str] = ..., end_offset: _Optional[int] = ..., last_write_ms: _Optional[int] = ..., reuses_offsets: bool = ...) -> None: ...
+
 class DrainNodeRequest(_message.Message):
     __slots__ = ("node", "undo", "replicas")
     NODE_FIELD_NUMBER: _ClassVar[int]

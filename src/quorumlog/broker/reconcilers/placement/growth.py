@@ -4,7 +4,8 @@ It runs at the metadata's leader, and begins a few reassignments at a time. The 
 partitions carry them out as those of an operator. It never removes or moves a replica.
 
 The *target* of a topic is the number of replicas that it should have. A topic that was created in a
-smaller cluster has fewer. Each call takes these steps:
+smaller cluster has fewer, and so has a partition that was recovered from one replica. Each call
+takes these steps:
 
 1. Find the partitions that could have more replicas with the present nodes.
 2. Choose nodes for some of them (:mod:`.new_replicas`).
@@ -23,9 +24,11 @@ from typing import Final, NamedTuple
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.bucket_access import BucketAccess
 from quorumlog.broker.metadata.growth import (
+    DEFAULT_REPLICAS,
     count_active,
     grown_count,
     is_implicit,
+    is_regrowing,
     replicas_due,
     target_of,
 )
@@ -160,9 +163,10 @@ class GrowthReconciler:
         due = [
             (topic, partition)
             for topic in sorted(metadata.topics(), key=lambda each: not is_implicit(each))
-            if topic.replicas < min(target_of(topic), nodes)
             for partition in topic.partitions
-            if not partition.pending_replicas
+            if len(partition.replicas)
+            < max(topic.replicas, topic.target_replicas or DEFAULT_REPLICAS)
+            and not partition.pending_replicas
             and len(partition.replicas) < replicas_due(topic, partition, nodes)
         ]
         if not due:
@@ -212,7 +216,8 @@ class GrowthReconciler:
         planned: list[Reassignment] = []
         waiting: dict[str, str] = {}
         for topic, partition in due:
-            present, target = partition.replicas, target_of(topic)
+            present = partition.replicas
+            target = topic.replicas if is_regrowing(topic, partition) else target_of(topic)
             possible = len(present) + len(machines_of(new.able(topic, partition, present)))
             missing = grown_count(target, possible) - len(present)
             name = f"{topic.name}/{partition.partition}"
@@ -250,20 +255,24 @@ class GrowthReconciler:
     async def _begin(self, reassignments: Sequence[Reassignment]) -> None:
         """Propose the reassignments, and log those that the metadata has accepted.
 
-        Topics with a stored target share one command. An implicit topic without one is altered as
-        an operator would do it.
+        Topics with a stored target share one command. It ignores a recovered partition, and an
+        implicit topic without a target. Those are changed as an operator would do it.
         """
         metadata = self._metadata
         with_target = [
             metadata_pb2.AssignReplicas(group=partition.group, wanted=target)
             for topic, partition, target in reassignments
-            if topic.target_replicas
+            if topic.target_replicas and not is_regrowing(topic, partition)
         ]
         if with_target:
             message = metadata_pb2.AddReplicas(partitions=with_target)
             await self._propose(metadata_pb2.Command(add_replicas=message))
         for topic, partition, target in reassignments:
-            if not topic.target_replicas and metadata.group(partition.group) == partition:
+            is_unchanged = metadata.group(partition.group) == partition
+            if is_unchanged and is_regrowing(topic, partition):
+                assign = metadata_pb2.AssignReplicas(group=partition.group, wanted=target)
+                await self._propose(metadata_pb2.Command(assign_replicas=assign))
+            elif is_unchanged and not topic.target_replicas:
                 # Every release can apply this command. The topic has only this partition.
                 alter = metadata_pb2.AlterTopic(
                     name=topic.name,

@@ -28,6 +28,7 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.reconcilers.placement.move_room import Verdict
 from quorumlog.errors import QuorumlogError
+from quorumlog.replication.catch_up.generations import is_after_recovery
 from quorumlog.replication.core.leadership import Leadership
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.raft import RaftCore
@@ -256,9 +257,11 @@ class ReassignmentReconciler:
 
     def _may_join(self, replica: Replica, step: Members) -> bool:
         """Whether the nodes that ``step`` adds may copy the log. If it is compacted, they must not
-        have an older part of it (:mod:`quorumlog.replication.catch_up.clean_points`)."""
+        have an older part of it (:mod:`quorumlog.replication.catch_up.clean_points`). If it was
+        recovered, they must not have the log that was given up."""
         machine = replica.state_machine
-        if not isinstance(machine, PartitionMachine) or not machine.is_compacted:
+        is_compacted = isinstance(machine, PartitionMachine) and machine.is_compacted
+        if not is_compacted and not is_after_recovery(replica.log.last_index):
             return True
         added = [node for node in step.all_nodes if node not in replica.core.members.all_nodes]
         # A list, so that all of them are asked at once.

@@ -16,6 +16,7 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.placement.new_replicas import NewReplicas
 from quorumlog.broker.reports.led_groups import LedGroups
 from quorumlog.broker.status.safety import (
+    argument_for,
     check_metadata_voters,
     check_reassignments,
     names_of,
@@ -63,9 +64,10 @@ def find_obstacle(
         gossip: the state of each node in gossip, which may have forgotten a failed node.
     """
     if node.status is not MembershipStatus.ACTIVE:
+        name = argument_for(metadata, node.id)
         return (
-            f"an operator has set it to {node.status}: `quorumlog cluster drain --undo` or "
-            "`quorumlog cluster remove` ends that"
+            f"an operator has set it to {node.status}: `quorumlog cluster drain {name} --undo` or "
+            f"`quorumlog cluster remove {name}` ends that"
         )
     if others_down:
         return (

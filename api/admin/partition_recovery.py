@@ -1,0 +1,68 @@
+"""The call ``RecoverPartitions``: converts between its messages and the plan of the broker."""
+
+from typing import Final
+
+from quorumlog.broker.admin.partition_recovery import PartitionRecovery
+from quorumlog.broker.admin.recovery_plan import Step
+from quorumlog.broker.broker import Broker
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.reconcilers.takeovers import reuses_offsets
+from quorumlog.broker.status.safety import argument_for
+from quorumlog.errors import InvalidArgument
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.replication.catch_up.generations import Loss
+from quorumlog.types import PAGE_BYTES
+
+MAX_CONFIRMED: Final = 200
+"""Partitions in one request, so that it fits into the audit log."""
+
+
+async def recover_partitions(
+    broker: Broker, request: pb.RecoverPartitionsRequest
+) -> pb.RecoverPartitionsResponse:
+    if len(request.confirmed) > MAX_CONFIRMED:
+        raise InvalidArgument(
+            f"a call can confirm at most {MAX_CONFIRMED} partitions, not {len(request.confirmed)}"
+        )
+    confirmed = {(each.topic, each.partition): each for each in request.confirmed}
+
+    def is_confirmed(step: Step) -> bool:
+        seen = confirmed.get((step.topic.name, step.partition.partition))
+        if seen is None:
+            return False
+        planned = _message(broker.metadata, step)
+        is_same_copy = step.copy is None or seen.node == planned.node
+        return is_same_copy and seen.loss == planned.loss and seen.end_offset <= planned.end_offset
+
+    steps = await PartitionRecovery(broker).recover(
+        request.topics, is_confirmed, allow_missing=request.allow_missing
+    )
+    response, size_bytes = pb.RecoverPartitionsResponse(), 0
+    # Those with an obstacle come last, so that repeated calls reach all others.
+    for step in sorted(steps, key=lambda step: bool(step.obstacle)):
+        message = _message(broker.metadata, step)
+        size_bytes += message.ByteSize()
+        if size_bytes > PAGE_BYTES:
+            break
+        response.partitions.append(message)
+    response.omitted = len(steps) - len(response.partitions)
+    return response
+
+
+def _message(metadata: MetadataState, step: Step) -> pb.PartitionRecovery:
+    message = pb.PartitionRecovery(
+        topic=step.topic.name,
+        partition=step.partition.partition,
+        is_table=step.topic.config.table,
+        down=[argument_for(metadata, node) for node in step.down],
+        obstacle=step.obstacle,
+    )
+    if step.node is not None and step.generation is not None:
+        loss = step.generation.loss
+        message.node = argument_for(metadata, step.node)
+        message.loss = loss.name.lower()
+        message.reuses_offsets = loss is not Loss.NOTHING and reuses_offsets(step.topic.config)
+    if step.copy is not None:
+        message.end_offset = step.copy.end_offset
+        message.last_write_ms = step.copy.last_write_ms
+    return message

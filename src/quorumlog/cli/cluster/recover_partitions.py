@@ -1,0 +1,168 @@
+"""``quorumlog cluster recover-partitions``: continues partitions that have lost their majority.
+
+The nodes make the plan and carry it out. This module prints it, and asks the user.
+"""
+
+import sys
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
+from quorumlog.cli.output import local_time, plural, print_json
+from quorumlog.protocol.names import GROUP_TABLE, KAFKA_TRANSACTIONS, QUEUE_TABLE, SHARED_GROUPS
+
+if TYPE_CHECKING:
+    from quorumlog.protocol._pb.quorumlog_pb2 import PartitionRecovery, RecoverPartitionsResponse
+
+_WAIT_S: Final = 60.0
+"""How long to wait for the chosen nodes. They need a few syncs of the disk for each partition."""
+
+
+@click.command("recover-partitions")
+@click.argument("topics", metavar="[TOPIC]...", nargs=-1)
+@click.option(
+    "--allow-missing",
+    is_flag=True,
+    help="Give up closed replicas, and continue partitions without any copy as empty ones.",
+)
+@click.option("--dry-run", is_flag=True, help="Only show the plan.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@client_options
+@pass_context
+def recover_partitions(
+    context: CliContext, topics: tuple[str, ...], allow_missing: bool, dry_run: bool, yes: bool
+) -> int:
+    """Continue partitions that have lost their majority for good, from their best surviving copy.
+
+    The cluster keeps running, and partitions that can elect a leader are left alone. The command
+    says what may be lost, and asks. Without a terminal and without --yes, it only says so. If it is
+    interrupted, run it again.
+
+    The exit code is 1 if a partition of these topics is left without a majority.
+    """
+    from quorumlog.client.admin.partition_recovery import Recovery
+
+    plan = left = with_client(
+        context, lambda client: Recovery(client, topics, allow_missing=allow_missing).plan()
+    )
+    steps = [step for step in plan.partitions if not step.obstacle]
+    asks = bool(steps) and not (yes or dry_run) and sys.stdin.isatty()
+    if asks or not context.json:
+        print(*_plan_lines(plan), sep="\n", file=sys.stderr if asks else sys.stdout, flush=True)
+    if asks:
+        click.confirm(f"Recover {plural(len(steps), 'partition')}?", abort=True, err=True)
+    is_confirmed = bool(steps) and not dry_run and (yes or asks)
+    if is_confirmed:
+        left = with_client(
+            context,
+            lambda client: Recovery(client, topics, allow_missing=allow_missing).carry_out(
+                steps, _WAIT_S
+            ),
+        )
+    remaining = {_name(step): step for step in left.partitions}
+    is_done = not remaining
+    if context.json:
+        partitions = [_document(step, _name(step) not in remaining) for step in plan.partitions]
+        print_json({"partitions": partitions, "omitted": plan.omitted, "done": is_done})
+    elif is_confirmed:
+        print(*_outcome_lines(steps, remaining), sep="\n")
+    elif steps:
+        print("nothing was changed: to recover, run the command with --yes and without --dry-run")
+    return 0 if is_done else 1
+
+
+def _name(step: "PartitionRecovery") -> str:
+    return f"{step.topic}/{step.partition}"
+
+
+def _plan_lines(plan: "RecoverPartitionsResponse") -> Iterator[str]:
+    if not plan.partitions:
+        yield "every partition has a majority: there is nothing to recover"
+    for step in plan.partitions:
+        down = f" ({', '.join(step.down)} down)" if step.down else ""
+        yield f"{_name(step)}{down}: {_fate(step)}"
+    if plan.omitted:
+        yield f"and {plural(plan.omitted, 'more partition')}: run the command again for them"
+    steps = [step for step in plan.partitions if not step.obstacle]
+    yield from dict.fromkeys(note for step in steps for note in _consequences(step))
+    lost = sorted({node for step in steps if step.loss != "nothing" for node in step.down})
+    if lost:
+        yield (
+            f"make sure that {', '.join(lost)} {'is' if len(lost) == 1 else 'are'} stopped: nodes "
+            "that are only cut off by the network may still acknowledge writes, which are then lost"
+        )
+
+
+def _fate(step: "PartitionRecovery") -> str:
+    if step.obstacle:
+        return f"cannot be recovered: {step.obstacle}"
+    if step.loss == "everything":
+        return f"loses all its records, and continues empty on {step.node}"
+    source = f"continues from the copy on {step.node}"
+    if step.loss == "nothing":
+        return f"{source}, which has every acknowledged record"
+    what = "later changes" if step.is_table else f"records from offset {step.end_offset} on"
+    return f"{source}, last written {local_time(step.last_write_ms)}; may lose the {what}"
+
+
+def _consequences(step: "PartitionRecovery") -> Iterator[str]:
+    """What a loss in this partition means for programs."""
+    if step.loss == "nothing":
+        return
+    yield "a transaction that wrote to several partitions may lose its part in these"
+    if step.reuses_offsets:
+        yield (
+            f"{step.topic} has retention_records, so new records get the offsets of lost ones: "
+            "stop its producers until its consumers are restarted, or those may skip new records"
+        )
+    elif not step.is_table:
+        yield (
+            "offsets jump ahead by some billions, so that consumers miss no new record; lags and "
+            "counts of records include that gap"
+        )
+    if not step.is_table:
+        yield "checkpoints and fencing tokens in these partitions go back with their records"
+    elif step.topic == KAFKA_TRANSACTIONS:
+        yield (
+            "Kafka transactions whose commit is lost are aborted where they are still open: "
+            "restart the transactional producers"
+        )
+    elif step.topic.startswith((GROUP_TABLE, QUEUE_TABLE, SHARED_GROUPS)):
+        yield "committed offsets of consumer groups and queues may go back, so records are repeated"
+    if step.is_table:
+        yield (
+            "revisions and lock tokens jump ahead, and leases cannot be renewed. A lock that was "
+            "granted in the lost time is free at once: stop its holder first"
+        )
+
+
+def _outcome_lines(
+    steps: Sequence["PartitionRecovery"], remaining: "dict[str, PartitionRecovery]"
+) -> Iterator[str]:
+    recovered = [step for step in steps if _name(step) not in remaining]
+    for step in steps:
+        if (now := remaining.get(_name(step))) is not None:
+            reason = now.obstacle or "its plan has changed: run the command again"
+            yield f"{_name(step)} is not recovered: {reason}"
+    if recovered:
+        yield (
+            f"recovered {plural(len(recovered), 'partition')}; the cluster adds replicas by "
+            "itself, and `quorumlog cluster status` shows what is left to do"
+        )
+
+
+def _document(step: "PartitionRecovery", is_recovered: bool) -> dict[str, Any]:
+    return {
+        "topic": step.topic,
+        "partition": step.partition,
+        "down": list(step.down),
+        "node": step.node or None,
+        "loss": step.loss or None,
+        "end_offset": step.end_offset,
+        "last_write_ms": step.last_write_ms,
+        "reuses_offsets": step.reuses_offsets,
+        "obstacle": step.obstacle or None,
+        "recovered": is_recovered,
+    }
