@@ -34,6 +34,7 @@ from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.releases import Level
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.replication.core.members import Members
+from quorumlog.replication.group_list import GroupList
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import descriptor_limit
 from quorumlog.types import METADATA_GROUP, Buffer, Index, NodeId, RaftGroupId, Term
@@ -149,7 +150,11 @@ class NewCluster:
         # A seat is the id, name and address of a first member of the cluster. The node completes
         # its seat when it starts, and finds the others by gossip.
         seats = tuple(Seat(node, "", "") for node in self._nodes)
-        identity = Identity(self.node_id, self.cluster_id, seats, level=self.level)
+        # Without the list, a replica that is lost before the first start would look like a new one.
+        GroupList(disk, f"{self._data_dir}/{GROUPS}").rebuild(is_complete=True)
+        identity = Identity(
+            self.node_id, self.cluster_id, seats, lists_groups=True, level=self.level
+        )
         IdentityFile(disk, self._data_dir).save(identity)
         _warn_of_open_files(contents.topics)
 

@@ -56,7 +56,7 @@ from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
 from quorumlog.protocol.workers import is_part_of
 from quorumlog.replication.catch_up.resync import is_recovering
-from quorumlog.replication.group_list import groups_in
+from quorumlog.replication.group_list import GroupList, groups_in
 from quorumlog.replication.journal.files import empty_journal
 from quorumlog.runtime.system import SystemClock, SystemDisk, real_path
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
@@ -411,6 +411,7 @@ class Recovery:
             if self._prune(unused):
                 disk.remove_directory(unused)
                 disk.sync_directory(self._path)
+        GroupList(disk, self._groups).rebuild(is_complete=True)
         new = replace(new, in_recovery=False)
         self._file.save(new)
         return new
