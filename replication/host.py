@@ -20,6 +20,7 @@ from quorumlog.replication.catch_up.resync import ONLY_COPY_ADVICE
 from quorumlog.replication.catch_up.state_receiver import is_needed
 from quorumlog.replication.clock_exchange import ClockExchange
 from quorumlog.replication.clocks import CLOCK_GROUP, ClockTrust, ClusterTime
+from quorumlog.replication.commit_publisher import CommitPublisher
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.ready import Event, LeaderChanged
@@ -193,6 +194,8 @@ class GroupHost:
         self.clean_points = CleanPoints(
             node_id=node_id, rng=rng, send=transport.send, remove=self.remove_replica
         )
+        self.commits = CommitPublisher(disk, directory, executor)
+        """Tells the programs that read the files how far they are committed, once it is started."""
         self._opener = Opener(
             node_id=node_id,
             files=self._files,
@@ -212,6 +215,7 @@ class GroupHost:
             space=self.space,
             on_event=self._report,
             on_damage=self._damaged,
+            on_commit=self.commits.committed,
             install=self._install,
         )
         self.file_watch = FileWatch(
@@ -681,6 +685,7 @@ class GroupHost:
             await self._close_group(group)
             await self.executor.run(partial(self._files.delete, group))
             self._specs.pop(group, None)
+            self.commits.forget(group)
 
     remove_group = delete_group
     """The name in release 0.1, for programs that create a GroupHost."""
@@ -702,6 +707,7 @@ class GroupHost:
             except (StorageError, OSError) as error:
                 _log.warning("group_closed_unflushed", group=group, error=str(error))
         await self.journal.close()
+        await self.commits.close()
         self.disk_monitor.close()
         self._quiescer.close()
         await self.space.close()

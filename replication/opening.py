@@ -76,6 +76,7 @@ class Opener:
         space: SpaceMonitor,
         on_event: Callable[[Replica, Event], None],
         on_damage: Callable[[Replica, Corrupt], None],
+        on_commit: Callable[[Replica], None],
         install: Callable[[Replica, StateSnapshot], None],
     ) -> None:
         """Nothing is opened any more if ``is_closing()`` is True.
@@ -102,6 +103,7 @@ class Opener:
         self._space = space
         self._on_event = on_event
         self._on_damage = on_damage
+        self._on_commit = on_commit
         self._install = install
 
     async def open(
@@ -234,6 +236,7 @@ class Opener:
             drains=self._drains,
             catch_up=partial(self._catch_up_of, opened.removed_at),
             on_damage=self._on_damage,
+            on_commit=self._on_commit,
             hard_state_executor=self._hard_state_executor,
         )
 

@@ -105,6 +105,7 @@ class Replica:
         drains: Drains,
         catch_up: Callable[["Replica"], CatchUp],
         on_damage: Callable[["Replica", Corrupt], None],
+        on_commit: Callable[["Replica"], None],
         hard_state_executor: Executor | None = None,
     ) -> None:
         """``state_machine`` has the state of ``restored``, or none yet.
@@ -113,6 +114,7 @@ class Replica:
             pending_state: a state of a later batch. Nothing is applied before the log has passed
                 it.
             on_damage: called if this replica is fenced because its log is corrupt.
+            on_commit: called when the commit index has advanced.
         """
         self.group = group
         self.core = core
@@ -134,6 +136,7 @@ class Replica:
         self._on_event = on_event
         self._timers = timers
         self._on_damage = on_damage
+        self._on_commit = on_commit
         self._space = space
         self._urgent_index = Index(0)
         """The index of the newest proposal that may use the reserve."""
@@ -578,6 +581,7 @@ class Replica:
         if isinstance(event, SteppedDown):
             # Batches that were committed at the same moment have a known outcome.
             self._applier.apply()
+            self._on_commit(self)
             self._proposals.fail(
                 OutcomeUnknown("the leader was deposed before the batch was committed")
             )
@@ -591,8 +595,10 @@ class Replica:
     def outputs_handled(self) -> None:
         """The driver has sent and saved everything. Committed batches may be applied."""
         core = self.core
-        if core.replicates_quiesced and core.commit_index > self._applier.applied_index:
-            self._timers.committed(self)
+        if core.commit_index > self._applier.applied_index:
+            self._on_commit(self)
+            if core.replicates_quiesced:
+                self._timers.committed(self)
         self._applier.advance()
         if not core.quiesced or core.leadership is not None:
             self._catch_up.poll()  # a quiesced follower neither recovers nor sends anything

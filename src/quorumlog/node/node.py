@@ -343,6 +343,7 @@ class Node(KeepsFormerNames):
         )
         core.scrub(stack, config.scrub_bytes_s)
         core.host.file_watch.start()
+        core.host.commits.start()
         self._host = core.host
         self._controller = core.controller
         self._broker = core.broker

@@ -4,6 +4,7 @@
 - ``node.json``: the identity
 - ``groups/<group>/``: the log of each Raft group
 - ``groups.list``: all Raft groups that the node has ever had
+- ``groups.committed``: how far each Raft group is committed, for programs that read the files
 - ``groups.journal/``: the newest batches of all groups, until their segments have them
 - ``has-used-object-storage``: an empty file, since the first start with a bucket
 - ``workers/<number>/``: the same for each further worker

@@ -197,6 +197,7 @@ class Replicated:
         )
         stack.push_async_callback(self._host.close)
         self._host.file_watch.start()
+        self._host.commits.start()
         self._replicas = self._host.replicas
         self._wire(data, calls, executor)
         self._trimming = LogTrimming(

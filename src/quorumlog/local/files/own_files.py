@@ -43,6 +43,7 @@ _LOCK_DIRECTORIES: Final = ("node.lock", "node.lock.new")
 cannot lock a directory, and so cannot start on newer data (decision 0037)."""
 _AFTER_IDENTITY: Final = (
     "groups",
+    "groups.committed",
     "groups.journal",
     "groups.journal.damaged",
     "groups.journal.emptied",

@@ -184,6 +184,8 @@ class LocalNode:
             on_failure=self._fail,
             require_level=self._require_level,
         )
+        if not self._is_read_only:
+            self.core.host.commits.start()
         controller = self.core.controller
         audit = AuditLog((config.audit_log, resources.executors.disk) if config.audit_log else None)
         await audit.open()
