@@ -24,7 +24,10 @@ from quorumlog.ports import Disk, Lock
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import NodeId, RaftGroupId
 
-_REPLICA_FILES: Final = ("hard-state", "recovering")
+HARD_STATE_NAME: Final = "hard-state"
+RECOVERING_NAME: Final = "recovering"
+"""Exists while a replica that lost its log may not vote."""
+
 _IDENTITY_NAME: Final = "node.json"
 _GROUPS_NAME: Final = "groups"
 _MAX_SIGNATURE_BYTES: Final = 20
@@ -82,6 +85,11 @@ def is_replica(disk: Disk, directory: str) -> bool:
     return _is_replica(disk, directory, _names_in(disk, directory))
 
 
+def is_member(disk: Disk, directory: str) -> bool:
+    """As :func:`is_replica`, but not for a backup. A new leader may replace the last batches."""
+    return _is_member(disk, directory, _names_in(disk, directory))
+
+
 def was_embedded(disk: Disk, directory: str) -> bool:
     """Whether ``quorumlog.open`` or a repair has had the log, so that no node continues it."""
     names = _names_in(disk, directory)
@@ -97,7 +105,12 @@ def _names_in(disk: Disk, directory: str) -> list[str]:
 
 
 def _is_replica(disk: Disk, directory: str, names: list[str]) -> bool:
-    if any(name in _REPLICA_FILES or snapshot_index_of(name) is not None for name in names):
+    has_snapshot = any(snapshot_index_of(name) is not None for name in names)
+    return has_snapshot or _is_member(disk, directory, names)
+
+
+def _is_member(disk: Disk, directory: str, names: list[str]) -> bool:
+    if HARD_STATE_NAME in names or RECOVERING_NAME in names:
         return True
     return LOCK_NAME in names and _owners_in(disk, directory) is not None
 

@@ -5,22 +5,24 @@ Both directions take the same steps: ``LogCopy`` fills a temporary directory, an
 gives it the name of the target when it is complete.
 
 A backup can be opened and written like any log. So a new backup replaces an earlier one only if
-that is of the same source, and still ends where its manifest says.
+that is of the same source, and still ends where its manifest says. The source also has to have all
+that the earlier one has (``replacing.py``).
 """
 
+import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
-from quorumlog.errors import UnusableDirectory
+from quorumlog.errors import IncompleteLog, UnusableDirectory
 from quorumlog.log.backup.destination import Destination, read_manifest
-from quorumlog.log.backup.journaled import JournalReading
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
-from quorumlog.log.format.batch import Batch
+from quorumlog.log.backup.replacing import check_unchanged, find_loss, refusal, repairs_in
 from quorumlog.log.journal.beside_node import place_of
-from quorumlog.log.segments.mark import MarkPages
-from quorumlog.log.segments.paths import first_indexes_of, segment_name
+from quorumlog.log.ownership import is_member
+from quorumlog.log.replica.journal_reading import JournalReading
+from quorumlog.log.replica.reader import LogEnd, ReplicaReader
 from quorumlog.ports import Clock, Disk
 
 if TYPE_CHECKING:
@@ -49,28 +51,36 @@ def back_up_log(
 
     Raises:
         UnusableDirectory: there is no log in ``source``, or ``target`` contains something other
-            than a backup of it.
+            than a backup of it, or records that ``source`` lacks.
         LogLocked: ``target`` is open, or another backup to it is in progress.
         Corrupt, IncompleteLog: ``source`` is damaged.
-        KeyMissing, WrongKey: as ``JournalReading.batches_to_copy``.
+        KeyMissing, WrongKey: as ``JournalReading.wait_for_unread``.
         StorageError, OSError
     """
     with Destination(disk, target, [source]) as destination:
         before = destination.manifest
         if before:
             _check_replaceable(disk, target, before, source)
-        journaled: Sequence[Batch] = ()
+        reader = ReplicaReader(disk, given_source or source)
         place = place_of(disk, given_source or source)
         if place is not None:
-            reading = JournalReading(disk, place.groups, keys)
-            journaled = reading.batches_to_copy().get(place.group, ())
-        copied = LogCopy(disk, source, destination.path, destination.previous).run(journaled, keys)
+            reader.journal = journal = JournalReading(disk, place.groups, keys)
+            journal.wait_for_unread()
+        copy = LogCopy(disk, source, destination.path, destination.previous)
+        copied = copy_log(copy, reader, keys)
+        reader.check_segments(clock)
+        if is_member(disk, source):
+            copied = with_commit_floor(copy, copied, reader, destination.path)
+        if before:
+            loss = find_loss(disk, target, before["log"], source, destination.path, copied)
+            if loss:
+                raise UnusableDirectory(refusal(disk, source, target, loss))
         left_out = tuple(find_left_out(copied))
         manifest: dict[str, Any] = {
             "kind": KIND,
             "source": source,
             "created_ms": clock.wall_ms(),
-            "log": describe(copied),
+            "log": describe(copied, repairs_in(disk, source)),
         }
         if left_out:
             # The copy cannot tell that without its keys, and has no state snapshots.
@@ -101,41 +111,68 @@ def restore_log(
         raise UnusableDirectory(f"{backup} is a backup of a {manifest.get('kind')}, not of a log")
     with Destination(disk, target, [backup], replaces=False) as destination:
         copied = LogCopy(disk, backup, destination.path).run()
+        check_is_whole(backup, copied, manifest["log"]["last_index"])
+        copied = replace(copied, committed_offset=manifest["log"].get("committed_offset"))
         if complete is not None:
             copied = complete(destination.path, copied, manifest["created_ms"])
         destination.finish()
         return copied
 
 
-def describe(copied: CopiedLog) -> dict[str, int]:
-    """The entry of a log in a manifest."""
-    return {
+def copy_log(copy: LogCopy, reader: ReplicaReader, keys: "KeyRing | None") -> CopiedLog:
+    """Run ``copy`` with the batches in the journal. Raises IncompleteLog if these do not continue
+    the segments, and otherwise as :meth:`LogCopy.run`."""
+    copied = copy.run(reader.journaled(), keys)
+    reader.check_journaled(LogEnd(copied.last_index + 1, copied.end_offset, copied.last_term))
+    return copied
+
+
+def with_commit_floor(
+    copy: LogCopy, copied: CopiedLog, reader: ReplicaReader, directory: str
+) -> CopiedLog:
+    """Record in the finished copy of a replica how far it is known to be committed."""
+    committed = reader.committed(directory)
+    if committed is None:
+        return copied
+    copy.store_commit_floor(committed.last_index)
+    return replace(copied, committed_offset=committed.end_offset)
+
+
+def describe(copied: CopiedLog, repairs: Sequence[str] = ()) -> dict[str, Any]:
+    """The entry of a log in a manifest. ``repairs`` are the folders that they have left in it."""
+    described: dict[str, Any] = {
         "start_offset": copied.start_offset,
         "end_offset": copied.end_offset,
         "last_index": copied.last_index,
         "last_term": copied.last_term,
         "segments": copied.segments,
     }
+    if copied.committed_offset is not None:
+        described["committed_offset"] = copied.committed_offset
+    if repairs:
+        described["repairs"] = list(repairs)
+    return described
 
 
-def check_unchanged(disk: Disk, directory: str, described: dict[str, int]) -> None:
-    """Raise UnusableDirectory if the copy of a log was written to after the backup."""
-    firsts = first_indexes_of(disk.list_directory(directory))
-    mark = None
-    if firsts:
-        file = disk.open_readonly(f"{directory}/{segment_name(firsts[-1])}")
-        try:
-            mark = MarkPages().load(file)
-        finally:
-            file.close()
-    if mark is None or mark.index != described["last_index"] or not mark.is_closed:
-        raise UnusableDirectory(
-            f"{directory} was written to since it was backed up, and these changes would be "
-            "lost: choose a new directory"
+def check_is_whole(backup: str, found: CopiedLog, last_index: int) -> None:
+    """Raise IncompleteLog if the log in ``backup`` ends before the manifest's ``last_index``."""
+    if found.last_index < last_index:
+        raise IncompleteLog(
+            backup,
+            0,
+            f"batches up to {last_index}, according to the manifest of the backup",
+            f"a log that ends with batch {found.last_index} at offset {found.end_offset}",
+            "Put its last segment back, or restore another backup",
         )
 
 
 def _check_replaceable(disk: Disk, target: str, manifest: dict[str, Any], source: str) -> None:
+    if manifest.get("kind") != KIND and manifest.get("source") == source:
+        raise UnusableDirectory(
+            f"{target} was not replaced, because it is the backup of a node, and {source} is not "
+            "the data directory of a node any more: check that the right disk is mounted, and "
+            f"what `quorumlog log verify {shlex.quote(source)}` finds"
+        )
     if manifest.get("kind") != KIND or manifest.get("source") != source:
         raise UnusableDirectory(
             f"{target} is a backup of {manifest.get('source')}, not of {source}: choose another "

@@ -66,6 +66,9 @@ class CopiedLog:
         copied_bytes: size of the files that were read and written.
         reused_bytes: size of the files that were linked from the earlier copy.
         left_out: the records in object storage that the copy of a node's replica lacks.
+        committed_offset: in the copy of a node's replica, the records from here on were not known
+            to be committed. They may have been acknowledged, or a new leader may have replaced
+            them. None for any other log.
     """
 
     start_offset: Offset
@@ -77,6 +80,7 @@ class CopiedLog:
     copied_bytes: int
     reused_bytes: int
     left_out: tuple[LeftOut, ...] = field(default=(), kw_only=True)
+    committed_offset: Offset | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,6 +169,13 @@ class LogCopy:
             f"{self._source}: its files are replaced faster than they can be copied: try again "
             "when less is compacted"
         )
+
+    def store_commit_floor(self, index: Index) -> None:
+        """Record in the copy that its batches through ``index`` are committed. Call it after the
+        last :meth:`run`. Durable on return."""
+        last = self._copies[max(self._copies)]
+        if index > last.mark.commit_floor:
+            self._replace_mark(last, replace(last.mark, commit_floor=index))
 
     def _list_sources(self) -> dict[Index, _Source]:
         """The present segments, by first index."""
@@ -429,11 +440,12 @@ class LogCopy:
 
     def _limit_cleaned(self, copied: _Copy, end_offset: Offset) -> None:
         """Let the mark of ``copied`` say that it was compacted only up to ``end_offset``."""
-        copied.mark = replace(
-            copied.mark,
-            cleaned_to=end_offset,
-            horizon_offset=min(copied.mark.horizon_offset, end_offset),
-        )
+        horizon_offset = min(copied.mark.horizon_offset, end_offset)
+        mark = replace(copied.mark, cleaned_to=end_offset, horizon_offset=horizon_offset)
+        self._replace_mark(copied, mark)
+
+    def _replace_mark(self, copied: _Copy, mark: Mark) -> None:
+        copied.mark = mark
         file = self._disk.open(f"{self._target}/{segment_name(copied.source.header.first_index)}")
         try:
             _store_mark(file, copied.mark)

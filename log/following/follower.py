@@ -14,7 +14,8 @@ the directory has changed. Sealed segments are read as by their writer. The spar
 segment is built here, from the headers between one mark and the next.
 
 The last batches of a node's replica may be only in the journal of the node. A follower with a
-:class:`~quorumlog.log.following.journal.JournalFollower` keeps them in memory, as its tail.
+:class:`~quorumlog.log.replica.following.JournalFollower` keeps them in memory, as its tail.
+Not all durable batches of a replica are committed: its readers stop at the commit floor.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -43,11 +44,12 @@ from quorumlog.log.opening.completeness import (
 )
 from quorumlog.log.opening.interrupted_operations import has_header, pending_compactions
 from quorumlog.log.opening.segment_list import Listed, load_list
+from quorumlog.log.ownership import is_member
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.reading.view import STREAM_BYTES, LogView
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.mark import Mark
-from quorumlog.log.segments.paths import first_indexes_of, segment_paths
+from quorumlog.log.segments.paths import first_indexes_of, index_path_of, segment_paths
 from quorumlog.log.segments.segment import Segment, header_at_mark
 from quorumlog.log.segments.segment_files import (
     OpenSegment,
@@ -58,7 +60,7 @@ from quorumlog.log.segments.segment_files import (
 from quorumlog.log.segments.segment_header import HEADER_BYTES, decode_segment_header
 from quorumlog.ports import Clock, Disk
 from quorumlog.signal_handlers import IgnoredOSErrors
-from quorumlog.types import Index, Offset
+from quorumlog.types import Index, Offset, Term
 
 if TYPE_CHECKING:
     from quorumlog.log.filtering.scanner import Scanned
@@ -75,7 +77,7 @@ _MAX_HANDLES: Final = 16
 
 class JournaledBatches(Protocol):
     """The batches of a replica in the journal of its node.
-    :class:`~quorumlog.log.following.journal.JournalFollower` implements and explains these
+    :class:`~quorumlog.log.replica.following.JournalFollower` implements and explains these
     methods."""
 
     def refresh(self) -> bool: ...
@@ -87,7 +89,12 @@ class JournaledBatches(Protocol):
 
 class FollowedLog:
     """A log up to the point where it was durable at the last ``refresh``. Any number of threads may
-    use it."""
+    use it.
+
+    Attributes:
+        is_member: the log is a node's replica, so a new leader may replace the batches after the
+            commit floor. In any other log, the floor is the end.
+    """
 
     def __init__(
         self,
@@ -98,6 +105,7 @@ class FollowedLog:
         journal: JournaledBatches | None = None,
         *,
         is_stopped: bool = False,
+        needs_keys: bool = True,
     ) -> None:
         """Read the state of the log in ``directory``.
 
@@ -105,6 +113,7 @@ class FollowedLog:
             journal: it is closed with this object.
             is_stopped: the log is known to have no writer now. Then the intact batches after the
                 mark count too.
+            needs_keys: False if no batch will be read.
 
         Raises:
             UnusableDirectory: the directory cannot be read, or contains no log.
@@ -115,6 +124,7 @@ class FollowedLog:
         self._disk = ReadOnlyDisk(disk)
         self._directory = directory
         self._keys = keys
+        self._needs_keys = needs_keys
         self._interval_bytes = config.index_interval_bytes
         self._mutex = Lock()
         """Held by the one thread that reads the state of the log."""
@@ -133,7 +143,8 @@ class FollowedLog:
         self._paths, self._stamp = listing.paths, listing.stamp
         last = header_at_mark(listing.active.mark)
         layout = Layout(directory, config, listing.segments, last)
-        self._state = LogState(directory, config, clock, layout, last.index, listing.start_offset)
+        self.is_member = is_member(self._disk, directory)
+        self._state = LogState(directory, config, clock, layout, Index(0), listing.start_offset)
         self._view = LogView(self._state, self._files)
         self._active: ActiveSegment = listing.active
         self._move_end(listing.active)
@@ -155,6 +166,26 @@ class FollowedLog:
     def end_offset(self) -> Offset:
         """The offset after the last record that could be read at the last ``refresh``."""
         return self._state.layout.end_offset
+
+    def end(self) -> tuple[Index, Offset, Term]:
+        """The next index, the end offset and the last term, all of the same ``refresh``."""
+        layout = self._state.layout
+        with self._state.lock:
+            return layout.next_index, layout.end_offset, layout.last_term
+
+    def advance_commit_floor(self, index: Index) -> None:
+        """Record that the batches through ``index`` are committed, which the mark may not say."""
+        state = self._state
+        with state.lock:
+            last_index = Index(state.layout.next_index - 1)
+            state.commit_floor = max(state.commit_floor, min(index, last_index))
+
+    def committed_offset(self) -> Offset:
+        """The offset after the records through the commit floor. May read a header from disk."""
+        with self._state.lock:
+            if self._state.commit_floor == self._state.layout.next_index - 1:
+                return self._state.layout.end_offset
+        return self._retry_if_corrupt(self._view.committed_offset)
 
     def readable(self) -> ReadableLog:
         """The reading interface of a log, for one that has no writer."""
@@ -281,8 +312,9 @@ class FollowedLog:
         mark = active.load_mark()
         if mark == active.mark and not has_journaled:
             return
-        if mark.index < active.mark.index:
-            # The writer has truncated the log, so the headers that were read here are outdated.
+        if mark.index < active.mark.index or (self.is_member and mark.term != active.mark.term):
+            # The writer has truncated the log, or a new leader may have. So the headers that were
+            # read here are outdated.
             self._relist(is_changed=True, is_cut=True)
             return
         added = active.headers_until(mark)
@@ -314,7 +346,11 @@ class FollowedLog:
             for batch in self._journal.batches_after(mark):
                 tail.append(batch)
                 last = batch.header
-        self._state.commit_floor = last.last_index
+        floor = last.last_index
+        if self.is_member:
+            before_start = Index(layout.segments[0].first_index - 1)
+            floor = min(max(self._state.commit_floor, mark.commit_floor, before_start), floor)
+        self._state.commit_floor = floor
         layout.next_index = last.next_index
         layout.end_offset = last.next_offset
         layout.last_term = last.term
@@ -396,11 +432,12 @@ class FollowedLog:
         disk, directory, mark = self._disk, self._directory, listing.active.mark
         names, last = disk.list_directory(directory), listing.segments[-1]
         check_no_lone_index(disk, directory, names, last.first_index)
-        check_own_index(disk, last.path, last.first_index, mark.index)
         last_index: int = mark.index
-        if listed.durable_index > last_index:
-            # After a power failure, the mark is one flush behind until the log is opened again.
+        if listed.durable_index > last_index or disk.exists(index_path_of(last.path)):
+            # After a power failure, the mark is one flush behind until the log is opened again. A
+            # truncation lowers it before it removes the index file.
             last_index = end_behind(listing.active.file, last.path, mark) - 1
+        check_own_index(disk, last.path, last.first_index, last_index)
         check_reach(directory, listed, last_index)
         first = header_in(disk, listing.segments[0].path)
         check_start(disk, directory, names, listed, mark, first)
@@ -465,8 +502,9 @@ class FollowedLog:
         file = self._disk.open_readonly(path)
         try:
             header = decode_segment_header(file.read_at(0, HEADER_BYTES), path)
-            # Only to report a missing or wrong key now, and not at the first read.
-            SegmentCipher.open(self._keys, header, path)
+            if self._needs_keys:
+                # Only to report a missing or wrong key now, and not at the first read.
+                SegmentCipher.open(self._keys, header, path)
             return ActiveSegment(path, file, header, self._interval_bytes)
         except BaseException:
             file.close()

@@ -44,6 +44,9 @@ class ReadOnlyDisk:
     def make_directory(self, path: str) -> None:
         _refuse(path)
 
+    def restrict_access(self, directory: str, models: Sequence[str]) -> None:
+        _refuse(directory)
+
     def rename(self, source: str, target: str) -> None:
         _refuse(target)
 

@@ -41,6 +41,17 @@ class Flaw(StrEnum):
     """The log ends before batches that were committed and on stable storage."""
     COMPACTED_BEYOND_END = "compacted-beyond-end"
     """Compaction removed records because of newer ones that are missing in the log."""
+    MISSING_LOG = "missing-log"
+    """A node or a backup has nothing of a log that it should have."""
+    RECOVERING = "recovering"
+    """A replica has lost batches, and has not got them from the other replicas yet."""
+    METADATA = "metadata"
+    """The metadata of a node is older than its partitions."""
+    IDENTITY = "identity"
+    """``node.json`` is missing or damaged, or does not belong to the logs."""
+    GROUP_LIST = "group-list"
+    MANIFEST = "manifest"
+    """The file that describes a backup."""
     MISPLACED = "misplaced-segment"
     """A segment with the file name of another one."""
     FOREIGN = "foreign-segment"
@@ -84,6 +95,7 @@ class Finding:
         found: what is there.
         indexes: the indexes of the affected batches, or None.
         offsets: the offsets of the affected records, or None.
+        advice: the way out, if it is not a repair of the log.
     """
 
     severity: Severity
@@ -94,6 +106,7 @@ class Finding:
     found: str
     indexes: Span | None = None
     offsets: Span | None = None
+    advice: str = ""
 
     def __str__(self) -> str:
         reach = "" if self.offsets is None else f"; offsets {self.offsets}"

@@ -2,6 +2,7 @@
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import (
@@ -25,10 +26,13 @@ from quorumlog.log.inspection.examine import begin_of, examine
 from quorumlog.log.inspection.examined import Examined, Task
 from quorumlog.log.inspection.find_logs import is_locked
 from quorumlog.log.inspection.inventory import SegmentFile, take_inventory
-from quorumlog.log.inspection.journal_check import examine_journal
+from quorumlog.log.inspection.journal_check import examine_journal, log_end_at
+from quorumlog.log.inspection.log_ends import LogEnds
 from quorumlog.log.inspection.log_walk import OPEN_ATTEMPTS
 from quorumlog.log.inspection.survey import Run
 from quorumlog.log.journal.beside_node import place_of
+from quorumlog.log.ownership import is_member
+from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.segment_files import SegmentChanged
@@ -45,6 +49,7 @@ class DumpedBatch:
     Attributes:
         stored: the batch as it is on disk.
         plain: the batch as it was appended. None: it cannot be decrypted, and ``hidden`` says why.
+        is_committed: False if it is of a replica, and not known to be committed.
     """
 
     stored: Batch
@@ -52,6 +57,7 @@ class DumpedBatch:
     file: str
     byte_position: int
     hidden: str = ""
+    is_committed: bool = True
 
     def records(self, start: int) -> Iterator[Record]:
         """The records of the batch from offset ``start``.
@@ -78,37 +84,41 @@ def dump(
     """The batches of the log from ``start_offset``, in order, with a finding at each damaged place.
 
     Segments before that offset are not read. If a process has the log open, only the synced part is
-    returned. With ``with_journal``, the batches of a replica that are only in the journal of its
-    node follow, or a finding if that cannot be read.
+    returned. With ``with_journal``, a replica is read as a whole: the batches that are only in the
+    journal of its node follow, or a finding if that cannot be read, and each batch says whether it
+    is known to be committed.
 
     Raises:
         UnusableDirectory: the directory cannot be read, or contains no log.
     """
-    place = place_of(disk, directory) if with_journal else None
-    journal = None if place is None else examine_journal(disk, place.groups, ring)
     walk = _Walk(disk, directory, start_offset, ring)
-    segments = walk.segments()
-    number = attempts = failed_at = 0
-    while number < len(segments):
-        if walk.next_index > failed_at:
-            attempts = 0
-        is_sure = not walk.is_open or attempts == OPEN_ATTEMPTS
-        try:
-            yield from walk.in_segment(segments, number, is_sure=is_sure)
-            number += 1
-        except SegmentChanged:
-            attempts += 1
-            failed_at = walk.next_index
-            segments = walk.segments()
-            number = walk.number_in(segments)
-    if place is None or journal is None:
+    if not with_journal:
+        yield from walk.items()
         return
-    if journal.finding is not None:
+    place = place_of(disk, directory)
+    journal = None if place is None else examine_journal(disk, place.groups, ring)
+    reader = ReplicaReader(disk, directory, None if journal is None else journal.reading)
+    # Before the batches are read, because until then a new leader may still replace them.
+    committed_index = None
+    if reader.place is not None or is_member(disk, directory):
+        committed = reader.committed()
+        committed_index = None if committed is None else committed.last_index
+
+    def marked(item: DumpedBatch) -> DumpedBatch:
+        if committed_index is None or item.stored.header.index <= committed_index:
+            return item
+        return replace(item, is_committed=False)
+
+    for item in walk.items():
+        yield marked(item) if isinstance(item, DumpedBatch) else item
+    if journal is not None and journal.finding is not None:
         yield journal.finding
-    elif walk.end is not None:
-        for batch in journal.batches_after(place.group, walk.end):
+    elif journal is not None and walk.end is not None:
+        for batch in reader.journaled_after(log_end_at(walk.end)):
             if _is_wanted(batch.header, start_offset):
-                yield DumpedBatch(batch, batch, journal.path, 0)
+                yield marked(DumpedBatch(batch, batch, journal.path, 0))
+        stranded = journal.check_stranded(reader, walk.end)
+        yield from (each for each in stranded if each.severity != Severity.NOTE)
 
 
 class _Walk:
@@ -128,6 +138,36 @@ class _Walk:
         """The end of the last segment, which the next one has to continue. None: it is unknown."""
         self.next_index = 0
         """For an open log: all batches before this index were returned, or are damaged."""
+        self._absent: list[Finding] = []
+        """The segments that the last listing has found to be missing at the end of the log."""
+        self._first: Examined | None = None
+        self._last: Examined | None = None
+
+    def items(self) -> Iterator[DumpedBatch | Finding]:
+        """The batches and findings of all segments."""
+        ends = LogEnds(self._disk, self._directory, is_open=self.is_open)
+        segments = self.segments()
+        number = attempts = failed_at = 0
+        while number < len(segments):
+            if self.next_index > failed_at:
+                attempts = 0
+            is_sure = not self.is_open or attempts == OPEN_ATTEMPTS
+            try:
+                yield from self.in_segment(segments, number, is_sure=is_sure)
+                number += 1
+            except SegmentChanged:
+                attempts += 1
+                failed_at = self.next_index
+                segments = self.segments()
+                number = self.number_in(segments)
+        if self._first is not None and self._last is not None:
+            for finding in ends.check_start(self._first, self._last):
+                is_wanted = self._start_offset < self._first.begin.offset
+                if is_wanted and finding.severity is Severity.DAMAGE:
+                    yield finding
+        yield from self._absent
+        if self.end is not None and not self._absent:
+            yield from ends.check_end(self.end.index)
 
     @property
     def end(self) -> Point | None:
@@ -147,6 +187,7 @@ class _Walk:
             raise UnusableDirectory(
                 f"there is no log in {directory}: specify the directory of a log"
             )
+        self._absent = [each for each in found.findings if each.flaw is Flaw.MISSING_SEGMENT]
         return found.segments
 
     def number_in(self, segments: Sequence[SegmentFile]) -> int:
@@ -202,6 +243,9 @@ class _Walk:
                 self.next_index = max(self.next_index, behind[0].first_index)
         else:
             self._before = examined.after
+            self._last = examined
+            if number == 0:
+                self._first = examined
 
 
 def _missing(source: SegmentFile, before: Point, begin: Point | None) -> Finding:

@@ -14,6 +14,7 @@ from quorumlog.log.opening.interrupted_operations import (
     is_unfinished_segment,
     pending_compactions,
 )
+from quorumlog.log.ownership import HARD_STATE_NAME, RECOVERING_NAME
 from quorumlog.log.segments.paths import (
     AGGREGATES_NAME,
     LIST_NAME,
@@ -30,15 +31,11 @@ from quorumlog.log.state_snapshot import snapshot_index_of
 from quorumlog.ports import Disk
 from quorumlog.types import Index
 
-HARD_STATE_NAME: Final = "hard-state"
 QUARANTINE_PREFIX: Final = "removed-"
 """Begins the name of a directory with data that a repair removed or overwrote."""
 
 MISPLACED_SUFFIX: Final = ".misplaced"
 """Follows the name of a segment that waits for its place during a repair."""
-
-RECOVERING_NAME: Final = "recovering"
-"""Exists while a replica that lost its log may not vote."""
 
 _DRAFTS: Final = ("state.new", f"{HARD_STATE_NAME}.new", DRAFT_NAME)
 _KNOWN: Final = (

@@ -8,17 +8,13 @@ from quorumlog.errors import UnusableDirectory
 from quorumlog.log.inspection.damage import Finding, Flaw, Point, Severity, Span
 from quorumlog.log.inspection.examine import begin_of, examine
 from quorumlog.log.inspection.examined import Examined, Progress, Task
-from quorumlog.log.inspection.inventory import (
-    HARD_STATE_NAME,
-    Inventory,
-    SegmentFile,
-    take_inventory,
-)
+from quorumlog.log.inspection.inventory import Inventory, SegmentFile, take_inventory
+from quorumlog.log.inspection.log_ends import LogEnds
 from quorumlog.log.inspection.log_report import LogReport, Verified
 from quorumlog.log.inspection.owner_files import check_hard_state, check_snapshot
-from quorumlog.log.opening.segment_list import LIST_NAME, load_list
+from quorumlog.log.ownership import HARD_STATE_NAME
 from quorumlog.log.segments.key_ring import KeyRing
-from quorumlog.log.segments.paths import first_index_of, segment_name
+from quorumlog.log.segments.paths import first_index_of
 from quorumlog.ports import Disk
 from quorumlog.types import Index, Offset
 
@@ -45,6 +41,7 @@ class LogWalk:
         self._with_records = with_records
         self._progress = progress
         self._report = LogReport(directory, is_open)
+        self._ends = LogEnds(disk, directory, is_open=is_open)
         self._before: Point | None = None
         self._returned_to = Index(0)
         """The batch for which a missing segment was last searched in earlier ones."""
@@ -209,8 +206,10 @@ class LogWalk:
         report = self._report
         if verified.segments:
             self._check_start(verified)
+        if not verified.inventory.lost_end:
+            report.add(self._ends.check_end(report.next_index))
         if not self._is_open:
-            self._check_end(verified)
+            self._check_compacted(verified)
         counts = report.counts
         if counts.unchecked:
             report.add(
@@ -236,25 +235,9 @@ class LogWalk:
             if not self._is_open or self._disk.exists(path):
                 report.add(findings)
 
-    def _check_end(self, verified: Verified) -> None:
-        """Compare the end of the log with the list of segments and the marks."""
+    def _check_compacted(self, verified: Verified) -> None:
+        """Compare the end of the log with the marks of compacted segments."""
         report = self._report
-        durable_index = load_list(self._disk, self._directory).durable_index
-        if durable_index >= report.next_index and not verified.inventory.lost_end:
-            expected = f"batches up to {durable_index}, according to {self._directory}/{LIST_NAME}"
-            report.add(
-                [
-                    Finding(
-                        Severity.DAMAGE,
-                        Flaw.MISSING_END,
-                        f"{self._directory}/{segment_name(report.next_index)}",
-                        0,
-                        expected,
-                        "the end of the log",
-                        Span(report.next_index, durable_index + 1),
-                    )
-                ]
-            )
         for each in verified.segments:
             if each.mark is not None and each.mark.cleaned_to > report.end_offset:
                 expected = f"a log that reaches offset {each.mark.cleaned_to}"
@@ -275,29 +258,9 @@ class LogWalk:
     def _check_start(self, verified: Verified) -> None:
         """Compare the start of the log with its mark."""
         first, last = verified.segments[0], verified.segments[-1]
-        if last.mark is None or not first.is_begin_known:
-            return
-        report = self._report
-        said, found = last.mark.start_offset, first.begin.offset
-        report.start_offset = Offset(max(said, found))
-        if said >= found or self._is_open:
-            return
-        # Deletion advances the start before it removes files, but the mark is synced later.
-        severity = Severity.DAMAGE if last.was_closed else Severity.REPAIRABLE
-        report.add(
-            [
-                Finding(
-                    severity,
-                    Flaw.MISSING_START,
-                    first.source.target,
-                    0,
-                    f"a segment with offset {said}, where the log starts",
-                    f"offset {found} as the first one",
-                    None,
-                    Span(said, found),
-                )
-            ]
-        )
+        if last.mark is not None and first.is_begin_known:
+            self._report.start_offset = Offset(max(last.mark.start_offset, first.begin.offset))
+        self._report.add(self._ends.check_start(first, last))
 
 
 def _is_suspect(examined: Examined | None) -> bool:

@@ -14,6 +14,7 @@ from quorumlog.log.inspection.journal_check import examine_journal
 from quorumlog.log.inspection.log_report import LogReport, Verified
 from quorumlog.log.inspection.log_walk import OPEN_ATTEMPTS, LogWalk
 from quorumlog.log.journal.beside_node import place_of
+from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.mark import MARKS_END
 from quorumlog.log.segments.paths import first_index_of
@@ -65,7 +66,8 @@ def verify(
             reports.append(report)
         else:
             if place is not None and journal is not None:
-                journal.add_to(verified, place.group, with_records=with_records)
+                reader = ReplicaReader(disk, path, journal.reading)
+                journal.add_to(verified, reader, with_records=with_records)
             report = verified.report
             report.add(_locked(report))
             reports.append(report)

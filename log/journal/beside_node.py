@@ -38,14 +38,17 @@ class ReplicaPlace(NamedTuple):
     group: RaftGroupId
 
 
-def place_of(disk: Disk, directory: str) -> ReplicaPlace | None:
-    """The place of the log in ``directory``, if it is a replica that may use a journal."""
+def place_of(disk: Disk, directory: str, *, with_metadata: bool = False) -> ReplicaPlace | None:
+    """The place of the log in ``directory``, if it is a replica. The metadata never uses the
+    journal, so it counts only ``with_metadata``."""
     # Either path may be the one that the node uses, because of symbolic links.
     places = []
     for path in (os.path.normpath(directory), os.path.realpath(directory)):
         groups, name = os.path.split(path)
-        if not (name.isascii() and name.isdigit()) or int(name) == METADATA_GROUP:
+        if not (name.isascii() and name.isdigit()):
             continue
+        if int(name) == METADATA_GROUP and not with_metadata:
+            return None
         if os.path.basename(groups) == _GROUPS_NAME:
             places.append(ReplicaPlace(groups, RaftGroupId(int(name))))
     if places:

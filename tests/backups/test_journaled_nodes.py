@@ -14,16 +14,23 @@ from quorumlog.backups.recovery import Recovery
 from quorumlog.backups.restore import restore
 from quorumlog.embedded.background import Stop
 from quorumlog.embedded.following import LogFollower
-from quorumlog.errors import Corrupt, KeyMissing, LogLocked, StorageError, UnusableDirectory
+from quorumlog.errors import (
+    Corrupt,
+    IncompleteLog,
+    KeyMissing,
+    LogLocked,
+    StorageError,
+    UnusableDirectory,
+)
 from quorumlog.log.backup.key_files import KeyFiles
 from quorumlog.log.backup.log_backup import back_up_log
 from quorumlog.log.backup.log_copy import LogCopy
 from quorumlog.log.config import LogConfig
 from quorumlog.log.following.follower import FollowedLog
-from quorumlog.log.following.journal import follow_log
 from quorumlog.log.following.read_only import ReadOnlyDisk
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.format.records import decode_records, encode_body
+from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.inspection.damage import Finding, Flaw
 from quorumlog.log.inspection.dump import DumpedBatch, dump
 from quorumlog.log.inspection.verify import verify
@@ -31,6 +38,7 @@ from quorumlog.log.journal.anchor import JournalPaths, load_anchor
 from quorumlog.log.journal.beside_node import journaled_batches
 from quorumlog.log.journal.reading import has_journal
 from quorumlog.log.log import Log
+from quorumlog.log.replica.following import follow_log
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.node.identity import Identity, IdentityFile
@@ -39,7 +47,7 @@ from quorumlog.replication.journal.files import JournalFiles, marker_of_loss
 from quorumlog.replication.journal.repair import JournalRepair
 from quorumlog.runtime.durable_files import replace_file
 from quorumlog.runtime.system import SystemClock
-from quorumlog.types import NodeId, RaftGroupId, RecordData
+from quorumlog.types import NodeId, RaftGroupId, RecordData, Term
 from sim.disk import SimDisk, SimulatedCrash
 from sim.node import SimNode
 from sim.restore.blocking import BlockingCall
@@ -69,10 +77,18 @@ def run(scenario: Scenario, keys: KeyRing | None = None) -> None:
         assert cluster.metadata.partition(TOPIC, 1).group == GROUP
         await cluster.until(lambda: cluster.leader(GROUP) is not None)
         node = cluster.nodes[NodeId("n1")]
+        await publish_commits(cluster, node)
         IdentityFile(node.disk, DATA).save(Identity(node.node_id, node.world.cluster_id))
         await scenario(cluster, node)
 
     MovingCluster(3, settings).run(begin)
+
+
+async def publish_commits(cluster: MovingCluster, node: SimNode) -> None:
+    """A real node does this from its start, and a simulated one not at all."""
+    node.host.commits.start()
+    node.process.context().run(node.host.commits.committed, cluster.replica(node, GROUP))
+    await asyncio.sleep(0.1)
 
 
 async def produce(cluster: MovingCluster, node: SimNode, values: list[bytes]) -> None:
@@ -161,6 +177,39 @@ def test_backups_of_a_crashed_node_and_of_one_replica_have_all_records(power, ke
     assert values_in(disk, "one", keys) == VALUES
     restore(disk, ["backup"], "new", CLOCK, keys=key_files(keys))
     assert values_in(disk, f"new/groups/{GROUP}", keys) == VALUES
+
+
+def test_no_program_drops_journaled_batches_that_do_not_continue_the_segment():
+    async def scenario(cluster: MovingCluster, node: SimNode) -> None:
+        disk = node.disk
+        segment = f"{REPLICA}/{1:020}.log"
+        older = disk.content(segment)
+        await produce(cluster, node, VALUES)
+        await cluster.until(lambda: not has_journal(disk, GROUPS))
+        await produce(cluster, node, [value.upper() for value in VALUES])
+        disks.append(disk.copy())
+        replace_file(disks[0], segment, older)
+
+    disks: list[SimDisk] = []
+    run(scenario)
+    (disk,) = disks
+    (finding,) = verify(disk, REPLICA)[0].findings
+    assert (finding.flaw, finding.offsets) == (Flaw.MISSING_END, (0, 2 * COUNT))
+    assert list(dump(disk, REPLICA, with_journal=True))[-1] == finding
+    for read in (
+        lambda: follower_of(disk),
+        lambda: copy_node(disk, DATA, "backup", CLOCK),
+        lambda: back_up_log(disk, REPLICA, "one", CLOCK),
+    ):
+        with pytest.raises(IncompleteLog, match="journal"):
+            read()
+
+    # After a later term, the same files are those of a replica that was just truncated.
+    with closing(HardStateFile(disk, f"{REPLICA}/hard-state")) as file:
+        file.save(HardState(Term(file.load().term + 1)))
+    (report,) = verify(disk, REPLICA)
+    assert report.is_clean
+    assert [each.flaw for each in report.findings] == [Flaw.JOURNAL]
 
 
 def recover(disk: SimDisk, keys: KeyRing | None = None) -> None:
@@ -403,6 +452,7 @@ def test_an_only_copy_opens_again_after_the_repair_of_its_journal():
         cluster.restart(node)
         await cluster.until(lambda: cluster.leader(GROUP) is node)
         await cluster.led()
+        await publish_commits(cluster, node)
         await produce(cluster, node, [b"later"])
         await asyncio.sleep(0.1)
         with follower_of(disk) as follower:

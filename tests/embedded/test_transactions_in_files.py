@@ -86,10 +86,11 @@ def test_a_follower_notices_the_first_transaction_and_a_truncated_end(tmp_path):
         assert follower.end_offset == 1
         files.send(b"open", 1)
         assert follower.end_offset == 1
+        files.commits = False
         files.end(1, COMMIT)
-        assert follower.end_offset == 2
+        assert follower.end_offset == 1
         files.log.truncate(files.log.last_index)
-        files.term += 1
+        files.term, files.commits = 2, True
         files.send(b"later")
         assert values(follower.read()) == [b"plain"]
 

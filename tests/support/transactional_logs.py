@@ -13,10 +13,11 @@ from quorumlog.types import RecordData
 
 
 class ReplicaFiles:
-    """Each batch has one record with the key ``k``, and is flushed at once."""
+    """Each batch has one record with the key ``k``, and is flushed at once. It is committed unless
+    ``commits`` is false."""
 
     def __init__(self, path):
-        self.path, self.term = path, 1
+        self.path, self.term, self.commits = path, 1, True
         config = LogConfig(fsync="never")
         self.log = Log.open(SystemDisk(), str(path), config, SystemClock(), is_complete=True)
         (path / "lock").mkdir()
@@ -45,4 +46,6 @@ class ReplicaFiles:
     def _append(self, draft):
         log = self.log
         log.append([draft.stamp(log.next_index, self.term, log.end_offset, 1000 + log.next_index)])
+        if self.commits:
+            log.advance_commit_floor(log.last_index)
         log.sync()

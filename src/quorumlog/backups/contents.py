@@ -26,8 +26,10 @@ from quorumlog.log.backup.log_copy import LogCopy
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.log import Log
+from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.state_snapshot import (
     LogOrigin,
+    StateSnapshot,
     load_newest,
     snapshot_index_of,
 )
@@ -76,14 +78,7 @@ def read_metadata(
     LogCopy(disk, source, scratch).run()
     log = Log.open(disk, scratch, config, clock, is_complete=True)
     try:
-        metadata = MetadataState()
-        state = load_newest(disk, source, log.last_index).snapshot
-        if state is not None:
-            metadata.restore(state.state)
-        begin = log.start_index if state is None else state.index + 1
-        for batch in log.batches(begin):
-            if batch.header.kind is Kind.COMMAND:
-                metadata.apply(bytes(batch.body), batch.header.index)
+        metadata = replay_metadata(log, load_newest(disk, source, log.last_index).snapshot)
         end = LogOrigin(
             log.next_index, log.end_offset, log.last_term, log.last_timestamp_ms, Offset(0)
         )
@@ -91,6 +86,17 @@ def read_metadata(
         log.close()
     disk.remove_directory(scratch)
     return metadata, end
+
+
+def replay_metadata(log: ReadableLog, state: StateSnapshot | None) -> MetadataState:
+    """Apply the commands in ``log`` that follow ``state``, also those that are not committed."""
+    metadata = MetadataState()
+    if state is not None:
+        metadata.restore(state.state)
+    for batch in log.batches(log.start_index if state is None else state.index + 1):
+        if batch.header.kind is Kind.COMMAND:
+            metadata.apply(bytes(batch.body), batch.header.index)
+    return metadata
 
 
 def names_in(

@@ -15,12 +15,17 @@ backup lacks was not deleted: it is new. A backup has no ``node.json``, so a nod
 it. A node can run several processes, its *workers*, each with replicas of its own. The backup of
 each *further* worker, which is any but number 0, is in ``workers/<number>``, as its data is.
 
+A backup is compared with what the node should have (:mod:`.node_files`), and names the partitions
+that it is missing. It replaces an earlier backup only if no record is lost by that: each earlier
+copy has to be contained in a new one, unless its partition was deleted or has left the node.
+
 The *manifest* describes a backup. Its ``point_ms`` is the start of the last pass, and the
 ``point_index`` of a log is the last batch that was copied before that pass.
 """
 
+import shlex
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import field, replace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -28,10 +33,12 @@ import quorumlog
 from quorumlog._dataclasses import dataclass
 from quorumlog.backups.contents import KIND, SCRATCH, copy_states, names_in
 from quorumlog.backups.new_cluster import GROUPS
+from quorumlog.backups.node_files import NodeFiles, is_state_machine, name_of
 from quorumlog.backups.uploads import find_uploads, warn_of
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_ring
 from quorumlog.errors import (
+    Corrupt,
     KeyMissing,
     UnusableDirectory,
 )
@@ -42,12 +49,13 @@ from quorumlog.log.backup.destination import (
     read_manifest,
     write_manifest,
 )
-from quorumlog.log.backup.journaled import JournalReading
 from quorumlog.log.backup.left_out import LeftOut
-from quorumlog.log.backup.log_backup import check_unchanged, describe
+from quorumlog.log.backup.log_backup import copy_log, describe, with_commit_floor
 from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
+from quorumlog.log.backup.replacing import check_unchanged, find_loss, refusal, repairs_in
 from quorumlog.log.config import LogConfig
-from quorumlog.log.format.batch import Batch
+from quorumlog.log.replica.journal_reading import JournalReading
+from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.state_snapshot import (
     load_newest,
 )
@@ -56,18 +64,16 @@ from quorumlog.node.storage import has_used_bucket
 from quorumlog.node.workers.directories import WORKERS, directory_of, further_workers_in
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
-from quorumlog.replication.catch_up.replica_removal import removed_at
 from quorumlog.replication.catch_up.resync import is_recovering
 from quorumlog.replication.group_list import groups_in
+from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
 
-_Journaled = Mapping[RaftGroupId, Sequence[Batch]]
-"""The batches in the journal of a worker, by Raft group."""
-
+_MAX_NAMED: Final = 10
 _MAX_ATTEMPTS: Final = 20
 """How often the log of the metadata is copied again, because no snapshot matches it."""
 
@@ -75,6 +81,8 @@ MAX_PASSES: Final = 5
 SHORT_PASS_S: Final = 5.0
 """A pass that takes less than this is the last one. It is well below the age at which compaction
 begins to remove records, by default."""
+
+_log = get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,10 +92,11 @@ class NodeBackup:
     Attributes:
         partitions: the number of partitions in the backup.
         skipped: the Raft groups of the partitions that are missing, because this node is
-            recovering them.
+            recovering them or has lost them.
         copied_bytes: size of the data that was copied.
         reused_bytes: size of the data that was taken from the previous backup.
         left_out: the records in object storage, which the backup does not have.
+        missing: the names of the ``skipped`` partitions, as far as the metadata can be read.
     """
 
     node_id: NodeId
@@ -97,6 +106,7 @@ class NodeBackup:
     copied_bytes: int
     reused_bytes: int
     left_out: tuple[LeftOut, ...] = field(default=(), kw_only=True)
+    missing: tuple[str, ...] = field(default=(), kw_only=True)
 
 
 def is_node(disk: Disk, directory: str) -> bool:
@@ -114,7 +124,9 @@ def back_up_node(
     Otherwise this works like :func:`quorumlog.backup`.
 
     Records in object storage are not copied. The function logs a warning for each partition that
-    has some, and returns them as ``left_out``. ``quorumlog cluster backup`` copies them.
+    has some, and returns them as ``left_out``. ``quorumlog cluster backup`` copies them. It also
+    warns of the partitions that the node has lost or is recovering, and returns them as
+    ``skipped``.
 
     Args:
         keys: the keys of an encrypted node, or the path of their file. They serve to read its
@@ -123,6 +135,8 @@ def back_up_node(
 
     Raises:
         KeyMissing: an encrypted node was killed with records in its journal, and there are no keys.
+        UnusableDirectory: also if ``target`` is an earlier backup with records that the node has
+            lost. It is then unchanged.
     """
     source, path = real_path("data_dir", data_dir), real_path("target", target)
     with typed_errors(path):
@@ -148,11 +162,18 @@ def copy_node(
                 source=directory_of(source, number),
                 target=directory_of(destination.path, number),
                 previous=directory_of(target, number),
+                clock=clock,
                 keys=keys,
             )
             for number in joined_workers_in(disk, source)
         }
         first, *further = _copy_in_passes(workers, clock, sleep)
+        missing = _find_missing(workers)
+        if missing:
+            # Without them in `skipped`, a restore would take the partitions for new and empty.
+            first |= {"missing": missing, "skipped": sorted({*first["skipped"], *missing})}
+        if destination.manifest:
+            _check_loses_nothing(disk, source, target, destination.manifest, workers)
         if further:
             first["workers"] = list(workers)[1:]
             for number, manifest in zip(first["workers"], further, strict=True):
@@ -164,18 +185,21 @@ def copy_node(
         left_out = tuple(dict.fromkeys(uploaded))
         # Warn before the earlier backup is replaced, which may have these records.
         warn_of(left_out)
+        names = tuple(name_of(group, workers[0].copy.assignments) for group in missing)
+        if names:
+            _log.warning("partitions_left_out", partitions=", ".join(names))
         destination.finish(first)
         logs = [each for copies in workers.values() for each in copies.logs.items()]
         copied_groups = {group for group, _ in logs}
-        recovering = {group for copies in workers.values() for group in copies.recovering()}
         return NodeBackup(
             identity.node_id,
             identity.cluster_id,
             partitions=len(copied_groups - {METADATA_GROUP}),
-            skipped=tuple(sorted(recovering - copied_groups)),
+            skipped=tuple(missing),
             copied_bytes=sum(copied.copied_bytes for _, copied in logs),
             reused_bytes=sum(copied.reused_bytes for _, copied in logs),
             left_out=left_out,
+            missing=names,
         )
 
 
@@ -187,27 +211,99 @@ def _copy_in_passes(
     for passes_made in range(MAX_PASSES):
         times["point_ms"] = clock.wall_ms()
         # This takes as long in each pass, so it does not count for the length of one.
-        journaled = _batches_in_journals(workers, sleep)
+        journals = _read_journals(workers, sleep)
         begin_s = clock.monotonic_s()
         before_pass = {number: dict(copies.logs) for number, copies in workers.items()}
         # Each pass covers all workers, because a transaction may span them.
         for number, copies in workers.items():
-            copies.catch_up(journaled.pop(number))
+            copies.catch_up(journals.pop(number))
         if passes_made and clock.monotonic_s() - begin_s < SHORT_PASS_S:
             break
+    for copies in workers.values():
+        copies.finish()
     times["created_ms"] = clock.wall_ms()
     return [
         copies.manifest(before_pass[number], clock) | times for number, copies in workers.items()
     ]
 
 
-def _batches_in_journals(
+def _read_journals(
     workers: Mapping[int, "_Copies"], sleep: Callable[[float], None]
-) -> dict[int, _Journaled]:
+) -> dict[int, JournalReading]:
     """For each worker, the batches that its segments may lack. All journals are read before the
     first wait, so a backup without keys waits only as long as for one worker."""
     readings = {number: copies.read_journal() for number, copies in workers.items()}
-    return {number: reading.batches_to_copy(sleep) for number, reading in readings.items()}
+    for reading in readings.values():
+        reading.wait_for_unread(sleep)
+    return readings
+
+
+def _find_missing(workers: Mapping[int, "_Copies"]) -> list[RaftGroupId]:
+    """The Raft groups that the node should have, and that a restore would not get."""
+    missing = {group for copies in workers.values() for group in copies.uncopied()}
+    known = workers[0].copy.assignments
+    if known is not None:
+        present = {copies.node_id for copies in workers.values()}
+        for worker in set(known.further_workers_of(workers[0].node_id)) - present:
+            missing |= known.groups_of(worker)
+    missing -= {group for copies in workers.values() for group in copies.logs}
+    return sorted(missing.union(*(copies.unknown() for copies in workers.values())))
+
+
+def _check_loses_nothing(
+    disk: Disk,
+    source: str,
+    target: str,
+    manifest: Mapping[str, Any],
+    workers: Mapping[int, "_Copies"],
+) -> None:
+    """Raise UnusableDirectory if the earlier backup in ``target`` has records that the new copies
+    lack, and that the node should still have."""
+    losses: list[str] = []
+    restore = ""
+    for number in (0, *manifest.get("workers", ())):
+        earlier = directory_of(target, number)
+        if not disk.exists(f"{earlier}/{MANIFEST_NAME}"):
+            continue
+        before = read_manifest(disk, earlier)
+        names = {group: name for name, group in before.get("partitions", {}).items()}
+        for group, loss in _losses_in(earlier, before, workers):
+            name = names.get(group) or name_of(group, workers[0].copy.assignments)
+            losses.append(f"{name} ({loss})")
+            if group != METADATA_GROUP and not restore:
+                restore = f"--partition {shlex.quote(names.get(group, str(group)))} "
+    if losses:
+        more = len(losses) - _MAX_NAMED
+        text = ", ".join(losses[:_MAX_NAMED]) + (f" and {more:,} more" if more > 0 else "")
+        raise UnusableDirectory(refusal(disk, source, target, text, restore))
+
+
+def _losses_in(
+    earlier: str, manifest: Mapping[str, Any], workers: Mapping[int, "_Copies"]
+) -> Iterator[tuple[RaftGroupId, str]]:
+    """The logs in the earlier backup of one worker that no new copy contains, with the reasons."""
+    node_id = manifest["node_id"]
+    same = next((copies for copies in workers.values() if copies.node_id == node_id), None)
+    for name, described in manifest["logs"].items():
+        group = RaftGroupId(int(name))
+        if group == METADATA_GROUP:
+            holders = [] if same is None else [same]
+        else:
+            holders = [copies for copies in workers.values() if group in copies.logs]
+        reasons = [it.find_loss(group, f"{earlier}/{GROUPS}/{name}", described) for it in holders]
+        if not all(reasons) or (group == METADATA_GROUP and same is None):
+            continue
+        known = (same or workers[0]).copy.assignments
+        if known is not None and known.is_released(group, node_id):
+            continue
+        if reasons:
+            yield group, reasons[0]
+        elif same is None:
+            needs_keys = "" if known is not None else ", or --keys would show that it was removed"
+            yield group, f"its worker has lost its directory{needs_keys}"
+        elif not same.has_given_up(group):
+            is_marked = group in same.skipped
+            yield group, "the node is recovering it" if is_marked else "its files are missing"
 
 
 def joined_workers_in(disk: Disk, data_dir: str) -> list[int]:
@@ -240,7 +336,7 @@ def identity_in(disk: Disk, source: str) -> Identity:
     if not is_node(disk, source):
         raise UnusableDirectory(f"{source} is not the data directory of a node")
     identity = IdentityFile(disk, source).load_or_create()
-    if "." in identity.node_id:
+    if is_state_machine(identity):
         raise UnusableDirectory(
             f"{source} belongs to a node of a quorumlog.Replicated state machine, which cannot be "
             "restored from a backup: copy only its log, with "
@@ -263,15 +359,30 @@ class _Copies:
         logs: what has been copied of each Raft group so far.
         skipped: the Raft groups without a copy, because the node is recovering them, or because
             they have moved away.
+        node: the source, as it is after the last pass.
+        copy: the backup. Its metadata is read after the last pass.
     """
 
     def __init__(
-        self, disk: Disk, source: str, target: str, previous: str, keys: "KeyRing | None"
+        self,
+        disk: Disk,
+        source: str,
+        target: str,
+        previous: str,
+        clock: Clock,
+        keys: "KeyRing | None",
     ) -> None:
         """Copy from the worker's directory ``source`` to ``target``. ``previous`` may have an
         earlier backup, whose unchanged segments are then used again.
         """
         self._identity = identity_in(disk, source)
+        self.node_id = self._identity.node_id
+        self.node = NodeFiles(disk, source, clock, keys)
+        self.copy = NodeFiles(disk, target, clock, keys)
+        self._listed_at_start = NodeFiles(disk, source, clock, keys).listed
+        self._present_at_start = groups_in(disk, self.node.groups)
+        self._clock = clock
+        self._journal: JournalReading | None = None
         self._directories = source, target
         self._had_bucket = has_used_bucket(disk, source)
         self.logs: dict[RaftGroupId, CopiedLog] = {}
@@ -296,27 +407,58 @@ class _Copies:
         """The journal of this worker as it is now."""
         return JournalReading(self._disk, self._source, self._keys)
 
-    def catch_up(self, journaled: _Journaled) -> None:
+    def catch_up(self, journal: JournalReading) -> None:
         """Make one pass. A replica that is gone, or is being recovered, keeps its earlier copy."""
+        self._journal = journal
         groups = groups_in(self._disk, self._source)
         # The metadata comes last.
         for group in sorted(groups, key=lambda each: each == METADATA_GROUP):
-            self._update(group, journaled.get(group, ()))
+            self._update(group)
         # Partitions that were created during the pass may be in the copy of the metadata.
         for group in sorted({*groups_in(self._disk, self._source)} - {*groups}):
-            self._update(group, journaled.get(group, ()))
+            self._update(group)
+        self._journal = None  # it may be large
 
-    def recovering(self) -> list[RaftGroupId]:
-        """The ``skipped`` Raft groups, without those that have moved away, or are only moving back.
-        Those have the marker of a recovery too, but their partitions do not count on this worker.
+    def finish(self) -> None:
+        """Record in each copy how far it is known to be committed. After the last pass."""
+        for group, copied in self.logs.items():
+            reader = ReplicaReader(self._disk, self.node.path_of(group))
+            directory = self.copy.path_of(group)
+            self.logs[group] = with_commit_floor(self._copies[group], copied, reader, directory)
+
+    def uncopied(self) -> set[RaftGroupId]:
+        """The Raft groups that this worker should have had during the whole backup, or is
+        recovering, and that have no copy.
+
+        Not those that have moved away, or are only moving back. They have the marker of a recovery
+        too, but their partitions do not count on this worker.
         """
-        return [group for group in self.skipped if not self._has_moved_away(group)]
+        node, known = self.node, self.copy.assignments
+        expected = self.skipped | (self._listed_at_start & node.listed)
+        if known is not None:
+            assigned = known.groups_of(self.node_id)
+            expected |= {group for group in assigned if not node.would_be_listed(group)}
+            expected = {group for group in expected if not known.is_released(group, self.node_id)}
+        return {group for group in expected - self.logs.keys() if not node.has_moved_away(group)}
 
-    def _has_moved_away(self, group: RaftGroupId) -> bool:
-        try:
-            return removed_at(self._disk, f"{self._source}/{group}") is not None
-        except FileNotFoundError:
-            return False  # the marker was removed just now, and the backup still has no copy
+    def unknown(self) -> list[RaftGroupId]:
+        """The Raft groups that are newer than the metadata, which must be an older copy."""
+        known = self.copy.assignments
+        return [] if known is None else list(filter(known.is_unknown, self._present_at_start))
+
+    def has_given_up(self, group: RaftGroupId) -> bool:
+        """Whether the files show that the node has removed a replica on purpose."""
+        node = self.node
+        if node.has_moved_away(group):
+            return True
+        # The list has forgotten a deleted group, but an older list would not know it either.
+        is_forgotten = node.would_be_listed(group) and group not in node.listed
+        return is_forgotten and self.copy.assignments is None
+
+    def find_loss(self, group: RaftGroupId, earlier: str, described: Mapping[str, Any]) -> str:
+        """Say what the ``earlier`` copy of ``group`` has and this one lacks. Empty: nothing."""
+        source, copy = self.node.path_of(group), self.copy.path_of(group)
+        return find_loss(self._disk, earlier, described, source, copy, self.logs[group])
 
     def left_out(self, clock: Clock) -> list[LeftOut]:
         """The records that the copies lack, because they are in object storage."""
@@ -347,8 +489,9 @@ class _Copies:
         source, target = self._directories
         if METADATA_GROUP not in self.logs:
             raise UnusableDirectory(
-                f"{source} has no complete copy of the cluster's metadata: wait until the node "
-                "has joined its cluster and recovered"
+                f"{source} has no complete copy of the cluster's metadata, so nothing was backed "
+                "up: wait until the node has joined its cluster and recovered, or see what "
+                f"`quorumlog log verify {shlex.quote(source)}` finds"
             )
         self._disk.sync_directory(self._target)
         return {
@@ -361,13 +504,13 @@ class _Copies:
             "has_used_object_storage": self._had_bucket,
             "skipped": sorted(self.skipped),
             "logs": {
-                str(group): describe(copied)
+                str(group): describe(copied, repairs_in(self._disk, self.node.path_of(group)))
                 | {"point_index": earlier[group].last_index if group in earlier else 0}
                 for group, copied in sorted(self.logs.items())
             },
         }
 
-    def _update(self, group: RaftGroupId, journaled: Sequence[Batch]) -> None:
+    def _update(self, group: RaftGroupId) -> None:
         """Bring the copy of one replica up to date, or drop it if the replica has gone meanwhile.
 
         A replica that is being recovered may lack committed records. So the marker of a recovery is
@@ -378,10 +521,13 @@ class _Copies:
         target = f"{self._target}/{group}"
         if not is_recovering(disk, source):
             try:
-                self.logs[group] = self._copy(group, source, target, journaled)
+                self.logs[group] = self._copy(group, source, target)
             except (UnusableDirectory, FileNotFoundError):
-                # The partition is being created or deleted. The metadata always exists.
-                if group == METADATA_GROUP:
+                # The partition is being created or deleted, or `missing` will name it.
+                if group == METADATA_GROUP and self.node.has_files(group):
+                    raise
+            except Corrupt:
+                if not self._is_going(group):
                     raise
             else:
                 if not is_recovering(disk, source):
@@ -393,22 +539,29 @@ class _Copies:
         if group not in self.logs and is_recovering(disk, source):
             self.skipped.add(group)
 
-    def _copy(
-        self, group: RaftGroupId, source: str, target: str, journaled: Sequence[Batch]
-    ) -> CopiedLog:
+    def _is_going(self, group: RaftGroupId) -> bool:
+        """Whether the node is deleting or replacing the files of a replica."""
+        now = NodeFiles(self._disk, self.node.path, self._clock, self._keys)
+        if not now.has_files(group) or is_recovering(self._disk, now.path_of(group)):
+            return True
+        return now.assignments is not None and now.assignments.is_purged(group)
+
+    def _copy(self, group: RaftGroupId, source: str, target: str) -> CopiedLog:
         """Copy the log and the snapshots of one replica.
 
         The metadata can be read only with a snapshot for the beginning of its log. A running node
         changes both, so this is repeated until they match.
         """
         disk = self._disk
+        reader = ReplicaReader(disk, source, self._journal)
         if group not in self._copies:
             previous = f"{self._previous}/{group}" if str(group) in self._previous_logs else ""
             disk.make_directory(target)
             self._copies[group] = LogCopy(disk, source, target, previous)
+            reader.check_segments(self._clock)
         for _ in range(_MAX_ATTEMPTS):
             copy_states(disk, source, target)
-            copied = self._copies[group].run(journaled, self._keys)
+            copied = copy_log(self._copies[group], reader, self._keys)
             if group != METADATA_GROUP or copied.start_index == 1:
                 return copied
             state = load_newest(disk, target, copied.last_index).snapshot

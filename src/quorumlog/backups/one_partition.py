@@ -25,9 +25,11 @@ from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles, check_keys
 from quorumlog.log.backup.kinds import BackupKind, check_restorable
 from quorumlog.log.backup.left_out import LeftOut
+from quorumlog.log.backup.log_backup import check_is_whole
 from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
 from quorumlog.log.config import FSYNC_NEVER, LogConfig
 from quorumlog.log.log import Log
+from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.ports import Disk
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.types import METADATA_GROUP
@@ -51,7 +53,8 @@ def restore_partition(
     """Create the new directory ``target`` as a log with the records of one partition.
 
     :func:`quorumlog.open` opens the log, with the keys of the node if it is encrypted. The offsets
-    are those of the partition.
+    are those of the partition. Its last records may not have been committed: see
+    ``committed_offset`` in the result.
 
     Args:
         backup: the backup of a node that had the partition.
@@ -100,8 +103,15 @@ def restore_partition(
             if ring is not None:
                 # Segments that only an earlier key file can read get the active key.
                 ring.adopt(disk, destination.path)
+        if not allow_missing:
+            check_is_whole(source.path, copied, source.last_index)
+        committed = ReplicaReader(disk, source.path).committed()
         destination.finish()
-        return replace(copied, left_out=tuple(restore.left_out))
+        return replace(
+            copied,
+            left_out=tuple(restore.left_out),
+            committed_offset=None if committed is None else committed.end_offset,
+        )
 
 
 def _find_copy(

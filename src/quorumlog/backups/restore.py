@@ -52,6 +52,7 @@ from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles, check_keys
 from quorumlog.log.backup.kinds import BackupKind, check_restorable
 from quorumlog.log.backup.left_out import LeftOut
+from quorumlog.log.backup.log_backup import check_is_whole
 from quorumlog.log.backup.log_copy import LogCopy
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft, Kind
@@ -373,6 +374,8 @@ class _Restore:
         disk.make_directory(directory)
         copy_states(disk, source, directory)
         copied = LogCopy(disk, source, directory, source if self._links else "").run()
+        if not (self._links or self._allow_missing):
+            check_is_whole(source, copied, self._backups.newest[group].last_index)
         # A replica that was catching up has a state of its leader, whose batches never arrive.
         remove_states_after(disk, directory, copied.last_index)
         if self._keys is not None:

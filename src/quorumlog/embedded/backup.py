@@ -55,7 +55,8 @@ def backup(
         keys: as in :func:`quorumlog.back_up_node`, for a replica of an encrypted node.
 
     Raises:
-        UnusableDirectory: there is no log in ``source``, or ``target`` contains something else.
+        UnusableDirectory: there is no log in ``source``, or ``target`` contains something else, or
+            records that ``source`` has lost.
         LogLocked: ``target`` is open as a log, or another backup to it is in progress.
         Corrupt: the log is damaged. IncompleteLog: files are missing.
         DiskFull: there is no space for the copy. An earlier backup is unchanged.

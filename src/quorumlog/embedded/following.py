@@ -20,7 +20,7 @@ from quorumlog.errors import Closed
 from quorumlog.log.config import check_number
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.following.follower import FollowedLog
-from quorumlog.log.following.journal import follow_log
+from quorumlog.log.replica.following import follow_log
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, absolute_path
 from quorumlog.scalars import argument, time_in_ms
@@ -84,7 +84,8 @@ class LogFollower(Generic[V]):
     append returns, and with ``interval`` about 0.1 s later. With ``never`` it is visible after
     ``flush``, ``close`` or the end of a segment.
 
-    In a replica, it stops at the oldest open transaction of Kafka, and leaves out aborted ones.
+    In a replica, it returns only records that the node knows to be committed, so no failover takes
+    one back. It stops at the oldest open Kafka transaction, and leaves out aborted ones.
     """
 
     def __init__(
@@ -129,7 +130,7 @@ class LogFollower(Generic[V]):
         self._log.refresh_listing()
         first = resolved(start, self.offset_for_time)
         log_start, log_end = self._log.start_offset, self._log.end_offset
-        # A start after an open transaction is valid, and the read waits for its end.
+        # A start after an open transaction or an uncommitted record is valid: the read waits.
         is_held_back = isinstance(first, int) and log_end < first <= self._files.end_offset
         last_start = self._files.end_offset if is_held_back else log_end
         begin, stop = checked_range(

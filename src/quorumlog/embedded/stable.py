@@ -1,7 +1,10 @@
-"""What a follower may read of a log with Kafka's transactions.
+"""What a follower may read of a replica, and of a log with Kafka's transactions.
 
-A follower stops at the *stable offset*, where the oldest open transaction begins, and gets a GAP
-for each aborted batch (``committed.py``). How it learns of transactions depends on the directory:
+In a node's replica, a follower sees only the batches that are known to be committed
+(``log/replica/reader.py``). So nothing that it has examined or returned is ever replaced.
+
+It also stops at the *stable offset*, where the oldest open transaction begins, and gets a GAP for
+each aborted batch (``committed.py``). How it learns of transactions depends on the directory:
 
 - In a **replica**, one can open at any time, and the end of the log must never be beyond it. So the
   follower looks at each header after the newest snapshot, unless that shows transactions already.
@@ -19,11 +22,12 @@ from quorumlog.embedded.committed import has_transactional, new_outcomes
 from quorumlog.errors import Corrupt, IndexOutOfRange
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.following.follower import FollowedLog
-from quorumlog.log.format.batch import TRANSACTIONAL, Batch, BatchHeader
+from quorumlog.log.format.batch import TRANSACTIONAL, Batch
 from quorumlog.log.ownership import is_replica, was_embedded
 from quorumlog.log.reading.reader import Fetched
+from quorumlog.log.replica.reader import LogEnd, ReplicaReader
 from quorumlog.log.state_snapshot import has_transactions, load_newest
-from quorumlog.types import Index, Offset, Term
+from quorumlog.types import Index, Offset
 
 if TYPE_CHECKING:
     from quorumlog.broker.partition.transaction_outcomes import TransactionOutcomes
@@ -37,14 +41,16 @@ class StableLog:
         self._log = log
         self._readable = log.readable()
         self._is_replica = is_replica(log.disk, log.directory)
+        self._reader = ReplicaReader(log.disk, log.directory) if log.is_member else None
         self._mutex = Lock()
         self._outcomes: TransactionOutcomes | None = None
         """None: no transaction has turned up."""
-        self._last_index, self._last_term = Index(0), Term(0)
+        self._last_index = Index(0)
         """The last batch that was examined."""
         self._stable_offset: Offset | None = None
         """None: nothing is examined, and the whole log can be read."""
         if self._is_replica:
+            self._stable_offset = Offset(0)
             self._begin_at_snapshot()
 
     @property
@@ -63,6 +69,8 @@ class StableLog:
         """Return whether the log, or the part that can be read, has changed."""
         before = self.end_offset
         has_changed = self._log.refresh()
+        if not has_changed and self._may_have_lost_segment():
+            self._log.refresh_listing()
         self._examine()
         return has_changed or self.end_offset != before
 
@@ -130,16 +138,16 @@ class StableLog:
         log = self._log
         snapshot = load_newest(log.disk, log.directory, self._readable.last_index).snapshot
         if snapshot is None:
-            self._last_index = Index(0)
-        elif has_transactions(snapshot.state):
+            return
+        if has_transactions(snapshot.state):
             self._begin_again()
         else:
-            self._last_index, self._last_term = snapshot.index, snapshot.term
+            self._last_index = snapshot.index
 
     def _begin_again(self) -> None:
         """Examine the whole log for its transactions. Nothing can be read before that has ended."""
         self._outcomes = new_outcomes()
-        self._last_index, self._last_term = Index(0), Term(0)
+        self._last_index = Index(0)
         self._stable_offset = Offset(0)
 
     def _examine(self) -> None:
@@ -149,20 +157,18 @@ class StableLog:
 
     def _catch_up(self) -> None:
         """Examine the new batches, and move the stable offset. The caller holds the mutex."""
-        log = self._readable
+        self._advance_commit_floor()
         while True:
-            # Repeated if the writer deletes or truncates these batches in the meantime.
+            # Repeated if the writer deletes these batches in the meantime.
             with suppress(IndexOutOfRange):
-                end_offset = log.end_offset
-                if self._is_truncated():
-                    if self._outcomes is None:
-                        self._begin_at_snapshot()
-                    else:
-                        self._begin_again()
-                if self._outcomes is None and self._finds_flag():
+                # The offset first. Another thread may advance the floor, and all that can be read
+                # has to be examined.
+                end_offset = self._log.committed_offset()
+                last_index = self._readable.commit_floor
+                if self._outcomes is None and self._finds_flag(last_index):
                     self._begin_again()
                 if self._outcomes is not None:
-                    self._add_batches(self._outcomes)
+                    self._add_batches(self._outcomes, last_index)
                 break
         undecided = None if self._outcomes is None else self._outcomes.first_undecided_offset
         if undecided is None or was_embedded(self._log.disk, self._log.directory):
@@ -170,33 +176,45 @@ class StableLog:
         else:
             self._stable_offset = Offset(min(undecided, end_offset))
 
-    def _is_truncated(self) -> bool:
-        """Whether a new leader has replaced the last batch that was examined."""
-        log, index = self._readable, self._last_index
-        if index < log.start_index:
-            return False
-        return index > log.last_index or log.term_at(index) != self._last_term
+    def _advance_commit_floor(self) -> None:
+        if self._reader is not None:
+            log = self._readable
+            end = LogEnd(*self._log.end())
+            index = self._reader.committed_index(end, log.commit_floor, log.headers)
+            self._log.advance_commit_floor(index)
 
-    def _finds_flag(self) -> bool:
+    def _may_have_lost_segment(self) -> bool:
+        """Whether a new leader may have made the replica remove the segment that is followed. The
+        open file does not show that."""
+        if self._reader is None:
+            return False
+        with self._mutex:
+            return self._reader.is_behind(LogEnd(*self._log.end()))
+
+    def _finds_flag(self, last_index: Index) -> bool:
+        first_index = self._next_index()
+        if first_index > last_index:
+            return False
         # The reader may begin after the damage. If it does not, its own read reports that, and it
         # also finds the flag by itself.
         with suppress(Corrupt):
-            for header in self._readable.headers(self._next_index()):
+            for header in self._readable.headers(first_index):
                 if header.flags & TRANSACTIONAL:
                     return True
-                self._passed(header)
+                self._last_index = header.last_index
+                if header.last_index >= last_index:
+                    break
         return False
 
-    def _add_batches(self, outcomes: "TransactionOutcomes") -> None:
+    def _add_batches(self, outcomes: "TransactionOutcomes", last_index: Index) -> None:
         first_index = self._next_index()
-        if first_index > self._readable.last_index:
+        if first_index > last_index:
             return
         for batch in chain.from_iterable(self._log.stream(first_index)):
             outcomes.add(batch)
-            self._passed(batch.header)
+            self._last_index = batch.header.last_index
+            if self._last_index >= last_index:
+                return
 
     def _next_index(self) -> Index:
         return max(Index(self._last_index + 1), self._readable.start_index)
-
-    def _passed(self, header: BatchHeader) -> None:
-        self._last_index, self._last_term = header.last_index, header.term

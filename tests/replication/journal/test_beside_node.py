@@ -9,10 +9,12 @@ from dataclasses import replace
 
 import pytest
 
-from quorumlog.log.backup.journaled import JournalReading
+from quorumlog.log.backup.log_backup import copy_log
 from quorumlog.log.backup.log_copy import LogCopy
-from quorumlog.log.following.journal import follow_log
 from quorumlog.log.inspection.verify import verify
+from quorumlog.log.replica.following import follow_log
+from quorumlog.log.replica.journal_reading import JournalReading
+from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.replication.journal.config import JournalConfig
 from quorumlog.types import RaftGroupId
 from sim.restore.blocking import BlockingCall
@@ -70,8 +72,11 @@ async def test_no_program_misses_an_acknowledged_record_or_takes_a_change_for_da
                 assert followed.end_offset >= count
                 count = len(node.acknowledged[GROUP])
                 # Without keys, the backup of an encrypted node waits for the node.
-                journaled = JournalReading(disk, PATHS.groups, None).batches_to_copy(call.sleep)
-                assert copy.run(journaled.get(GROUP, ())).end_offset >= count
+                journal = JournalReading(disk, PATHS.groups, None)
+                journal.wait_for_unread(call.sleep)
+                reader = ReplicaReader(disk, REPLICA, journal)
+                reader.check_segments(FixedClock())
+                assert copy_log(copy, reader, None).end_offset >= count
                 count = len(node.acknowledged[GROUP])
                 (report,) = verify(disk, REPLICA, ring=keys)
                 assert report.is_clean

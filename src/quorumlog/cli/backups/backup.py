@@ -45,7 +45,7 @@ _MIB = 1024 * 1024
     "--allow-missing",
     is_flag=True,
     help="Exit with 0 even if the backup lacks records in object storage, or partitions that the "
-    "node is recovering.",
+    "node has lost or is recovering.",
 )
 @json_option
 @pass_context
@@ -56,8 +56,9 @@ def backup(
 
     DIR is the directory of a log, or the data directory of a node. BACKUP contains every record
     that was acknowledged before the command started. It appears when it is complete, checked and
-    durable. An earlier backup of the same log or node is replaced, and unchanged files are not
-    copied again. `quorumlog cluster backup` copies all nodes over the network.
+    durable. An earlier backup of the same log or node is replaced, unless it has records that DIR
+    has lost. Unchanged files are not copied again. `quorumlog cluster backup` copies all nodes over
+    the network.
 
     Records in object storage are not copied. The command then names them, and exits with 1.
     """
@@ -107,9 +108,10 @@ def _back_up_node(context: CliContext, source: str, target: str, keys: str | Non
         return is_complete
     what = f"the metadata and {plural(copied.partitions, 'partition')}"
     if copied.skipped:
-        raft_groups = ", ".join(map(str, copied.skipped))
-        what += f" (without Raft groups {raft_groups}, which this node is recovering)"
+        what += f" (without {', '.join(copied.missing)}, which this node has lost or is recovering)"
     print(f"backed up {what} to {target}: {_sizes_of(copied)}")
+    if copied.skipped:
+        print(f"`quorumlog log verify {shlex.quote(source)}` says what is wrong, and what to do")
     print_left_out(copied.left_out)
     return is_complete
 
@@ -262,6 +264,11 @@ def _print_restored_log(context: CliContext, target: str, copied: "CopiedLog") -
     else:
         print(f"restored offsets [{copied.start_offset}, {copied.end_offset}) to {target}")
         print_left_out(copied.left_out)
+        if copied.committed_offset is not None and copied.committed_offset < copied.end_offset:
+            print(
+                f"unconfirmed: offsets [{copied.committed_offset}, {copied.end_offset}) were not "
+                "known to be committed at the backup, so the topic may have got other records there"
+            )
 
 
 def _print_restored_node(target: str, restored: "RestoredNode") -> None:

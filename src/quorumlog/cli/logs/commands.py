@@ -5,6 +5,7 @@ one flaw in one file. The commands exit with ``DAMAGED`` if damage is found, or 
 repair.
 """
 
+import shlex
 import sys
 import time
 from collections.abc import Iterator
@@ -68,20 +69,26 @@ def log() -> None:
 def verify(context: CliContext, directory: str, keys: str | None, fast: bool) -> int:
     """Check all data in DIR for damage, without changing anything.
 
-    DIR is a log, or a directory that contains logs, such as the data directory of a node. A log
-    that is in use is checked up to its last sync. The exit code is 1 if there is damage. Records
-    in object storage are named, and not checked.
+    DIR is a log, or a directory that contains logs, such as the data directory of a node. A node
+    or a backup is also compared with what it should contain. A log that is in use is checked up to
+    its last sync. The exit code is 1 if something is damaged or missing. Records in object storage
+    are named, and not checked.
     """
     from quorumlog.backups.one_replica import uploaded_records
+    from quorumlog.backups.verifying import verify_directory
     from quorumlog.log.backup.kinds import check_verifiable
-    from quorumlog.log.inspection.verify import verify as verify_logs
-    from quorumlog.runtime.system import SystemDisk
+    from quorumlog.runtime.system import SystemClock, SystemDisk
 
     check_verifiable(SystemDisk(), directory, expects_cluster=False)
     ring = ring_of(keys)
     with Meter() as meter:
-        reports = verify_logs(
-            SystemDisk(), directory, ring=ring, with_records=not fast, progress=meter.add
+        reports = verify_directory(
+            SystemDisk(),
+            directory,
+            SystemClock(),
+            ring=ring,
+            with_records=not fast,
+            progress=meter.add,
         )
     unchecked = [
         records
@@ -301,6 +308,7 @@ def finding_document(finding: "Finding") -> dict[str, Any]:
         "found": finding.found,
         "indexes": _span(finding.indexes),
         "offsets": _span(finding.offsets),
+        "advice": finding.advice,
     }
 
 
@@ -351,12 +359,15 @@ def _print_reports(reports: "list[LogReport]") -> None:
     for report in reports:
         for finding in report.findings:
             print(f"{finding.severity}: {finding.flaw}: {finding}")
+            if finding.advice:
+                print(f"  {finding.advice}")
         if report.dropped:
             print(f"{report.directory}: and {plural(report.dropped, 'finding')} more")
     for report in reports:
-        flaws = {finding.flaw for finding in report.findings if finding.severity != "note"}
+        flaws = {it.flaw for it in report.findings if it.severity != "note" and not it.advice}
         if flaws - {"locked"}:
-            print(f"`quorumlog log repair {report.directory}` shows the possible repairs")
+            directory = shlex.quote(report.directory)
+            print(f"`quorumlog log repair {directory}` shows the possible repairs")
 
 
 def _remark(report: "LogReport") -> str:

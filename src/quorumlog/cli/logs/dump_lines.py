@@ -3,7 +3,7 @@
 import sys
 from collections.abc import Callable, Iterator
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from quorumlog.cli.output import print_json
 from quorumlog.client.reports.documents import text_or_base64
@@ -13,9 +13,6 @@ from quorumlog.log.format.compression import name_of
 from quorumlog.log.inspection.damage import Finding
 from quorumlog.log.inspection.dump import DumpedBatch
 from quorumlog.types import Record, given_time_ms
-
-if TYPE_CHECKING:
-    from quorumlog.broker.partition.transaction_outcomes import TransactionOutcomes
 
 _COLUMNS = "{:>10}  {:>12}  {:>8}  {:>5}  {:<8} {:>13}  {:<14}  {:<5} {:>9}  {:<20} {}"
 
@@ -35,7 +32,7 @@ def print_dump(
         Whether there was no damage, and everything could be printed.
     """
     is_intact = True
-    outcomes = cache(lambda: _outcomes_of(read_items()))
+    outcomes = cache(lambda: _Outcomes(read_items()))
     left = -1 if count is None else count
     if not with_records and not as_json:
         header = ("INDEX", "OFFSET", "OFFSETS", "TERM", "KIND", "TIME", "PRODUCER", "CODEC")
@@ -47,11 +44,14 @@ def print_dump(
         elif with_records:
             stored = item.stored.header
             is_readable = item.plain is not None
-            if is_readable and stored.flags & TRANSACTIONAL and not outcomes().is_committed(stored):
-                offsets = f"offsets [{stored.base_offset}, {stored.next_offset})"
-                print(f"not shown: {offsets} are of no committed transaction", file=sys.stderr)
-                continue
-            printed, is_shown = _print_records(item, start_offset, left, as_json)
+            is_confirmed = item.is_committed
+            if is_readable and stored.flags & TRANSACTIONAL:
+                if not outcomes().stored.is_committed(stored):
+                    offsets = f"offsets [{stored.base_offset}, {stored.next_offset})"
+                    print(f"not shown: {offsets} are of no committed transaction", file=sys.stderr)
+                    continue
+                is_confirmed = outcomes().confirmed.is_committed(stored)
+            printed, is_shown = _print_records(item, start_offset, left, as_json, is_confirmed)
             left -= printed
             is_intact &= is_shown
         else:
@@ -62,11 +62,19 @@ def print_dump(
     return is_intact
 
 
-def _outcomes_of(items: Iterator[DumpedBatch | Finding]) -> "TransactionOutcomes":
-    from quorumlog.broker.partition.transaction_outcomes import TransactionOutcomes
+class _Outcomes:
+    """The outcomes of transactions, by all batches and by those that are known to be committed."""
 
-    batches = (item.plain for item in items if isinstance(item, DumpedBatch))
-    return TransactionOutcomes(batch for batch in batches if batch is not None)
+    def __init__(self, items: Iterator[DumpedBatch | Finding]) -> None:
+        from quorumlog.broker.partition.transaction_outcomes import TransactionOutcomes
+
+        self.stored = TransactionOutcomes()
+        self.confirmed = TransactionOutcomes()
+        for item in items:
+            if isinstance(item, DumpedBatch) and item.plain is not None:
+                self.stored.add(item.plain)
+                if item.is_committed:
+                    self.confirmed.add(item.plain)
 
 
 def _command_in(item: DumpedBatch) -> dict[str, Any] | None:
@@ -118,6 +126,7 @@ def _print_batch(item: DumpedBatch, as_json: bool) -> None:
                 "body_bytes": header.body_length,
                 "file": item.file,
                 "position": item.byte_position,
+                **({} if item.is_committed else {"unconfirmed": True}),
                 **({} if command is None else {"command": command}),
             }
         )
@@ -126,6 +135,8 @@ def _print_batch(item: DumpedBatch, as_json: bool) -> None:
     if command is not None:
         details = (f"{name}={value}" for name, value in command.items() if name != "name")
         place += f"  {command['name']} {' '.join(details)}"
+    if not item.is_committed:
+        flags.append("unconfirmed")
     producer = "-"
     if header.producer_id:
         producer = f"{header.producer_id}/{header.producer_epoch}/{header.sequence}"
@@ -147,7 +158,7 @@ def _print_batch(item: DumpedBatch, as_json: bool) -> None:
 
 
 def _print_records(
-    item: DumpedBatch, start_offset: int, limit: int, as_json: bool
+    item: DumpedBatch, start_offset: int, limit: int, as_json: bool, is_confirmed: bool
 ) -> tuple[int, bool]:
     """Print at most ``limit`` records. Returns their number, and whether all could be decoded."""
     printed = 0
@@ -155,7 +166,7 @@ def _print_records(
         for record in item.records(start_offset):
             if printed == limit:
                 break
-            _print_record(record, as_json)
+            _print_record(record, as_json, is_confirmed)
             printed += 1
     except QuorumlogError as error:
         header = item.stored.header
@@ -168,7 +179,7 @@ def _print_records(
     return printed, True
 
 
-def _print_record(record: Record, as_json: bool) -> None:
+def _print_record(record: Record, as_json: bool, is_confirmed: bool) -> None:
     time_ms = given_time_ms(record)
     if as_json:
         document: dict[str, Any] = {"offset": record.offset, "timestamp_ms": record.timestamp_ms}
@@ -180,12 +191,15 @@ def _print_record(record: Record, as_json: bool) -> None:
         document["headers"] = headers
         if time_ms is not None:
             document["event_time_ms"] = time_ms
+        if not is_confirmed:
+            document["unconfirmed"] = True
         print_json(document)
         return
     key = "-" if record.key is None else _shown(record.key)
     value = "-" if record.value is None else _shown(record.value)
     event_time = "" if time_ms is None else f"\tevent_time_ms={time_ms}"
-    print(f"{record.offset:>12}  {record.timestamp_ms:>13}  {key}\t{value}{event_time}")
+    remark = "" if is_confirmed else "\tunconfirmed"
+    print(f"{record.offset:>12}  {record.timestamp_ms:>13}  {key}\t{value}{event_time}{remark}")
 
 
 def _shown(data: bytes) -> str:

@@ -1,15 +1,15 @@
-"""Gets the batches for a backup that are only in the journal of a node.
+"""Reads the journal of a node once, for a backup, a dump or a check of its replicas.
 
-A backup needs no keys, but an encrypted journal cannot be read without them. The backup of a
-running node then waits until the node has written these batches to their segments.
+These need no keys, but an encrypted journal cannot be read without them. The backup of a running
+node then waits until the node has written the batches to their segments.
 """
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.errors import KeyMissing, WrongKey
+from quorumlog.errors import ConfigError, KeyMissing, WrongKey
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.journal.anchor import JournalPaths, load_anchor
 from quorumlog.log.journal.beside_node import is_running, journaled_batches, retry_while_changing
@@ -29,6 +29,9 @@ class JournalReading:
     """The journal of one directory of Raft groups, as it is when this object is created.
 
     The wait is a step of its own, so that the waits for the workers of a node can overlap.
+
+    Attributes:
+        key_error: why the batches are unknown. Only the stored checksums were checked then.
     """
 
     def __init__(self, disk: Disk, groups_directory: str, keys: "KeyRing | None") -> None:
@@ -41,35 +44,37 @@ class JournalReading:
         self._disk = disk
         self._paths = JournalPaths(groups_directory)
         self._batches: Mapping[RaftGroupId, list[Batch]] = {}
-        self._key_error: KeyMissing | WrongKey | None = None
+        self.key_error: KeyMissing | WrongKey | ConfigError | None = None
         self._unread_end: JournalEnd | None = None
         try:
             self._batches = journaled_batches(disk, groups_directory, keys)
-        except (KeyMissing, WrongKey) as error:
-            self._key_error = error
+        except (KeyMissing, WrongKey, ConfigError) as error:
+            self.key_error = error
             check = partial(check_journal, disk, groups_directory)
             self._unread_end = retry_while_changing(disk, groups_directory, check)
 
-    def batches_to_copy(
-        self, sleep: Callable[[float], None] = time.sleep
-    ) -> Mapping[RaftGroupId, list[Batch]]:
-        """Return batches by Raft group. Each batch that was acknowledged before the creation of
-        this object is among them, or is in its segment on return.
+    def batches_of(self, group: RaftGroupId) -> Sequence[Batch]:
+        """The batches of ``group``, in the order of the journal."""
+        return self._batches.get(group, ())
+
+    def wait_for_unread(self, sleep: Callable[[float], None] = time.sleep) -> None:
+        """Return when each batch that was acknowledged before the creation of this object is in
+        :meth:`batches_of`, or in its segment.
 
         Raises:
             KeyMissing, WrongKey: the keys cannot read the journal, and no running node has emptied
                 it.
             OSError
         """
-        error, end = self._key_error, self._unread_end
+        error, end = self.key_error, self._unread_end
         if error is None or end is None:
-            return self._batches
+            return
         state = f"the node has not written them within {_MAX_WAIT_S:.0f} s"
         for _ in range(int(_MAX_WAIT_S / _POLL_S)):
             # First, because a node that stops removes its journal before it releases the lock.
             was_running = is_running(self._disk, self._paths.groups)
             if self._is_written(end):
-                return {}
+                return
             if not was_running:
                 state = "a start of the node would write them"
                 break

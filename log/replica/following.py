@@ -4,6 +4,7 @@ The journal is a log itself, so a second :class:`FollowedLog` reads its new roun
 the replica stay in memory until its segment has them.
 """
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from quorumlog.errors import Corrupt, ProtocolError, UnusableDirectory
@@ -16,11 +17,12 @@ from quorumlog.log.journal.beside_node import (
     place_of,
     retry_while_changing,
 )
-from quorumlog.log.journal.entries import continuation, entries_of
+from quorumlog.log.journal.entries import entries_of
 from quorumlog.log.journal.reading import check_journal, has_journal
+from quorumlog.log.replica.reader import LogEnd, ReplicaReader
 from quorumlog.log.segments.mark import Mark
 from quorumlog.ports import Clock, Disk
-from quorumlog.types import Index, Term
+from quorumlog.types import Index, RaftGroupId, Term
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -32,9 +34,16 @@ def follow_log(disk: Disk, directory: str, clock: Clock, keys: "KeyRing | None")
     place = place_of(disk, directory)
     if place is None:
         return FollowedLog(disk, directory, clock, keys)
-    journal = JournalFollower(disk, place, clock, keys)
+    reader = ReplicaReader(disk, directory)
+    reader.journal = journal = JournalFollower(disk, place, reader, clock, keys)
     is_stopped = not is_running(disk, place.groups)
-    return FollowedLog(disk, directory, clock, keys, journal, is_stopped=is_stopped)
+    log = FollowedLog(disk, directory, clock, keys, journal, is_stopped=is_stopped)
+    try:
+        reader.check_journaled(LogEnd(*log.end()))
+    except BaseException:
+        log.close()
+        raise
+    return log
 
 
 class JournalFollower:
@@ -42,9 +51,15 @@ class JournalFollower:
     it."""
 
     def __init__(
-        self, disk: Disk, place: ReplicaPlace, clock: Clock, keys: "KeyRing | None"
+        self,
+        disk: Disk,
+        place: ReplicaPlace,
+        reader: ReplicaReader,
+        clock: Clock,
+        keys: "KeyRing | None",
     ) -> None:
         self._disk = disk
+        self._reader = reader
         self._paths = JournalPaths(place.groups)
         self._group = place.group
         self._clock = clock
@@ -69,6 +84,9 @@ class JournalFollower:
         self._is_first_read = False
         return len(self._batches) > count
 
+    def batches_of(self, group: RaftGroupId) -> Iterable[Batch]:
+        return self._batches.values() if group == self._group else ()
+
     def batches_after(self, mark: Mark) -> list[Batch]:
         """The batches that continue a segment which ends at ``mark``. Forgets the earlier ones."""
         self._batches = {
@@ -76,12 +94,7 @@ class JournalFollower:
             for (term, index), batch in self._batches.items()
             if (term, index) > (mark.term, mark.index)
         }
-        return continuation(
-            self._batches.values(),
-            next_index=mark.index + 1,
-            end_offset=mark.next_offset,
-            last_term=mark.term,
-        )
+        return self._reader.journaled_after(LogEnd(mark.index + 1, mark.next_offset, mark.term))
 
     def close(self) -> None:
         """Close the files. The next :meth:`refresh` opens them again."""

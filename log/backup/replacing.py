@@ -1,0 +1,134 @@
+"""Decides whether the new copy of a log may replace an earlier one.
+
+It may if its source has only grown since, apart from retention and compaction. A source that was
+emptied, replaced by an older or another directory, or repaired with gaps lacks records of which the
+earlier backup may be the last copy.
+"""
+
+import shlex
+from collections.abc import Mapping
+from contextlib import suppress
+from itertools import count
+from typing import Any
+
+from quorumlog.errors import Corrupt, UnusableDirectory
+from quorumlog.log.backup.log_copy import CopiedLog
+from quorumlog.log.format.batch import TRANSACTIONAL, BatchHeader, Kind
+from quorumlog.log.inspection.inventory import QUARANTINE_PREFIX
+from quorumlog.log.replica.reader import ReplicaReader
+from quorumlog.log.replica.stored import stored_end, stored_headers
+from quorumlog.ports import Disk
+
+
+def check_unchanged(disk: Disk, directory: str, described: Mapping[str, Any]) -> None:
+    """Raise UnusableDirectory if the copy of a log was written to after the backup. A copy that has
+    lost files is no obstacle: the new backup copies them again."""
+    try:
+        stored = stored_end(disk, directory)
+    except (Corrupt, FileNotFoundError):
+        return
+    if stored is None or stored.mark.index < described["last_index"]:
+        return
+    if stored.mark.index > described["last_index"] or not stored.mark.is_closed:
+        raise UnusableDirectory(
+            f"{directory} was written to since it was backed up, and these changes would be "
+            "lost: choose a new directory"
+        )
+
+
+def repairs_in(disk: Disk, directory: str) -> list[str]:
+    """The names of the folders that repairs have left in a log."""
+    with suppress(FileNotFoundError):
+        names = disk.list_directory(directory)
+        return [name for name in names if name.startswith(QUARANTINE_PREFIX)]
+    return []
+
+
+def find_loss(
+    disk: Disk,
+    earlier: str,
+    described: Mapping[str, Any],
+    source: str,
+    copy: str,
+    copied: CopiedLog,
+) -> str:
+    """Say what the ``earlier`` copy has and the new one lacks. Empty: nothing.
+
+    Args:
+        described: the entry of the earlier copy in its manifest.
+        copy, copied: the directory and the description of the new copy of ``source``.
+    """
+    index: int = described["last_index"]
+    if ReplicaReader(disk, source).saved_term() > described["last_term"]:
+        # The leader of a later term may have replaced the batches that were not committed.
+        index = min(index, _commit_floor(disk, earlier))
+    if copied.last_index < index:
+        return (
+            f"it ends with batch {copied.last_index} at offset {copied.end_offset}, and the backup "
+            f"with batch {described['last_index']} at offset {described['end_offset']}"
+        )
+    old, new = _header_at(disk, earlier, index), _header_at(disk, copy, index)
+    if old is not None and new is not None and _stamp_of(old) != _stamp_of(new):
+        return f"it has other records than the backup before offset {old.next_offset}"
+    if not set(repairs_in(disk, source)) <= set(described.get("repairs", ())):
+        return _find_gap(disk, earlier, copy, copied)
+    return ""
+
+
+def refusal(disk: Disk, source: str, target: str, losses: str, restore: str = "") -> str:
+    """The message for a backup that does not replace ``target``.
+
+    Args:
+        restore: further arguments of the command that restores the lost records.
+    """
+    old = shlex.quote(target)
+    restored = shlex.quote(_unused(disk, f"{target}-restored"))
+    new = shlex.quote(_unused(disk, target))
+    return (
+        f"{target} was not replaced, because it may be the last copy of records that {source} does "
+        f"not have: {losses}. Check that the right disk is mounted, and that no older directory "
+        f"was put in its place. `quorumlog restore {old} {restore}{restored}` gets these records "
+        f"back. To keep them and to back up the present data too, run `quorumlog backup "
+        f"{shlex.quote(source)} {new} --allow-missing`"
+    )
+
+
+def _unused(disk: Disk, path: str) -> str:
+    numbered = (path if number == 1 else f"{path}-{number}" for number in count(1))
+    return next(each for each in numbered if not disk.exists(each))
+
+
+def _commit_floor(disk: Disk, directory: str) -> int:
+    with suppress(Corrupt, FileNotFoundError):
+        stored = stored_end(disk, directory)
+        return 0 if stored is None else stored.mark.commit_floor
+    return 0
+
+
+def _header_at(disk: Disk, directory: str, index: int) -> BatchHeader | None:
+    """None: retention or compaction has removed the batch, or it is damaged."""
+    with suppress(Corrupt, FileNotFoundError):
+        for header in stored_headers(disk, directory, index):
+            return header if header.index == index and header.kind is not Kind.GAP else None
+    return None
+
+
+def _stamp_of(header: BatchHeader) -> tuple[int, int, int]:
+    """What tells a batch from another one with its index, also after a compaction."""
+    return header.term, header.timestamp_ms, header.next_offset
+
+
+def _find_gap(disk: Disk, earlier: str, copy: str, copied: CopiedLog) -> str:
+    """Name the first gap in ``copy`` for which ``earlier`` has records. Reads all headers."""
+    for gap in stored_headers(disk, copy, copied.start_index):
+        if gap.kind is not Kind.GAP or gap.next_offset <= copied.start_offset:
+            continue
+        with suppress(Corrupt, FileNotFoundError):
+            for old in stored_headers(disk, earlier, gap.index):
+                if old.index >= gap.next_index:
+                    break
+                # The records of an aborted transaction become a gap without any loss.
+                if old.kind is Kind.RECORDS and not old.flags & TRANSACTIONAL:
+                    offsets = f"[{gap.base_offset}, {gap.next_offset})"
+                    return f"it was repaired, and has a gap at the offsets {offsets}"
+    return ""
