@@ -1,6 +1,12 @@
 """Describes records that a backup, a restore or an import does not have."""
 
+from collections.abc import Sequence
+from typing import Final
+
 from quorumlog._dataclasses import dataclass
+from quorumlog.runtime.logger import get_logger
+
+_log = get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,3 +25,21 @@ class LeftOut:
 
     def __str__(self) -> str:
         return f"{self.partition}: offsets [{self.start_offset}, {self.end_offset}) {self.reason}"
+
+
+NOT_IN_BACKUP: Final = "were backed up, but the files of the backup no longer have them"
+
+
+def lost_from_backup(name: str, backed_up: range, found: range) -> list[LeftOut]:
+    """Compare the offsets that a manifest names with those that a restore has ``found``."""
+    before = LeftOut(name, backed_up.start, min(found.start, backed_up.stop), NOT_IN_BACKUP)
+    after = LeftOut(name, max(found.stop, backed_up.start), backed_up.stop, NOT_IN_BACKUP)
+    return [each for each in (before, after) if each.start_offset < each.end_offset]
+
+
+def warn_of(left_out: Sequence[LeftOut]) -> None:
+    """Log a warning for each range. Call this before the result of a backup or restore appears. A
+    program that was written for an earlier release does not look for ``left_out`` in the result.
+    """
+    for each in left_out:
+        _log.warning("records_left_out", records=str(each))

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from quorumlog.errors import IncompleteLog, UnusableDirectory
 from quorumlog.log.backup.destination import Destination, read_manifest
-from quorumlog.log.backup.left_out import LeftOut
+from quorumlog.log.backup.left_out import LeftOut, lost_from_backup, warn_of
 from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
 from quorumlog.log.backup.replacing import check_unchanged, find_loss, refusal, repairs_in
 from quorumlog.log.journal.beside_node import place_of
@@ -113,6 +113,15 @@ def restore_log(
         copied = LogCopy(disk, backup, destination.path).run()
         check_is_whole(backup, copied, manifest["log"]["last_index"])
         copied = replace(copied, committed_offset=manifest["log"].get("committed_offset"))
+        described = manifest["log"]
+        # A program may have written to the backup, and then have deleted records on purpose.
+        if copied.last_index <= described["last_index"]:
+            backed_up = range(described["start_offset"], described["end_offset"])
+            lost = lost_from_backup(
+                backup, backed_up, range(copied.start_offset, copied.end_offset)
+            )
+            warn_of(lost)
+            copied = replace(copied, left_out=tuple(lost))
         if complete is not None:
             copied = complete(destination.path, copied, manifest["created_ms"])
         destination.finish()

@@ -249,7 +249,8 @@ class Bucket(Protocol):
         ...
 
     async def copy_from(self, source: "Bucket", source_name: str, name: str) -> bool:
-        """Create or replace ``name`` with a copy of an object of ``source``, inside the store.
+        """Create ``name`` as a copy of an object of ``source``, inside the store. Use a new name:
+        an object that it had before could hide a failure of the copy.
 
         Returns:
             True when the copy is durable. It does not depend on the original, and nothing has

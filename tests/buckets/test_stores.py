@@ -6,6 +6,7 @@ SeaweedFS and Azurite show what they can. A proxy adds the answers of other prov
 import asyncio
 import os
 import re
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -49,7 +50,7 @@ async def expect_in_all_calls(bucket, kind, text):
 
 
 @pytest.mark.parametrize("variable", ["AWS_ENDPOINT_URL", "AWS_ENDPOINT"])
-async def test_s3_copies_between_buckets_with_one_request(s3, opened, variable):
+async def test_s3_copies_between_buckets_without_a_download(s3, opened, variable):
     data = os.urandom(100_000)
     with s3.proxy() as proxy:
         environment = s3.environment(proxy.port)
@@ -60,7 +61,7 @@ async def test_s3_copies_between_buckets_with_one_request(s3, opened, variable):
         await target.put("first", b"")  # which creates the bucket
         proxy.requests.clear()
         assert await target.copy_from(source, "a", "b")
-        assert proxy.requests == [("PUT", f"/second/{variable}/b")]
+        assert proxy.requests == [(verb, f"/second/{variable}/b") for verb in ("PUT", "GET")]
         assert await target.get("b") == data
 
 
@@ -83,6 +84,21 @@ async def test_a_refused_copy_is_an_answer_and_a_failed_one_is_an_error(s3, open
         proxy.fault = lambda *_: 503
         with pytest.raises(Unavailable, match="cannot copy to s3://"):
             await bucket.copy_from(bucket, "a", "b")
+
+
+async def test_an_error_with_the_status_200_is_no_success(proxy, open_proxied, monkeypatch):
+    bucket = open_proxied()
+    await bucket.put("a", b"1")
+    proxy.fault = lambda method, _: (200, "AccessDenied") if method == "PUT" else None
+    with pytest.raises(Unavailable, match="reported success, but the object is missing"):
+        await bucket.copy_from(bucket, "a", "b")
+    with pytest.raises(Unavailable, match="cannot write"):
+        await bucket.put("b", b"1")
+    # As if that response also had the headers of a success.
+    monkeypatch.setattr(cloud, "_upload", AsyncMock())
+    for name, found in (("b", "is missing"), ("a", "has 1 bytes, not 2")):
+        with pytest.raises(Unavailable, match=found):
+            await bucket.put(name, b"22")
 
 
 # -- what providers require or lack ------------------------------------------------------------
@@ -127,7 +143,7 @@ async def test_a_store_without_checksums_is_asked_only_once(proxy, open_proxied,
     await bucket.put("a", b"1")
     proxy.requests.clear()
     await bucket.put("b", b"2")
-    assert len(proxy.requests) == 1
+    assert [method for method, _ in proxy.requests] == ["PUT", "GET"]
     assert await bucket.list("") == [("a", 1), ("b", 1)]
 
 
@@ -201,7 +217,11 @@ async def test_slow_transfers_outlast_the_limit_for_silence(proxy, open_proxied,
     proxy.piece_s = 0.1
     proxy.requests.clear()
     _, read = await asyncio.gather(bucket.put("up", data), bucket.get("down"))
-    assert sorted(method for method, _ in proxy.requests if method != "HEAD") == ["GET", "PUT"]
+    assert sorted(method for method, _ in proxy.requests if method != "HEAD") == [
+        "GET",
+        "GET",
+        "PUT",
+    ]
     proxy.piece_s = 0.0
     assert read == await bucket.get("up") == data
 

@@ -34,7 +34,7 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.backups.contents import KIND, SCRATCH, copy_states, names_in
 from quorumlog.backups.new_cluster import GROUPS
 from quorumlog.backups.node_files import NodeFiles, is_state_machine, name_of
-from quorumlog.backups.uploads import find_uploads, warn_of
+from quorumlog.backups.uploads import find_uploads
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_ring
 from quorumlog.errors import (
@@ -49,7 +49,7 @@ from quorumlog.log.backup.destination import (
     read_manifest,
     write_manifest,
 )
-from quorumlog.log.backup.left_out import LeftOut
+from quorumlog.log.backup.left_out import LeftOut, warn_of
 from quorumlog.log.backup.log_backup import copy_log, describe, with_commit_floor
 from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
 from quorumlog.log.backup.replacing import check_unchanged, find_loss, refusal, repairs_in

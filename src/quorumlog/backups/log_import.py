@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 from quorumlog._dataclasses import dataclass
 from quorumlog.backups.new_cluster import NewCluster
 from quorumlog.backups.rewriting import EMBEDDED_TERM, Rewriter
-from quorumlog.backups.uploads import find_uploads, warn_of
+from quorumlog.backups.uploads import find_uploads
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.snapshot import Contents
 from quorumlog.broker.partition.compaction_state import NOT_COMPACTED, CompactionState
@@ -37,7 +37,7 @@ from quorumlog.errors import ConfigError, InvalidArgument, LogLocked, OwnedByNod
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles, check_keys
 from quorumlog.log.backup.kinds import BackupKind, check_restorable
-from quorumlog.log.backup.left_out import LeftOut
+from quorumlog.log.backup.left_out import LeftOut, warn_of
 from quorumlog.log.backup.log_copy import LogCopy
 from quorumlog.log.config import FSYNC_NEVER, LogConfig
 from quorumlog.log.format.batch import BatchHeader, Draft, Kind

@@ -16,7 +16,7 @@ from quorumlog.backups.new_cluster import GROUPS
 from quorumlog.backups.old_bucket import OldBucket
 from quorumlog.backups.rewriting import Rewriter
 from quorumlog.backups.selection import Backups, Copy
-from quorumlog.backups.uploads import find_uploads, summary_of, warn_of
+from quorumlog.backups.uploads import find_uploads, summary_of
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files
@@ -24,7 +24,7 @@ from quorumlog.errors import NotFound, UnusableDirectory
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles, check_keys
 from quorumlog.log.backup.kinds import BackupKind, check_restorable
-from quorumlog.log.backup.left_out import LeftOut
+from quorumlog.log.backup.left_out import LeftOut, warn_of
 from quorumlog.log.backup.log_backup import check_is_whole
 from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
 from quorumlog.log.config import FSYNC_NEVER, LogConfig
@@ -96,10 +96,10 @@ def restore_partition(
         catalog = uploads.catalog
         if bucket is not None and catalog is not None and catalog.has_records:
             restore.leave_out(unexplained)
-            copied = restore.with_objects(source.path, bucket, catalog, destination.path)
+            copied = restore.with_objects(source, bucket, catalog, destination.path)
         else:
             restore.leave_out([*uploads.listed(partition), *unexplained])
-            copied = LogCopy(disk, source.path, destination.path).run()
+            copied = restore.copy(source, destination.path)
             if ring is not None:
                 # Segments that only an earlier key file can read get the active key.
                 ring.adopt(disk, destination.path)
@@ -160,8 +160,16 @@ class _PartitionRestore:
         warn_of(records)
         self.left_out += records
 
+    def copy(self, source: Copy, target: str) -> CopiedLog:
+        """Copy the files of ``source``, and note the records that they have lost."""
+        copied = LogCopy(self._disk, source.path, target).run()
+        lost = source.lost_in(self._partition, copied)
+        warn_of(lost)
+        self.left_out += lost
+        return copied
+
     def with_objects(
-        self, source: str, bucket: OldBucket, catalog: Catalog, target: str
+        self, source: Copy, bucket: OldBucket, catalog: Catalog, target: str
     ) -> CopiedLog:
         """Write the records of ``catalog``, and then those of the log in ``source``."""
         disk = self._disk
@@ -170,7 +178,7 @@ class _PartitionRestore:
         disk.make_directory(local)
         disk.make_directory(whole)
         # Opening a log writes to it, so the backup itself is not opened.
-        LogCopy(disk, source, local).run()
+        self.copy(source, local)
         with closing(self._open(local)) as tail, closing(self._open(whole)) as log:
             rewriter = Rewriter(log, tail)
             bucket.download(self._partition, catalog, rewriter.add, self.leave_out)

@@ -13,8 +13,8 @@ or if its key is missing. No function here needs the bucket (:mod:`.uploads`).
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from quorumlog.backups.uploads import find_uploads, warn_of
-from quorumlog.log.backup.left_out import LeftOut
+from quorumlog.backups.uploads import find_uploads
+from quorumlog.log.backup.left_out import LeftOut, warn_of
 from quorumlog.log.backup.log_copy import CopiedLog
 from quorumlog.log.inspection.verify import verify_log
 from quorumlog.log.ownership import node_through_links

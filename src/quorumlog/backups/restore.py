@@ -51,7 +51,7 @@ from quorumlog.errors import (
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles, check_keys
 from quorumlog.log.backup.kinds import BackupKind, check_restorable
-from quorumlog.log.backup.left_out import LeftOut
+from quorumlog.log.backup.left_out import LeftOut, warn_of
 from quorumlog.log.backup.log_backup import check_is_whole
 from quorumlog.log.backup.log_copy import LogCopy
 from quorumlog.log.config import LogConfig
@@ -235,6 +235,9 @@ class _Restore:
         self._keys = keys
         self._allow_missing = allow_missing
         self._links = links
+        self._notes: list[str] = []
+        self._left_out: list[LeftOut] = []
+        """These two name what the files of the backups have lost."""
         self._backups = backups
         self._newest = {group: copy.path for group, copy in self._backups.newest.items()}
 
@@ -263,6 +266,8 @@ class _Restore:
 
             newest = self._newest[METADATA_GROUP]
             metadata, end = read_metadata(disk, newest, scratch, self._config, self._clock)
+            if end.start_index <= self._backups.newest[METADATA_GROUP].last_index:
+                self._notes.append(f"{newest}: lacks changes of the metadata that were backed up")
             losses = find_losses(
                 disk, self._backups, metadata, metadata_in, self._keys, object_storage
             )
@@ -273,11 +278,16 @@ class _Restore:
                 cluster, metadata, end, keep_all=keep_all, removed=removed
             )
             destination.finish()
+        warn_of(self._left_out)
+        if self._notes or self._left_out:
+            self._notes.append(
+                "a backup has lost files: if another one has these logs, restore again without it"
+            )
         restored = replace(
             restored,
-            is_consistent=restored.is_consistent and not losses.partial,
-            notes=(*losses.notes, *restored.notes),
-            left_out=losses.left_out,
+            is_consistent=restored.is_consistent and not losses.partial and not self._notes,
+            notes=(*self._notes, *losses.notes, *restored.notes),
+            left_out=(*losses.left_out, *self._left_out),
             needed_folders=losses.needed_folders,
         )
         if not went_back:
@@ -376,6 +386,7 @@ class _Restore:
         copied = LogCopy(disk, source, directory, source if self._links else "").run()
         if not (self._links or self._allow_missing):
             check_is_whole(source, copied, self._backups.newest[group].last_index)
+        self._left_out += self._backups.newest[group].lost_in(source, copied)
         # A replica that was catching up has a state of its leader, whose batches never arrive.
         remove_states_after(disk, directory, copied.last_index)
         if self._keys is not None:

@@ -19,6 +19,8 @@ from quorumlog.backups.new_cluster import GROUPS
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import UnusableDirectory
+from quorumlog.log.backup.left_out import LeftOut, lost_from_backup
+from quorumlog.log.backup.log_copy import CopiedLog
 from quorumlog.ports import Disk
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 
@@ -51,6 +53,12 @@ class Copy(NamedTuple):
     path: str
     start_offset: int
     had_bucket: bool
+    end_offset: int
+
+    def lost_in(self, name: str, copied: CopiedLog) -> list[LeftOut]:
+        """The records that the manifest names, and that a restore has not found in the files."""
+        found = range(copied.start_offset, copied.end_offset)
+        return lost_from_backup(name, range(self.start_offset, self.end_offset), found)
 
 
 class Backups:
@@ -120,6 +128,7 @@ class Backups:
                     path=f"{path}/{GROUPS}/{name}",
                     start_offset=log.get("start_offset", 0),
                     had_bucket=had_bucket(manifest),
+                    end_offset=log.get("end_offset", 0),
                 )
                 group = RaftGroupId(int(name))
                 self.newest[group] = max(self.newest.get(group, copy), copy)

@@ -30,7 +30,6 @@ from quorumlog.log.format.batch import Kind
 from quorumlog.log.inspection.dump import DumpedBatch, dump
 from quorumlog.log.state_snapshot import load_newest
 from quorumlog.ports import Disk
-from quorumlog.runtime.logger import get_logger
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -42,8 +41,6 @@ MAYBE_UPLOADED: Final = (
 
 _ANY_INDEX: Final = 1 << 64
 _MAX_NAMED: Final = 10
-
-_log = get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,11 +137,3 @@ def summary_of(left_out: Sequence[LeftOut]) -> str:
     text = "; ".join(map(str, left_out[:_MAX_NAMED]))
     more = len(left_out) - _MAX_NAMED
     return f"{text}; and {more:,} more like these" if more > 0 else text
-
-
-def warn_of(left_out: Sequence[LeftOut]) -> None:
-    """Log a warning for each range. Call this before the result of a backup or restore appears. A
-    program that was written for an earlier release does not look for ``left_out`` in the result.
-    """
-    for each in left_out:
-        _log.warning("records_left_out", records=str(each))

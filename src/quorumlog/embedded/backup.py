@@ -90,16 +90,16 @@ def restore(
     out after the backup.
 
     If the log was one replica of a node, its records in object storage are not in the backup. The
-    function logs a warning for them, and returns them as ``left_out``.
+    function logs a warning for them, and returns them as ``left_out``. So it does for records whose
+    files the backup has lost.
 
     Args:
         keys: they only serve to find out what a backup of release 0.3 lacks, if its log was one
             replica of an encrypted node.
-        allow_missing: restore the backup although it has lost records since it was taken.
+        allow_missing: has no effect.
 
     Raises:
-        UnusableDirectory: ``backup`` is not a backup of a log or lacks records, or ``target`` is
-            not empty.
+        UnusableDirectory: ``backup`` is not a backup of a log, or ``target`` is not empty.
         Corrupt: the backup is damaged.
         DiskFull, StorageError
     """
@@ -116,7 +116,7 @@ def restore(
             ring = key_files(keys)
             left_out = left_out_of_restore(path, manifest, ring)
         copied = restore_log(SystemDisk(), path, copy, partial(_continue_table, copy))
-        return replace(copied, left_out=tuple(left_out))
+        return replace(copied, left_out=(*left_out, *copied.left_out))
 
 
 def _is_place_of_table(path: str) -> bool:

@@ -629,7 +629,7 @@ async def test_a_backup_that_copies_everything_takes_a_lost_object_from_the_last
 
 @pytest.mark.long
 @with_bucket
-async def test_a_backup_that_lacks_records_drops_no_earlier_one_without_consent(site):
+async def test_a_backup_that_lacks_records_drops_no_earlier_one_that_has_them(site):
     await fill(site)
     first = (await site.back_up(keys=BACKUP_KEYS)).manifest
     del site.objects.objects[middle_object(site)]
@@ -639,7 +639,23 @@ async def test_a_backup_that_lacks_records_drops_no_earlier_one_without_consent(
     taken = await site.back_up(keep_s=0)
     assert taken.dropped == []
     assert any("no backup was dropped" in each for each in taken.notes)
-    assert first.id in (await site.back_up(keep_s=0, allow_missing=True)).dropped
+    taken = await site.back_up(keep_s=0, allow_missing=True)
+    assert (taken.dropped, first.id in taken.notes[-1]) == ([], True)
+    await site.client.delete_before(TOPIC, 0, COUNT)
+    assert first.id in (await site.back_up(keep_s=0)).dropped
+
+
+@pytest.mark.long
+@with_bucket
+async def test_a_repeated_restore_writes_an_object_again_that_is_cut_short(site):
+    await fill(site)
+    await site.back_up()
+    bucket = new_bucket()
+    await restore_node(site.archive, bucket=bucket)
+    first, second, *_ = objects_in(bucket).values()
+    bucket.objects[first] = b""
+    bucket.objects[second] = bucket.objects[second][:-1]
+    assert await restored_values(site, bucket=bucket) == values(0, COUNT)
 
 
 @pytest.mark.long

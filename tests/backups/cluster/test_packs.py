@@ -35,7 +35,8 @@ async def test_a_backup_of_little_data_makes_the_same_requests_for_any_partition
         await write_to_all(site, partitions, value)
         requests = count_requests(site)
         await site.back_up()
-    assert requests == {"put": 2, "get": 2, "list": 6}  # a pack and a manifest, new and previous
+    # A pack and a manifest, new and previous, and the mark of its completion.
+    assert requests == {"put": 3, "get": 2, "list": 7}
 
     requests, search = count_requests(site), await DamageSearch.begin(site.archive)
     for backup in await site.archive.ids():

@@ -242,12 +242,16 @@ def exit_code_of_log(
     context: CliContext, left_out: "Sequence[LeftOut]", allow_missing: bool
 ) -> int:
     """Return the exit code of a command that has copied a log, and advise if it lacks records."""
+    from quorumlog.log.backup.left_out import NOT_IN_BACKUP
+
     if not left_out or allow_missing:
         return 0
+    way_out = "the backup of the node to a new directory, with --partition and --object-storage"
+    if any(records.reason == NOT_IN_BACKUP for records in left_out):
+        way_out = "another backup to a new directory"
     print_note(
-        "the result can be used, but lacks the records named above. To get them, restore the "
-        "backup of the node to a new directory, with --partition and --object-storage. "
-        "--allow-missing accepts the result",
+        f"the result can be used, but lacks the records named above. To get them, restore "
+        f"{way_out}. --allow-missing accepts the result",
         context.json,
     )
     return INCOMPLETE

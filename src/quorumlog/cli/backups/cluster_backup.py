@@ -385,8 +385,9 @@ async def _back_up(context: CliContext, archive: "Archive", options: "Options") 
 def cluster_backups(context: CliContext, location: str, verify: bool, keys: tuple[str, ...]) -> int:
     """List the backups in LOCATION, and exit with 1 if one is damaged or lacks records.
 
-    This needs no cluster. SIZE includes what a backup shares with others. The next backup replaces
-    the objects that --verify finds damaged.
+    This needs no cluster. It finds objects that are missing or have another size, and --verify also
+    those whose content has changed. SIZE includes what a backup shares with others.
+    The next backup replaces the objects that --verify finds damaged.
     """
     from quorumlog.embedded.options import key_files
     from quorumlog.log.backup.kinds import check_verifiable
@@ -413,8 +414,15 @@ def cluster_backups(context: CliContext, location: str, verify: bool, keys: tupl
         )
         for line in filter(None, dict.fromkeys(lines)):
             print(line)
+        if backups and backups[-1]["damage"]:
+            command = f"quorumlog cluster backup {shlex.quote(location)}"
+            print(f"the newest backup is damaged: run `{command}` with its usual options")
+    if not backups:
+        print_note(
+            f"{location} has no backup: check the path, and that it is mounted", context.json
+        )
     has_flaws = any(backup["damage"] or backup["lacking"] for backup in backups)
-    is_unverified = verify and any(backup["unchecked"] for backup in backups)
+    is_unverified = verify and (not backups or any(backup["unchecked"] for backup in backups))
     return 1 if has_flaws or is_unverified else 0
 
 
@@ -433,23 +441,30 @@ async def _examine(
     damage_search = await DamageSearch.begin(archive)
     lacking_search = LackingSearch(archive, keys)
     manifest = None
-    for backup in reversed(await archive.ids()):
+    ids = await archive.ids()
+    lost = await archive.lost(ids)
+    # After the ids and before the manifests, so it has all objects of a backup that is not dropped.
+    sizes = {} if verify else await archive.sizes()
+    for backup in sorted({*ids, *lost}, reverse=True):
         document: dict[str, Any] = {
             "backup": backup,
             "damage": [],
             "lacking": [],
             "unchecked": None,
         }
+        if backup in lost:
+            documents.append(document | {"damage": [lost[backup]]})
+            continue
         try:
             neighbour, manifest = manifest, await archive.load(backup)
             document |= _document(manifest)
-            # A mark is an empty object in the archive, which says that a part was found damaged.
             # `with_copies` reads the lists of the parts that came from object storage, except those
             # that the previous manifest has already.
-            if verify or damage_search.has_marks:
-                manifest = await archive.with_copies(manifest, neighbour, skips_damage=True)
+            manifest = await archive.with_copies(manifest, neighbour, skips_damage=True)
             if verify:
                 await damage_search.verify(manifest)
+            else:
+                damage_search.compare(manifest, sizes)
             document["damage"] = list(damage_search.known_damage(manifest).values())
             lacking = await lacking_search.of(manifest)
             document |= {"lacking": lacking.lines, "unchecked": lacking.unchecked or None}
@@ -462,6 +477,10 @@ async def _examine(
     if damage_search.unmarked:
         advice = "If the newest backup is damaged, take one with --full"
         print_note(f"the result was not stored: {damage_search.unmarked}. {advice}", context.json)
+    if any(document["damage"] for document in documents):
+        # A backup that was dropped while it was read has lost its objects, and is not damaged.
+        left = {*await archive.ids(), *lost}
+        documents = [document for document in documents if document["backup"] in left]
     return documents[::-1]
 
 

@@ -5,6 +5,8 @@ do. Its *store* is a client for one folder of a bucket, with fixed options. Node
 a :class:`CloudBucket` from ``locations.py``. It adds what these callers rely on:
 
 - A request fails when the provider is silent, and not because a large transfer is slow.
+- A write or a copy has succeeded only if the object is there afterwards. S3 answers a copy that
+  fails after its start with status 200 and an error in the body, which obstore does not read.
 - FileNotFoundError means that the provider has said that the object does not exist. Every other
   failure becomes an error of quorumlog with advice (:mod:`.failures`).
 """
@@ -22,7 +24,7 @@ import obstore
 from obstore.exceptions import BaseError
 from obstore.store import from_url
 
-from quorumlog.errors import ConfigError
+from quorumlog.errors import ConfigError, Unavailable
 from quorumlog.net.buckets.failures import Failure
 from quorumlog.ports import MAX_TRANSFER_S, Bucket, StoredObject, transfer_limit_s
 
@@ -76,6 +78,7 @@ class CloudBucket:
                 await _upload(plain, name, data)
                 self._writer = plain
                 self._adds_checksum = False
+        await self._confirm("write", name, len(data))
 
     async def get(self, name: str, position: int = 0, size_bytes: int | None = None) -> bytes:
         options: Any = {}
@@ -112,6 +115,7 @@ class CloudBucket:
                 if Failure.of(error).is_final:
                     return False
                 raise
+        await self._confirm("copy to", name)
         return True
 
     async def list(self, folder: str) -> Sequence[StoredObject]:
@@ -132,6 +136,27 @@ class CloudBucket:
             except FileNotFoundError as error:
                 if not Failure.of(error).is_missing_object:
                     raise
+
+    async def _confirm(self, verb: str, name: str, size_bytes: int | None = None) -> None:
+        """Raise Unavailable unless the object exists, and has ``size_bytes`` if that is known."""
+        found_bytes = None
+        # Not HEAD, whose Content-Length a proxy may replace. Readers depend on ranges anyway.
+        options: Any = {} if size_bytes == 0 else {"range": (0, 1)}
+        async with self._call(verb, name):
+            with suppress(FileNotFoundError):
+                response = await obstore.get_async(self._store, name, options=options)
+                found_bytes = response.meta["size"]
+                await response.bytes_async()  # so that the connection can be used again
+        if found_bytes is None or size_bytes not in (None, found_bytes):
+            found = (
+                "is missing"
+                if found_bytes is None
+                else f"has {found_bytes} bytes, not {size_bytes}"
+            )
+            raise Unavailable(
+                f"cannot {verb} {self._url}/{name}: the store has reported success, but the object "
+                f"{found}"
+            )
 
     def _key(self, name: str) -> str:
         """The name of an object from the root of the bucket."""

@@ -79,11 +79,12 @@ class _NewObjects:
         empty = Catalog.before_first(Offset(partition.first_offset), PAGE_OBJECTS)
         self._empty = empty.in_folder(folder)
         """The catalog before the first object. It also gives the names of the objects."""
-        self._existing: set[str] = set()
+        self._existing: dict[str, int] = {}
+        """The size of each object that the folder has already."""
 
     async def write(self) -> Catalog:
         history = self._partition.history()
-        self._existing = set(await self._storage.names_in(self._folder))
+        self._existing = await self._storage.sizes_in(self._folder)
         extents: dict[int, Extent | None] = {}
 
         async def write_one(number: int) -> None:
@@ -111,10 +112,12 @@ class _NewObjects:
         is_whole = source.end.next_offset <= self._partition.log.start.next_offset
         name = self._name_of_copy(number, source)
         # Another node or attempt has stored this piece unchanged. Its head gives the extent.
-        if is_whole and name in self._existing:
+        if is_whole and self._existing.get(name, 0) >= source.head_bytes:
             raw = await self._storage.get(name, 0, source.head_bytes)
             head = decode_head(raw, name, self._keys, source.head_crc)
-            return extent_of_object(raw, head.extents)
+            extent = extent_of_object(raw, head.extents)
+            if extent.size_bytes == self._existing[name]:
+                return extent
         data, blocks = await source.read()
         raw = data[: source.head_bytes]
         if is_whole and has_active_key(raw, self._keys):
@@ -127,7 +130,7 @@ class _NewObjects:
     async def _write_blocks(self, number: int, blocks: Sequence[Block]) -> Extent:
         data, extent = encode_blocks(blocks, _for_content(self._keys, blocks))
         name = self._empty.object_name(number, extent)
-        if name not in self._existing:
+        if self._existing.get(name) != len(data):
             await self._storage.put(name, data)
         return extent
 

@@ -90,6 +90,7 @@ async def restore_cluster(
     download = f"{destination.path}/{_DOWNLOAD}"
     metadata, metadata_log = await point.metadata()
     kept, notes = _deleted_topics(point, metadata)
+    notes += point.notes
     settings = _settings_of_partitions(point, metadata, kept)
     partitions = await _survey(point, metadata, sorted(settings))
     if metadata_log.notes:

@@ -82,6 +82,7 @@ class Point:
             ``earlier`` as it is.
         storage: the bucket that the operator has named with ``--object-storage``, or None.
         allow_missing: the operator accepts a result that lacks records from object storage.
+        notes: name the newer backups that the restore would have used, if they were not lost.
     """
 
     archive: Archive
@@ -91,6 +92,7 @@ class Point:
     later: Sequence[Manifest]
     storage: ObjectStorage | None = None
     allow_missing: bool = False
+    notes: Sequence[str] = ()
 
     @staticmethod
     async def find(
@@ -114,6 +116,9 @@ class Point:
             Corrupt, Unavailable
         """
         ids = await archive.ids()
+        lost = {} if backup in ids else await archive.lost(ids)
+        if lost and (not ids or backup in lost):
+            raise NotFound(lost[backup if backup in lost else max(lost)])
         if not ids or (backup and backup not in ids):
             which = f"backup {backup}" if backup else "complete backup of a cluster"
             raise NotFound(f"{archive.location} has no {which}")
@@ -139,7 +144,8 @@ class Point:
         if time_ms is None or not later:
             time_ms = manifests[-1].point_ms
         storage = None if bucket is None else ObjectStorage(TieringConfig(bucket, keys))
-        return Point(archive, keys, time_ms, earlier, later, storage, allow_missing)
+        notes = [] if later else [text for each, text in lost.items() if each > manifests[-1].id]
+        return Point(archive, keys, time_ms, earlier, later, storage, allow_missing, notes)
 
     @property
     def last(self) -> Manifest:

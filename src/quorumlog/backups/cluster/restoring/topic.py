@@ -114,7 +114,7 @@ async def restore_topic(
         shortfalls.append(
             "if the old cluster's bucket still has them, name it with --object-storage"
         )
-    on_start(shortfalls + on_deleted)
+    on_start([*point.notes, *shortfalls, *on_deleted])
     staged = await _stage(calls, topic, new_name, replicas or topic.target_replicas)
     first_group = staged.partitions[0].group
     tokens = TokenLimit(point.last.cluster_id, calls.metadata)
@@ -134,7 +134,7 @@ async def restore_topic(
                 await client.purge_topic(staged.name, topic_id=topic_id)
         raise
     notes = [note for each in sources for note in each.notes]
-    notes += tokens.notes + transactions.notes + on_deleted
+    notes += [*point.notes, *tokens.notes, *transactions.notes, *on_deleted]
     if topic.kafka_settings and not staged.kafka_settings:
         notes.append(
             "the settings that Kafka's clients have given need feature level 0.4: raise the level, "

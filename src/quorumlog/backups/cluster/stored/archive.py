@@ -7,6 +7,7 @@ location has these objects, where GROUP is the number of a Raft group:
 ``logs/ID/GROUP-NUMBER``   an object that the backup ID has written. It never changes
 ``logs/ID/pack-NUMBER``    the same, with small parts of many logs
 ``backups/ID.json.gz``     the manifest of a complete backup, which is written last
+``completed/ID``           empty: the manifest was written, so its loss can be noticed
 ``unfinished/ID.json.gz``  how far a backup has come, so that the next one can continue there
 ``damaged/ID/NAME``        empty: a part was found to be damaged, so the next backup replaces it
 =========================  =====================================================================
@@ -26,13 +27,13 @@ from functools import partial
 from typing import Final, TypeVar
 
 from quorumlog.backups.cluster.stored.manifest import (
-    ANOTHER_BACKUP,
     DAMAGED,
     Boundary,
     Manifest,
     ObjectCopy,
     ObjectList,
     Stored,
+    another_backup,
     backup_of,
     decode_list,
     is_id,
@@ -40,7 +41,7 @@ from quorumlog.backups.cluster.stored.manifest import (
     time_of,
 )
 from quorumlog.backups.cluster.stored.repeating import repeated
-from quorumlog.errors import Conflict, Corrupt, NotFound
+from quorumlog.errors import Conflict, Corrupt, NotFound, Unavailable
 from quorumlog.ports import Bucket
 from quorumlog.runtime.tasks import for_each
 
@@ -48,6 +49,7 @@ T = TypeVar("T")
 
 COMPLETE: Final = "backups"
 UNFINISHED: Final = "unfinished"
+_COMPLETED: Final = "completed"
 PARTS: Final = "logs"
 _SUFFIX: Final = ".json.gz"
 
@@ -84,7 +86,34 @@ class Archive:
             data = await self._retry(partial(self._bucket.get, name))
         except FileNotFoundError:
             raise NotFound(f"{self.location} has no backup {backup}") from None
-        return Manifest.decode(data, f"{self.location}/{name}")
+        path, advice = f"{self.location}/{name}", another_backup(self.location)
+        manifest = Manifest.decode(data, path, advice)
+        if manifest.id != backup:
+            raise Corrupt(path, 0, f"backup {backup}", f"backup {manifest.id}", advice)
+        return manifest
+
+    async def lost(self, ids: Sequence[str]) -> dict[str, str]:
+        """Return the backups whose manifests are gone although they were not dropped, each with a
+        message. ``ids`` is a result of :meth:`ids` from before this call."""
+        completed = await self._completed()
+        lost = completed.difference(ids)
+        if lost:
+            lost.difference_update(await self.ids())  # they have ended meanwhile
+        if ids and not completed.issuperset(ids):
+            # A release before 0.5 has used the location, and may have dropped the oldest ones.
+            lost = {each for each in lost if each > ids[0]}
+        return {
+            each: f"backup {each} is lost, because {self.location}/{_name_of(COMPLETE, each)} is "
+            f"missing: put that back, or give it up by deleting {self.location}/{_COMPLETED}/{each}"
+            for each in sorted(lost)
+        }
+
+    async def note_completed(self, backup: str) -> None:
+        await self.write(f"{_COMPLETED}/{backup}", b"")
+
+    async def _completed(self) -> set[str]:
+        objects = await self._retry(partial(self._bucket.list, _COMPLETED))
+        return set(filter(is_id, (each.name.removeprefix(f"{_COMPLETED}/") for each in objects)))
 
     async def with_copies(
         self, manifest: Manifest, earlier: Manifest | None = None, *, skips_damage: bool = False
@@ -135,10 +164,20 @@ class Archive:
         Raises:
             Conflict: the complete backups are not only those that were ``known`` at its start. The
                 other backup may delete objects that this one needs.
+            Unavailable: also if the location lacks a part of the backup.
         """
+        sizes = await self.sizes()
+        absent = [
+            each.name for each in manifest.objects() if not each.fits_into(sizes.get(each.name))
+        ]
         name = _name_of(COMPLETE, manifest.id)
         expected = {*known, manifest.id}
         if expected.issuperset(await self.ids()):
+            if absent:
+                raise Unavailable(
+                    f"the backup is discarded, because {self.location}/{absent[0]} is missing or "
+                    "has another size: check that nothing deletes objects there, and try again"
+                )
             await self._retry(partial(self._bucket.put, name, manifest.encode()))
             # Of two backups that end at the same time, at least one sees the other now.
             if expected.issuperset(await self.ids()):
@@ -213,7 +252,9 @@ class Archive:
             got = f"{actual.size_bytes} bytes with checksum {actual.crc:#010x}"
         expected = f"{stored.size_bytes} bytes with checksum {stored.crc:#010x}"
         path = f"{self.location}/{stored.name}"
-        return Corrupt(path, stored.byte_position or 0, expected, got, ANOTHER_BACKUP)
+        return Corrupt(
+            path, stored.byte_position or 0, expected, got, another_backup(self.location)
+        )
 
     async def damage_marks(self) -> list[str]:
         """``Stored.mark`` of all parts that were found to be damaged."""
@@ -252,6 +293,9 @@ class Archive:
         while oldest.unavailable and oldest.id != backups[0]:
             oldest = await self.load(backups[backups.index(oldest.id) - 1])
         dropped = [each for each in backups if each < oldest.id]
+        completed = sorted(each for each in await self._completed() if each < oldest.id)
+        if any(each not in backups and time_of(each) > time_ms for each in completed):
+            return []  # its manifest is lost, and its objects are needed if that is put back
         needed = {each.name for each in (await self.with_copies(oldest)).objects()}
         # A backup that ran at the same time as the oldest one does not continue it, and may use
         # other old objects.
@@ -261,7 +305,8 @@ class Archive:
             if manifest.previous >= oldest.id:
                 break
             needed.update(each.name for each in (await self.with_copies(manifest)).objects())
-        # The manifests first, so that every backup that can be listed is complete.
+        await self._delete(f"{_COMPLETED}/{each}" for each in completed)
+        # The manifests before the objects, so that every backup that can be listed is complete.
         await self._delete(_name_of(COMPLETE, each) for each in dropped)
 
         def is_unused(name: str) -> bool:

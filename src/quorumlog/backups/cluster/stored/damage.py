@@ -69,6 +69,16 @@ class DamageSearch:
                 damaged[stored] = damage
         return damaged
 
+    def compare(self, manifest: Manifest, sizes: Mapping[str, int]) -> None:
+        """Find the parts of a backup that do not fit ``sizes``, the listing of the location. It
+        makes no request, and so leaves no mark."""
+        for stored in manifest.objects():
+            if not stored.fits_into(sizes.get(stored.name)):
+                self._results[stored] = self._is_absent(stored)
+
+    def _is_absent(self, stored: Stored) -> str:
+        return f"{self._archive.location}/{stored.name} is missing, or has another size"
+
     async def verify(self, manifest: Manifest) -> None:
         """Read all objects of a backup. Call this for the backups in their order: an object is
         read only once as long as consecutive backups use it.
@@ -95,8 +105,7 @@ class DamageSearch:
             if stored.fits_into(sizes.get(stored.name)):
                 present.append(stored)
             else:
-                path = f"{self._archive.location}/{stored.name}"
-                await self._record(stored, f"{path} is missing, or has another size")
+                await self._record(stored, self._is_absent(stored))
         objects = _by_object(present)
         due = _due({name: sizes[name] for name in objects}, base.started_ms, now_ms)
         await for_each((objects[name] for name in due), self._read)

@@ -27,6 +27,7 @@ a part of the format, which docs/reference/format.md describes.
 import gzip
 import json
 import re
+import shlex
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -73,9 +74,13 @@ _MAX_NAMED_HOLES: Final = 10
 DAMAGED: Final = "damaged"
 """The folder with the marks of damaged parts."""
 
-ANOTHER_BACKUP: Final = (
-    "Use another backup: `quorumlog cluster backups LOCATION --verify` shows which are intact"
-)
+
+def another_backup(location: str = "LOCATION") -> str:
+    """Return the advice for a backup that is damaged."""
+    return (
+        f"Choose another one with --backup: `quorumlog cluster backups {shlex.quote(location)} "
+        "--verify` shows which are intact"
+    )
 
 
 class Boundary(NamedTuple):
@@ -406,7 +411,7 @@ class Manifest:
         return _FORMAT_OF_0_4 if has_packs or has_uploads or has_purges else _FORMAT_OF_0_3
 
     @staticmethod
-    def decode(encoded: bytes, name: str) -> "Manifest":
+    def decode(encoded: bytes, name: str, advice: str = "") -> "Manifest":
         """Raises Corrupt, and UnusableDirectory for the format of a later release."""
         try:
             tree = json.loads(gzip.decompress(encoded))
@@ -415,7 +420,7 @@ class Manifest:
             logs = {RaftGroupId(int(group)): _entry(log) for group, log in tree.pop("logs").items()}
             return Manifest(**tree, logs=logs)
         except _MALFORMED as error:
-            raise Corrupt(name, 0, "a manifest", repr(error), ANOTHER_BACKUP) from error
+            raise Corrupt(name, 0, "a manifest", repr(error), advice or another_backup()) from error
 
 
 def encode_list(copies: Sequence[ObjectCopy]) -> bytes:
@@ -440,7 +445,7 @@ def decode_list(encoded: bytes, name: str) -> tuple[ObjectCopy, ...]:
         rows = json.loads(gzip.decompress(encoded))
         return tuple(ObjectCopy(_stored(stored), *_numbers(rest)) for stored, *rest in rows)
     except _MALFORMED as error:
-        raise Corrupt(name, 0, "a list of objects", repr(error), ANOTHER_BACKUP) from error
+        raise Corrupt(name, 0, "a list of objects", repr(error), another_backup()) from error
 
 
 def _compressed(tree: object) -> bytes:

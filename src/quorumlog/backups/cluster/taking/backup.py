@@ -57,6 +57,7 @@ from quorumlog.backups.cluster.stored.objects import (
 from quorumlog.backups.cluster.taking.log_copy import SMALL_BYTES, LogCopy
 from quorumlog.backups.cluster.taking.object_copy import Copying, ObjectCopies, OpenBucket
 from quorumlog.backups.cluster.taking.packs import Packer, repack
+from quorumlog.backups.cluster.taking.pruning import find_limit
 from quorumlog.backups.copying import MAX_PASSES, SHORT_PASS_S
 from quorumlog.broker.metadata.deleted import is_staged
 from quorumlog.broker.metadata.levels import LEVEL_0_3, LEVEL_0_4
@@ -155,6 +156,17 @@ async def back_up_cluster(
     dropped: list[str] = []
     lacking = backup.lacking(manifest)
     is_accepted = not lacking or (options.allow_missing and not manifest.unavailable)
+    if not calls.metadata.has_level(LEVEL_0_4) and any(
+        it.uploaded for it in manifest.logs.values()
+    ):
+        notes.append(
+            "release 0.3 cannot restore this backup. For a downgrade, run `quorumlog backup` with "
+            "--allow-missing on each node, and then copy the bucket"
+        )
+    try:
+        await archive.note_completed(manifest.id)
+    except QuorumlogError as error:
+        notes.append(f"a loss of this backup's manifest will not be noticed: {error}")
     try:
         if not is_accepted:
             notes.append("this backup does not count for the age that the cluster reports")
@@ -176,7 +188,9 @@ async def back_up_cluster(
             notes.append("no backup was dropped, because an earlier one may have those records")
         elif options.keep_s is not None:
             time_ms = manifest.started_ms - 1000 * options.keep_s
-            dropped = await archive.drop_before(time_ms, [*known, manifest.id], sizes)
+            limit = await find_limit(archive, known, manifest, backup.notes, time_ms, sizes)
+            dropped = await archive.drop_before(limit.time_ms, [*known, manifest.id], sizes)
+            notes += filter(None, [limit.note])
     except QuorumlogError as error:
         notes.append(f"old objects were not deleted: {error}")
     return Taken(manifest, dropped, notes, lacking)
