@@ -33,6 +33,7 @@ from quorumlog.backups.contents import (
     remove_states_after,
     with_workers,
 )
+from quorumlog.backups.expiry import NO_RECORDS, Expiry, expiry_of, oldest_in_files, without_limits
 from quorumlog.backups.losses import find_losses
 from quorumlog.backups.new_cluster import NewCluster
 from quorumlog.backups.repair import Repair
@@ -60,6 +61,7 @@ from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import LogOrigin
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.restore_info import RestoreInfo
+from quorumlog.protocol.topic_config import UNSET
 from quorumlog.replication.core.members import Members
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
@@ -85,6 +87,8 @@ class RestoredNode:
             checked.
         needed_folders: the folders of the bucket that have records of the new cluster. The cluster
             that has written them removes objects there for as long as it runs.
+        expired: a line for each topic with records that have passed its age limits. It says what
+            the node will delete, or with ``keep_expired`` how to set the limits again.
     """
 
     node_id: NodeId
@@ -96,6 +100,7 @@ class RestoredNode:
     notes: tuple[str, ...] = field(default=(), kw_only=True)
     left_out: tuple[LeftOut, ...] = field(default=(), kw_only=True)
     needed_folders: tuple[str, ...] = field(default=(), kw_only=True)
+    expired: tuple[str, ...] = field(default=(), kw_only=True)
 
 
 def restore_node(
@@ -106,6 +111,7 @@ def restore_node(
     allow_missing: bool = False,
     keep_all: bool = False,
     object_storage: str | None = None,
+    keep_expired: bool = False,
 ) -> RestoredNode:
     """Create the new directory ``data_dir`` for the first node of a new cluster.
 
@@ -126,6 +132,7 @@ def restore_node(
         object_storage: the bucket of the old cluster, with which the new one has to run. The
             restore checks that it has the records that are not in the backups. Without it, the
             result names these records in ``left_out``, and their place in ``needed_folders``.
+        keep_expired: turn off the age limits that would delete restored records at once.
 
     Raises:
         UnusableDirectory: a directory is not the backup of a node, the backups are of different
@@ -149,6 +156,7 @@ def restore_node(
             allow_missing=allow_missing,
             keep_all=keep_all,
             object_storage=object_storage,
+            keep_expired=keep_expired,
         )
 
 
@@ -162,11 +170,12 @@ def restore(
     allow_missing: bool = False,
     keep_all: bool = False,
     object_storage: str | None = None,
+    keep_expired: bool = False,
 ) -> RestoredNode:
     """Implement :func:`restore_node` with the given disk and clock."""
     paths = [path for each in backups for path in with_workers(disk, each)]
     return _Restore(disk, clock, Backups(disk, paths), keys, allow_missing=allow_missing).run(
-        data_dir, object_storage, keep_all=keep_all
+        data_dir, object_storage, keep_all=keep_all, keep_expired=keep_expired
     )
 
 
@@ -247,6 +256,7 @@ class _Restore:
         object_storage: str | None,
         *,
         keep_all: bool,
+        keep_expired: bool = False,
         removed: Sequence[NodeId] = (),
     ) -> RestoredNode:
         """Create ``data_dir``: all steps of the module. ``removed`` are nodes of the old cluster
@@ -274,6 +284,10 @@ class _Restore:
             if not self._allow_missing:
                 losses.refuse_if_any()
             losses.warn()
+            # A survivor's records are no older than they would be without the recovery.
+            expiries = [] if self._links else self._find_expiries(metadata)
+            if keep_expired:
+                metadata = without_limits(metadata, expiries)
             restored, went_back = self.write(
                 cluster, metadata, end, keep_all=keep_all, removed=removed
             )
@@ -289,7 +303,10 @@ class _Restore:
             notes=(*self._notes, *losses.notes, *restored.notes),
             left_out=(*losses.left_out, *self._left_out),
             needed_folders=losses.needed_folders,
+            expired=tuple(each.text(each.topic.name, is_kept=keep_expired) for each in expiries),
         )
+        for line in () if keep_expired else restored.expired:
+            _log.warning("restored_records_expire", topic=line)
         if not went_back:
             return restored
         advice = "to keep all records and checkpoints, restore again with --keep-all"
@@ -349,6 +366,17 @@ class _Restore:
             notes=tuple(sorted(repair.notes)),
         )
         return restored, repair.went_back
+
+    def _find_expiries(self, metadata: MetadataState) -> list[Expiry]:
+        expiries = []
+        for topic in metadata.topics():
+            groups = [each.group for each in topic.partitions if each.group in self._newest]
+            dated = groups if topic.config.retention_ms != UNSET else []
+            times_ms = [oldest_in_files(self._disk, self._newest[it], self._keys) for it in dated]
+            oldest_ms = min(times_ms, default=NO_RECORDS)
+            backup_ms = self._backups.created_ms(groups)
+            expiries.append(expiry_of(topic, oldest_ms, backup_ms, self._clock.wall_ms()))
+        return [each for each in expiries if each is not None]
 
     def _find_missing(self, topics: Sequence[Topic]) -> tuple[str, ...]:
         """Name the partitions that had a replica and have no copy. Raises UnusableDirectory."""

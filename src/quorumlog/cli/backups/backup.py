@@ -31,6 +31,12 @@ INCOMPLETE: Final = 1
 
 _MIB = 1024 * 1024
 
+keep_expired_option = click.option(
+    "--keep-expired",
+    is_flag=True,
+    help="Turn off the age limits of topics that would delete restored records at once.",
+)
+
 
 @click.command()
 @click.argument("source", metavar="DIR")
@@ -169,6 +175,7 @@ def _sizes_of(copied: "CopiedLog | NodeBackup") -> str:
     help="Restore all records and checkpoints of the backups, even if transactions are then "
     "incomplete.",
 )
+@keep_expired_option
 @json_option
 @pass_context
 def restore(
@@ -180,6 +187,7 @@ def restore(
     allow_missing: bool,
     object_storage: str | None,
     keep_all: bool,
+    keep_expired: bool,
 ) -> int:
     """Create the directory DIR from BACKUP, which is not changed.
 
@@ -229,13 +237,34 @@ def restore(
         allow_missing=allow_missing,
         keep_all=keep_all,
         object_storage=object_storage,
+        keep_expired=keep_expired,
     )
+    flags = source_flags(object_storage, keys, allow_missing) + ["--keep-all"] * keep_all
+    command = shlex.join(["quorumlog", "restore", *sources, target, *flags, "--keep-expired"])
+    again = f"remove {target} and run `{command}`"
+    print_expired(context, restored.expired, "" if keep_expired else again)
     if context.json:
         print_json({"directory": target, **asdict(restored), "complete": has_everything(restored)})
     else:
         _print_restored_node(target, restored)
         print_next_steps(target, keys, object_storage, needs_bucket=bool(restored.needed_folders))
     return 0 if restored.is_consistent or allow_missing or keep_all else INCOMPLETE
+
+
+def source_flags(object_storage: str | None, keys: Sequence[str], allow_missing: bool) -> list[str]:
+    """Return the options that all restores share, for a command that repeats one."""
+    flags = ["--object-storage", object_storage] if object_storage else []
+    for key_file in keys:
+        flags += ["--keys", key_file]
+    return [*flags, "--allow-missing"] if allow_missing else flags
+
+
+def print_expired(context: CliContext, lines: Sequence[str], way_to_keep: str) -> None:
+    """Name the topics with expired records. ``way_to_keep`` is empty if they are kept."""
+    for line in lines:
+        print_note(line, context.json)
+    if lines and way_to_keep:
+        print_note(f"to keep the expired records, {way_to_keep}", context.json)
 
 
 def exit_code_of_log(

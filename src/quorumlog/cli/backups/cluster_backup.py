@@ -20,8 +20,8 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import asdict, replace
-from datetime import datetime
-from functools import cache
+from datetime import UTC, datetime
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
@@ -30,9 +30,12 @@ from quorumlog.cli.backups.backup import (
     INCOMPLETE,
     has_everything,
     how_to_start,
+    keep_expired_option,
     print_bucket_findings,
+    print_expired,
     print_findings,
     print_warnings,
+    source_flags,
 )
 from quorumlog.cli.connect import (
     CliContext,
@@ -518,6 +521,7 @@ def _row(backup: dict[str, Any], is_verified: bool) -> list[object]:
     "Without it, they read these records in the bucket of the old cluster."
 )
 @_allow_missing_option
+@keep_expired_option
 @json_option
 @pass_context
 def cluster_restore(
@@ -531,6 +535,7 @@ def cluster_restore(
     keys: tuple[str, ...],
     object_storage: str | None,
     allow_missing: bool,
+    keep_expired: bool,
 ) -> int:
     """Create DIR as the data directory of a node of a new cluster, from the backups in LOCATION.
 
@@ -554,7 +559,9 @@ def cluster_restore(
     path = real_path("DIR", target)
     ring = key_files(keys)
     object_storage = _resolved_bucket(object_storage)
-    command = _restore_command(location, target, object_storage, keys, allow_missing)
+    # The running command without its point in time, to which a plan can be added.
+    command = ["quorumlog", "cluster", "restore", location, target]
+    command += source_flags(object_storage, keys, allow_missing) + ["--keep-expired"] * keep_expired
     shortfalls = _Shortfalls(context, allow_missing)
     print_warnings()
 
@@ -574,7 +581,23 @@ def cluster_restore(
                 _print_start(context, command, plan, others, has_objects)
                 shortfalls.announce(lines)
 
-            restored = await restore_cluster(point, plan, disk, destination, ring, on_start)
+            again = shlex.join(
+                [*command, *_point_flags(point, time_ms), "--nodes", str(plan.nodes)]
+            )
+            advice = f"stop this restore or remove {target}, and run `{again} --keep-expired`"
+            if given_plan:
+                advice = "restore all nodes again, beginning with --keep-expired on the first one"
+            on_expiry = partial(print_expired, context, way_to_keep="" if keep_expired else advice)
+            restored = await restore_cluster(
+                point,
+                plan,
+                disk,
+                destination,
+                ring,
+                on_start,
+                keep_expired=keep_expired,
+                on_expiry=on_expiry,
+            )
         if context.json:
             print_json(_restore_document(target, point, others, restored, shortfalls.lines))
         else:
@@ -642,18 +665,13 @@ def _print_restored(target: str, point: "Point", plan: "Plan", restored: "Restor
         _print_dependence(point, restored)
 
 
-def _restore_command(
-    location: str, target: str, object_storage: str | None, keys: Sequence[str], allow_missing: bool
-) -> list[str]:
-    """Return the running command without its point in time, to which a ``--plan`` can be added."""
-    command = ["quorumlog", "cluster", "restore", location, target]
-    if object_storage:
-        command += ["--object-storage", object_storage]
-    for key_file in keys:
-        command += ["--keys", key_file]
-    if allow_missing:
-        command.append("--allow-missing")
-    return command
+def _point_flags(point: "Point", time_ms: int | None) -> list[str]:
+    """Return the options with which another command restores the same point."""
+    flags = ["--backup", point.last.id]
+    if time_ms is not None:
+        time = datetime.fromtimestamp(time_ms / 1000, UTC)
+        flags += ["--at", time.isoformat(timespec="milliseconds")]
+    return flags
 
 
 def _print_dependence(point: "Point", restored: "RestoredNode") -> None:
@@ -733,6 +751,7 @@ def _point_document(point: "Point") -> dict[str, Any]:
 @_keys_option
 @_object_storage_option("Look in this bucket of the old cluster for records that the backup lacks.")
 @_allow_missing_option
+@keep_expired_option
 @record_options
 @pass_context
 def topic_restore(
@@ -746,6 +765,7 @@ def topic_restore(
     keys: tuple[str, ...],
     object_storage: str | None,
     allow_missing: bool,
+    keep_expired: bool,
 ) -> int:
     """Create the topic NAME from the backups of a cluster in LOCATION.
 
@@ -765,6 +785,11 @@ def topic_restore(
     context.creates_directory = True
     ring = key_files(keys)
     topic = new_name or name
+    command = ["quorumlog", "topic", "restore", name, location, "--as", f"{topic}-kept"]
+    command += source_flags(object_storage, keys, allow_missing)
+    command += ["--replicas", str(replicas)] if replicas else []
+    command += ["--context", context.context_name] if context.context_name else []
+    command += (word for server in context.servers for word in ("--server", server))
     shortfalls = _Shortfalls(context, allow_missing)
 
     async def main() -> None:
@@ -775,10 +800,20 @@ def topic_restore(
             point = await Point.find(
                 archive, ring, backup_id, time_ms, bucket=bucket, allow_missing=allow_missing
             )
+            again = shlex.join([*command, *_point_flags(point, time_ms), "--keep-expired"])
+            advice = "" if keep_expired else f"run `{again}`"
             async with new_client(context) as client:
                 calls = ClusterCalls(client, context.timeout_s)
                 restored = await restore_topic(
-                    client, calls, point, name, topic, replicas or 0, shortfalls.announce
+                    client,
+                    calls,
+                    point,
+                    name,
+                    topic,
+                    replicas or 0,
+                    shortfalls.announce,
+                    keep_expired=keep_expired,
+                    on_expiry=partial(print_expired, context, way_to_keep=advice),
                 )
         if context.json:
             more = {**asdict(restored), "complete": not shortfalls.lines}

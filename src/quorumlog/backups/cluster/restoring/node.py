@@ -29,9 +29,14 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.backups.cluster.calls import name_of
 from quorumlog.backups.cluster.catalogs import last_command
 from quorumlog.backups.cluster.restoring.new_objects import fingerprint_of, write_objects
-from quorumlog.backups.cluster.restoring.partition import PartitionAtPoint, check_complete
+from quorumlog.backups.cluster.restoring.partition import (
+    PartitionAtPoint,
+    check_complete,
+    find_expiry,
+)
 from quorumlog.backups.cluster.restoring.plan import Plan
 from quorumlog.backups.cluster.restoring.point import LogAtPoint, Point
+from quorumlog.backups.expiry import Expiry, without_limits
 from quorumlog.backups.new_cluster import GROUPS, NewCluster
 from quorumlog.backups.restore import RestoredNode, restore_copies
 from quorumlog.backups.selection import Backups
@@ -70,6 +75,8 @@ async def restore_cluster(
     on_end: Callable[[RestoredNode], None] = lambda restored: None,
     *,
     keeps_level: bool = False,
+    keep_expired: bool = False,
+    on_expiry: Callable[[Sequence[str]], None] = lambda lines: None,
 ) -> RestoredNode:
     """Write the data directory of a node to ``destination``, and finish that. Disk work blocks.
 
@@ -78,6 +85,8 @@ async def restore_cluster(
             It gets a line for everything that will be left out, and whether objects will be copied.
         on_end: is called with the result before the directory gets its name, and may refuse it.
         keeps_level: the result has the feature level of the backup, and not the newest one.
+        keep_expired: turn off the age limits that would delete restored records at once.
+        on_expiry: gets ``RestoredNode.expired`` before the first write.
 
     Raises:
         NotFound: the backups do not reach back to the point, or lack records.
@@ -99,6 +108,11 @@ async def restore_cluster(
         line for each in partitions.values() for line in (*each.lacking, *each.shortfalls)
     ]
     on_start([*notes, *shortfalls], any(each.pieces for each in partitions.values()))
+    expiries = await _find_expiries(point, metadata, partitions, plan.restore_ms)
+    expired = tuple(each.text(each.topic.name, is_kept=keep_expired) for each in expiries)
+    on_expiry(expired)
+    if keep_expired:
+        metadata = without_limits(metadata, expiries)
 
     # Step 2: download.
     async def copy(group: RaftGroupId) -> None:
@@ -137,7 +151,9 @@ async def restore_cluster(
             if partition.pieces and point.storage is not None:
                 catalog = await write_objects(point.storage, cluster.cluster_id, group, partition)
             _add_catalog(disk, cluster.path_of(group), settings[group], keys, clock, catalog)
-    restored = _with_findings(restored, notes, list(partitions.values()), inherited)
+    restored = _with_findings(
+        replace(restored, expired=expired), notes, list(partitions.values()), inherited
+    )
     on_end(restored)
     disk.sync_directory(destination.path)
     destination.finish()
@@ -172,6 +188,19 @@ async def _survey(
     check_complete(point, partitions.values())
     await _check_bucket(point, partitions.values())
     return partitions
+
+
+async def _find_expiries(
+    point: Point,
+    metadata: MetadataState,
+    partitions: Mapping[RaftGroupId, PartitionAtPoint],
+    now_ms: int,
+) -> list[Expiry]:
+    expiries = []
+    for topic in metadata.topics():
+        copies = [partitions[each.group] for each in topic.partitions if each.group in partitions]
+        expiries.append(await find_expiry(point, topic, copies, now_ms))
+    return [each for each in expiries if each is not None]
 
 
 def _with_findings(

@@ -52,6 +52,8 @@ from quorumlog.backups.cluster.stored.pieces import (
     piece_of,
     unreadable,
 )
+from quorumlog.backups.expiry import NO_RECORDS, Expiry, expiry_of, oldest_in_catalog
+from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.partition.snapshot import PartitionState
 from quorumlog.broker.partition.transaction_outcomes import TransactionOutcomes
 from quorumlog.broker.tiering.catalog import Catalog
@@ -60,11 +62,13 @@ from quorumlog.errors import Corrupt, NotFound
 from quorumlog.log.format.batch import (
     TRANSACTIONAL,
     Batch,
+    Kind,
     gap_batch,
     iterate_batches,
     join_batches,
 )
 from quorumlog.log.state_snapshot import StateSnapshot
+from quorumlog.protocol.topic_config import UNSET
 from quorumlog.types import Index, Offset, RaftGroupId, Term
 
 _MAX_NAMED: Final = 10
@@ -173,6 +177,20 @@ class PartitionAtPoint:
                 entry for entry in uploads if await self._is_rewritten(entry, starts.catalog)
             ]
             self._choose(uploads, rewritten, origins)
+
+    async def oldest_ms(self) -> int:
+        """Return the time of the oldest record. It downloads the beginning of the log."""
+        if self.pieces:
+            return self.pieces[0].end.timestamp_ms
+        if self.keeps_catalog:
+            catalog = await catalog_in_backup(self.log.entries[0], self._point.read)
+            if catalog is not None and catalog.has_records:
+                return oldest_in_catalog(catalog)
+        async for batches in self.read_again().parts():
+            for batch in batches:
+                if batch.header.kind is Kind.RECORDS:
+                    return batch.header.timestamp_ms
+        return NO_RECORDS
 
     async def parts(self) -> AsyncIterator[list[Batch]]:
         """Yield the batches of the local log. They refer to the old cluster's objects only with
@@ -382,6 +400,22 @@ class PartitionAtPoint:
         chosen = _covering(offered, self.first_offset, origin)
         wanted = Offsets(self.first_offset, origin.next_offset)
         return holes_in(wanted, (each.offsets for each in chosen))
+
+
+async def find_expiry(
+    point: Point, topic: Topic, partitions: Iterable[PartitionAtPoint], now_ms: int
+) -> Expiry | None:
+    """Return the age limits of ``topic`` that have passed. Its ``partitions`` are surveyed."""
+    oldest_ms = NO_RECORDS
+    retention_ms = topic.config.retention_ms
+    for partition in partitions if retention_ms != UNSET else ():
+        # No record is older than the batch before its log, unless it was uploaded.
+        may_be_old = now_ms - partition.log.start.timestamp_ms > retention_ms
+        if may_be_old or partition.pieces or partition.keeps_catalog:
+            oldest_ms = min(oldest_ms, await partition.oldest_ms())
+        if now_ms - oldest_ms > retention_ms:
+            break
+    return expiry_of(topic, oldest_ms, point.time_ms, now_ms)
 
 
 def check_complete(point: Point, partitions: Iterable[PartitionAtPoint]) -> None:

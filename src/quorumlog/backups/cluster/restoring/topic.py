@@ -29,7 +29,11 @@ from quorumlog.api.backup_service import origin_message
 from quorumlog.backups.cluster.calls import ClusterCalls
 from quorumlog.backups.cluster.catalogs import last_command, start_command_in, with_command
 from quorumlog.backups.cluster.restoring.fencing import TokenLimit
-from quorumlog.backups.cluster.restoring.partition import PartitionAtPoint, check_complete
+from quorumlog.backups.cluster.restoring.partition import (
+    PartitionAtPoint,
+    check_complete,
+    find_expiry,
+)
 from quorumlog.backups.cluster.restoring.point import Point, time_text
 from quorumlog.backups.cluster.restoring.transactions import TopicTransactions
 from quorumlog.broker.metadata.growth import count_machines, with_target
@@ -66,11 +70,12 @@ _PURGE_S: Final = 10.0
 @dataclass(frozen=True, slots=True)
 class RestoredTopic:
     """The result of a restore: the end of each partition, and lines for the operator on what was
-    left out or changed.
+    left out or changed. ``expired`` is as in ``RestoredNode``.
     """
 
     end_offsets: Sequence[int]
     notes: Sequence[str]
+    expired: Sequence[str]
 
 
 async def restore_topic(
@@ -81,6 +86,9 @@ async def restore_topic(
     new_name: str,
     replicas: int = 0,
     on_start: Callable[[Sequence[str]], None] = lambda shortfalls: None,
+    *,
+    keep_expired: bool = False,
+    on_expiry: Callable[[Sequence[str]], None] = lambda lines: None,
 ) -> RestoredTopic:
     """Create the topic ``new_name`` from the topic ``name`` at ``point``. It appears complete or
     not at all.
@@ -88,6 +96,7 @@ async def restore_topic(
     Args:
         replicas: 0: as many as it had.
         on_start: gets a line for everything that will be left out, before the first write.
+        keep_expired, on_expiry: as for the restore of a cluster.
 
     Raises:
         NotFound: the backup does not have the topic, or lacks some of its records.
@@ -115,6 +124,12 @@ async def restore_topic(
             "if the old cluster's bucket still has them, name it with --object-storage"
         )
     on_start([*point.notes, *shortfalls, *on_deleted])
+    await calls.describe()
+    expiry = await find_expiry(point, topic, sources, calls.time_ms)
+    expired = [] if expiry is None else [expiry.text(new_name, is_kept=keep_expired)]
+    on_expiry(expired)
+    if expiry is not None and keep_expired:
+        topic = expiry.topic_without_limits
     staged = await _stage(calls, topic, new_name, replicas or topic.target_replicas)
     first_group = staged.partitions[0].group
     tokens = TokenLimit(point.last.cluster_id, calls.metadata)
@@ -140,12 +155,11 @@ async def restore_topic(
             "the settings that Kafka's clients have given need feature level 0.4: raise the level, "
             f"and set them again: {' '.join(kafka_edits_between({}, topic.kafka_settings))}"
         )
-    return RestoredTopic([each.log.end.next_offset for each in sources], notes)
+    return RestoredTopic([each.log.end.next_offset for each in sources], notes, expired)
 
 
 async def _stage(calls: ClusterCalls, topic: Topic, new_name: str, replicas: int) -> Topic:
     """Create a staged topic like ``topic``, and return it with the nodes of its replicas."""
-    await calls.describe()
     request = pb.StageTopicRequest(
         name=new_name,
         partitions=len(topic.partitions),
