@@ -263,7 +263,7 @@ def chosen_directories(context: CliContext) -> list[str]:
 
     _, access = chosen_access(context)
     try:
-        address = one_address(*access.servers or [None])
+        address = one_address(*access.servers) if access.servers else one_address(None)
     except InvalidArgument:
         return []  # `destination` reports it
     return [address.path] if isinstance(address, DirectoryAddress) else []

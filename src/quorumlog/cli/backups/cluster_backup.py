@@ -581,12 +581,7 @@ def cluster_restore(
                 _print_start(context, command, plan, others, has_objects)
                 shortfalls.announce(lines)
 
-            again = shlex.join(
-                [*command, *_point_flags(point, time_ms), "--nodes", str(plan.nodes)]
-            )
-            advice = f"stop this restore or remove {target}, and run `{again} --keep-expired`"
-            if given_plan:
-                advice = "restore all nodes again, beginning with --keep-expired on the first one"
+            advice = _way_to_keep(command, target, point, plan)
             on_expiry = partial(print_expired, context, way_to_keep="" if keep_expired else advice)
             restored = await restore_cluster(
                 point,
@@ -663,6 +658,15 @@ def _print_restored(target: str, point: "Point", plan: "Plan", restored: "Restor
     print_findings(restored)
     if restored.needed_folders:
         _print_dependence(point, restored)
+
+
+def _way_to_keep(command: list[str], target: str, point: "Point", plan: "Plan") -> str:
+    """Return how to repeat the restore of a cluster so that it keeps the expired records."""
+    if plan.number > 1:
+        return "restore all nodes again, beginning with --keep-expired on the first one"
+    flags = [*_point_flags(point, plan.time_ms or None), "--nodes", str(plan.nodes)]
+    again = shlex.join([*command, *flags, "--keep-expired"])
+    return f"stop this restore or remove {target}, and run `{again}`"
 
 
 def _point_flags(point: "Point", time_ms: int | None) -> list[str]:
