@@ -25,6 +25,7 @@ from quorumlog.broker.transactions.ends import Ends
 from quorumlog.errors import Unavailable
 from quorumlog.kafka.groups import limits as group_limits
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.log.backup.destination import read_manifest, write_manifest
 from quorumlog.log.format.batch import TRANSACTIONAL, Kind
 from quorumlog.log.format.transaction_end import is_transaction_end
 from quorumlog.node.identity import Identity, IdentityFile
@@ -342,6 +343,10 @@ def test_a_log_that_is_behind_takes_the_others_back_or_is_named(early):
         disk, backup = second.storage.copy(), second.paths["n1"]
         earlier_log = first.storage.copy()._directory(f"{backup}/groups/{group}")
         disk._directory(f"{backup}/groups").names[str(group)] = earlier_log
+        manifest = read_manifest(disk, backup)
+        earlier = read_manifest(first.storage, backup)["logs"][str(group)]
+        manifest["logs"][str(group)] |= {key: earlier[key] for key in ("last_index", "end_offset")}
+        write_manifest(disk, backup, manifest)
         restored = restore(disk, [backup], DATA, clock, keep_all=keep_all)
         if keep_all:
             assert not restored.is_consistent
