@@ -260,7 +260,7 @@ class GroupFiles:
             # The operator may need the quarantined log, with all that can still be added to it.
             with suppress(StorageError, OSError):
                 self.journal.write_back(group)
-            has_own_votes = not is_outdated
+            has_own_votes = not (is_outdated or self.journal.shows_loss(group))
             return start_resync(
                 self._disk, directory, reason, now_ms, fallback, has_own_votes=has_own_votes
             )
@@ -340,10 +340,9 @@ class GroupFiles:
                 self._is_gone = True
         if self._is_gone:
             raise UnusableDirectory(
-                f"{self._directory} was deleted, moved or replaced while the node was running. "
-                "Stop the node. If you have the directory, put it back and start the node. "
-                "Otherwise replace the node with a new one, or restore a backup if it was the "
-                "only one"
+                f"{self._directory} was deleted, moved or replaced while it was in use: if you "
+                "have it, put it back and restart the node. Otherwise replace the machine, or "
+                "restore a backup"
             )
 
     def _owner_of(self, group: RaftGroupId) -> ReplicaOwner:

@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.errors import Closed, Corrupt, InvariantViolation, StorageError
+from quorumlog.errors import Closed, Corrupt, ForeignLog, InvariantViolation, StorageError
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.log import LogConfig
 from quorumlog.log.state_snapshot import StateSnapshot
@@ -16,7 +16,7 @@ from quorumlog.replication.catch_up.clean_points import FIRST_CLEAN_TYPE, CleanP
 from quorumlog.replication.catch_up.generations import Generation, is_left_behind
 from quorumlog.replication.catch_up.messages import FIRST_TYPE, is_repair_message
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
-from quorumlog.replication.catch_up.resync import ONLY_COPY_ADVICE
+from quorumlog.replication.catch_up.resync import ONLY_COPY, only_copy_advice
 from quorumlog.replication.catch_up.state_receiver import is_needed
 from quorumlog.replication.clock_exchange import ClockExchange
 from quorumlog.replication.clocks import CLOCK_GROUP, ClockTrust, ClusterTime
@@ -103,6 +103,7 @@ class GroupHost:
         self._files = GroupFiles(disk, directory, clock, node_id, keys, self._config.journal)
         self._disk = self.disk = disk
         self._directory = directory
+        self._only_copy_advice = only_copy_advice(directory, keys)
         self._has_spare_handles = True
         self.executor = executor
         self._events = events
@@ -319,9 +320,18 @@ class GroupHost:
         failed = self._reopener.failed.get(replica.group)
         if failed is not None:
             return f"it could not be opened again: {failed}"
+        damage = self.damage_of_only_copy(replica)
+        if damage is not None:
+            return f"it is fenced: {damage.damage}. {damage.way_out}"
         if replica.failure is not None:
             return f"it is fenced: {replica.failure}"
         return "it is being opened again"
+
+    def damage_of_only_copy(self, replica: Replica) -> Corrupt | None:
+        """The corruption that has fenced ``replica``, with its way out, if no peer can heal it."""
+        if isinstance(replica.failure, Corrupt) and replica.core.members.voting == (self.node_id,):
+            return self._with_advice(replica.failure)
+        return None
 
     def disk_delay_of(self, node: NodeId) -> float:
         """How many seconds longer than usual a flush on the disk of ``node`` takes at present, as
@@ -457,7 +467,7 @@ class GroupHost:
         if replica is None or replica.core.members.voting == (self.node_id,):
             self.counts.corruptions += 1
             _log.error(
-                "only_copy_damaged", group=group, error=error.damage, way_out=ONLY_COPY_ADVICE
+                "only_copy_damaged", group=group, error=error.damage, way_out=self._only_copy_advice
             )
             return False
         replica.fail(error)
@@ -493,7 +503,7 @@ class GroupHost:
     def _damaged(self, replica: Replica, error: Corrupt) -> None:
         self.counts.corruptions += 1
         if replica.core.members.voting == (self.node_id,):
-            _log.error("only_copy_damaged", group=replica.group, way_out=ONLY_COPY_ADVICE)
+            _log.error("only_copy_damaged", group=replica.group, way_out=self._only_copy_advice)
         else:
             self._reopener.begin(replica, partial(self._repair_or_resync, replica, error))
 
@@ -535,15 +545,25 @@ class GroupHost:
         except Corrupt as error:
             self.counts.corruptions += 1
             if spec.members.voting == (self.node_id,):
-                way_out = error.way_out or ONLY_COPY_ADVICE
-                _log.error("only_copy_damaged", group=group, error=error.damage, way_out=way_out)
-                raise
+                advised = self._with_advice(error)
+                _log.error(
+                    "only_copy_damaged", group=group, error=error.damage, way_out=advised.way_out
+                )
+                raise advised from error.__cause__
             try:
                 await self._resync(group, error)
             except StorageError as refusal:
                 _log.error("damaged_log_not_set_aside", group=group, error=str(refusal))
                 raise error from refusal
         return await self._open(group, spec, machine_state)
+
+    def _with_advice(self, error: Corrupt) -> Corrupt:
+        """``error`` of an only copy, with the command that repairs it."""
+        # A repair does not help a foreign log, and a lost journal may still be put back.
+        if isinstance(error, ForeignLog) or error.way_out.startswith(ONLY_COPY):
+            return error
+        advice = self._only_copy_advice
+        return type(error)(error.file, error.position, error.expected, error.got, advice)
 
     # -- files ---------------------------------------------------------------------------------
 

@@ -234,13 +234,13 @@ class Opener:
             on_event=self._on_event,
             timers=self._timers,
             drains=self._drains,
-            catch_up=partial(self._catch_up_of, opened.removed_at),
+            catch_up=partial(self._catch_up_of, spec, opened.removed_at),
             on_damage=self._on_damage,
             on_commit=self._on_commit,
             hard_state_executor=self._hard_state_executor,
         )
 
-    def _catch_up_of(self, removed_at: Index | None, replica: Replica) -> CatchUp:
+    def _catch_up_of(self, spec: GroupSpec, removed_at: Index | None, replica: Replica) -> CatchUp:
         return CatchUp(
             replica,
             node_id=self._node_id,
@@ -253,4 +253,5 @@ class Opener:
             send=self._send,
             install=partial(self._install, replica),
             removed_at=removed_at,
+            keys=spec.log_config.keys,
         )

@@ -33,3 +33,4 @@ class ReloadingKeyRing(KeyRing):
 
     def _take(self, ring: KeyRing) -> None:
         self._active, self._keys, self._random_bytes = ring._active, ring._keys, ring._random_bytes
+        self.path = ring.path

@@ -7,7 +7,7 @@ place.
 """
 
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import field, replace
 from threading import Event
 from typing import Final
@@ -23,7 +23,7 @@ from quorumlog.log.inspection.damage import Point
 from quorumlog.log.inspection.dump import batches_of
 from quorumlog.log.inspection.find_logs import is_locked, locks_of
 from quorumlog.log.inspection.inventory import MISPLACED_SUFFIX
-from quorumlog.log.inspection.log_report import LogReport
+from quorumlog.log.inspection.log_report import LogReport, Verified
 from quorumlog.log.inspection.quarantine import Quarantine
 from quorumlog.log.inspection.repair_actions import (
     Action,
@@ -39,11 +39,12 @@ from quorumlog.log.inspection.repair_actions import (
     WriteHeader,
     WriteMark,
 )
-from quorumlog.log.inspection.repair_plan import plan_repair
+from quorumlog.log.inspection.repair_plan import Copies, plan_repair
 from quorumlog.log.inspection.survey import SafeReader
 from quorumlog.log.inspection.verify import verify_log
 from quorumlog.log.opening.interrupted_operations import finish_interrupted, replace_segments
 from quorumlog.log.pacer import Pacer
+from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.disk_errors import is_full
 from quorumlog.log.segments.index_files import build_index, remove_time_index, seal_of, write_index
 from quorumlog.log.segments.key_ring import KeyRing
@@ -72,6 +73,7 @@ class RepairReport:
         kept: the quarantine directory, or empty.
         after: the result of verifying the repaired log.
         error: why the log could not be examined or completely repaired, or empty.
+        name: the partition of a replica that has lost data, if it is known.
     """
 
     directory: str
@@ -81,6 +83,7 @@ class RepairReport:
     kept: str = ""
     after: LogReport | None = None
     error: str = ""
+    name: str = ""
 
 
 def plan(disk: Disk, directory: str, clock: Clock, ring: KeyRing | None = None) -> Plan:
@@ -93,8 +96,8 @@ def plan(disk: Disk, directory: str, clock: Clock, ring: KeyRing | None = None) 
     """
     verified = verify_log(disk, directory, ring=ring)
     if verified.report.is_open:
-        raise _locked(directory)
-    return plan_repair(verified, clock.wall_ms())
+        raise in_use(directory)
+    return plan_repair(verified, clock.wall_ms(), has_keys=ring is not None)
 
 
 def repair(disk: Disk, directory: str, clock: Clock, ring: KeyRing | None = None) -> RepairReport:
@@ -102,7 +105,8 @@ def repair(disk: Disk, directory: str, clock: Clock, ring: KeyRing | None = None
 
     Args:
         clock: the time for new segments and for the name of the quarantine.
-        ring: used to find batches that cannot be decrypted. Everything else needs no keys.
+        ring: used to find batches that cannot be decrypted, and to replace lost batches without
+            records. Everything else needs no keys.
 
     Raises:
         LogLocked: a process has the log open.
@@ -110,47 +114,33 @@ def repair(disk: Disk, directory: str, clock: Clock, ring: KeyRing | None = None
         StorageError: another error of the disk. Repair again.
         UnusableDirectory: the directory cannot be read.
     """
+    with repairing(disk, directory, clock, ring) as work:
+        work.repair_segments()
+    return work.report
+
+
+@contextmanager
+def repairing(
+    disk: Disk, directory: str, clock: Clock, ring: KeyRing | None
+) -> "Iterator[LogRepair]":
+    """Lock the log in ``directory`` for a repair. The block raises as :func:`repair`."""
     if is_locked(disk, directory):
-        raise _locked(directory)
-    report = RepairReport(directory)
-    quarantine = Quarantine(disk, directory, clock.wall_ms())
+        raise in_use(directory)
+    work = LogRepair(disk, directory, clock, ring)
     try:
         with ExitStack() as locks:
             own, of_node = locks_of(disk, directory)
             for path in (own, of_node):
                 if path == own or disk.exists(path):
                     locks.callback(disk.lock(path).release)
-            _repair(disk, directory, clock, ring, quarantine, report)
+            yield work
     except BlockingIOError as error:
-        raise _locked(directory) from error
+        raise in_use(directory) from error
     except OSError as error:
-        raise _refused(directory, error, quarantine) from error
-    return report
+        raise _refused(directory, error, work.quarantine) from error
 
 
-def _repair(
-    disk: Disk,
-    directory: str,
-    clock: Clock,
-    ring: KeyRing | None,
-    quarantine: Quarantine,
-    report: RepairReport,
-) -> None:
-    work = _Repair(disk, directory, clock, quarantine)
-    for _ in range(MAX_ROUNDS):
-        verified = verify_log(disk, directory, ring=ring, is_mine=True)
-        todo = plan_repair(verified, clock.wall_ms())
-        report.after, report.refusals = verified.report, todo.refusals
-        if not todo.actions:
-            return
-        for action in todo.actions:
-            work.perform(action)
-            report.actions.append(action)
-            report.kept = quarantine.path if quarantine.is_used else ""
-    report.after = verify_log(disk, directory, ring=ring, is_mine=True).report
-
-
-def _locked(directory: str) -> LogLocked:
+def in_use(directory: str) -> LogLocked:
     return LogLocked(f"{directory} is in use: stop the process that has it open, then repair it")
 
 
@@ -167,28 +157,54 @@ def _refused(directory: str, error: OSError, quarantine: Quarantine) -> StorageE
     )
 
 
-class _Repair:
-    """Carries out actions. All calls block, and raise errors of the disk."""
+class LogRepair:
+    """The repair of one log, whose locks the caller has. All calls block, and raise errors of the
+    disk."""
 
-    def __init__(self, disk: Disk, directory: str, clock: Clock, quarantine: Quarantine) -> None:
+    def __init__(self, disk: Disk, directory: str, clock: Clock, ring: KeyRing | None) -> None:
+        self.report = RepairReport(directory)
+        self.quarantine = Quarantine(disk, directory, clock.wall_ms())
         self._disk = disk
         self._directory = directory
-        self._quarantine = quarantine
+        self._clock = clock
+        self._ring = ring
         self._pacer = Pacer(_NO_LIMIT_BYTES_S, clock, Event())
 
-    def perform(self, action: Action) -> None:
+    def repair_segments(self, copies: Copies | None = None) -> None:
+        """Plan and carry out actions until none is left, and add them to the report."""
+        report = self.report
+        for _ in range(MAX_ROUNDS):
+            verified = self.finish()
+            now_ms = self._clock.wall_ms()
+            todo = plan_repair(verified, now_ms, copies, has_keys=self._ring is not None)
+            report.refusals = todo.refusals
+            if not todo.actions:
+                return
+            for action in todo.actions:
+                self._perform(action)
+                report.actions.append(action)
+        self.finish()
+
+    def finish(self) -> Verified:
+        """Verify the log as it is now, for the report."""
+        verified = verify_log(self._disk, self._directory, ring=self._ring, is_mine=True)
+        self.report.after = verified.report
+        self.report.kept = self.quarantine.path if self.quarantine.is_used else ""
+        return verified
+
+    def _perform(self, action: Action) -> None:
         """Carry out one action, durably."""
         match action:
             case Settle():
                 for path in action.kept:
-                    self._quarantine.copy(path, 0, None, action.sentence)
+                    self.quarantine.copy(path, 0, None, action.sentence)
                 finish_interrupted(self._disk, self._directory)
             case Place():
                 self._place(action)
             case KeepAside():
                 remove_time_index(self._disk, action.path)
-                self._quarantine.move(index_path_of(action.path), action.sentence)
-                self._quarantine.move(action.path, action.sentence)
+                self.quarantine.move(index_path_of(action.path), action.sentence)
+                self.quarantine.move(action.path, action.sentence)
             case CutTail():
                 remove_time_index(self._disk, action.path)
                 self._cut(action)
@@ -218,7 +234,7 @@ class _Repair:
         disk.sync_directory(self._directory)
 
     def _cut(self, action: CutTail) -> None:
-        self._quarantine.copy(action.path, action.byte_position, action.end, action.sentence)
+        self.quarantine.copy(action.path, action.byte_position, action.end, action.sentence)
         file = self._disk.open(action.path)
         try:
             file.truncate(action.byte_position)
@@ -229,7 +245,7 @@ class _Repair:
     def _write_header(self, action: WriteHeader) -> None:
         if action.header is None:
             raise InvariantViolation(f"no header for {action.path}")
-        self._quarantine.copy(action.path, 0, _HEADER_PAGE_BYTES, action.sentence)
+        self.quarantine.copy(action.path, 0, _HEADER_PAGE_BYTES, action.sentence)
         encoded = action.header.encode()
         file = self._disk.open(action.path)
         try:
@@ -241,7 +257,7 @@ class _Repair:
     def _write_mark(self, action: WriteMark) -> None:
         if action.mark is None:
             raise InvariantViolation(f"no mark for {action.path}")
-        self._quarantine.copy(action.path, _HEADER_PAGE_BYTES, MARKS_END, action.sentence)
+        self.quarantine.copy(action.path, _HEADER_PAGE_BYTES, MARKS_END, action.sentence)
         file = self._disk.open(action.path)
         try:
             marks = MarkPages()
@@ -255,7 +271,7 @@ class _Repair:
 
     def _rebuild_index(self, action: RebuildIndex) -> None:
         path = action.path
-        self._quarantine.move(index_path_of(path), action.sentence)
+        self.quarantine.move(index_path_of(path), action.sentence)
         file = self._disk.open_readonly(path)
         try:
             header = decode_segment_header(file.read_at(0, HEADER_BYTES), path)
@@ -273,7 +289,7 @@ class _Repair:
         self._disk.sync_directory(self._directory)
 
     def _renew_hard_state(self, action: RenewHardState) -> None:
-        self._quarantine.copy(action.path, 0, None, action.sentence)
+        self.quarantine.copy(action.path, 0, None, action.sentence)
         file = HardStateFile(self._disk, action.path)
         try:
             file.save(file.load())
@@ -289,7 +305,7 @@ class _Repair:
         replaced = [each for each in firsts if each and first_index <= each < next_index]
         for each in replaced:
             path = f"{self._directory}/{segment_name(each)}"
-            self._quarantine.copy(path, 0, None, action.sentence)
+            self.quarantine.copy(path, 0, None, action.sentence)
         name = compacted_name(first_index, next_index)
         if self._disk.exists(f"{self._directory}/{name}"):
             # The file has no header. A complete one would already have been put in place.
@@ -312,13 +328,20 @@ class _Repair:
         try:
             for piece in action.pieces:
                 if isinstance(piece, Gap):
-                    yield from gap_batches(piece)
+                    yield from self._fillers(piece, action)
                 elif file is not None:
                     for _, batch in batches_of(file, piece):
                         yield batch
         finally:
             if file is not None:
                 file.close()
+
+    def _fillers(self, gap: Gap, action: Rewrite) -> Iterator[Batch]:
+        """A GAP batch is never encrypted, so only a gap without offsets needs the keys."""
+        cipher = None
+        if action.header is not None and gap.before.offset == gap.after.offset:
+            cipher = SegmentCipher.open(self._ring, action.header, action.path)
+        return gap_batches(gap) if cipher is None else map(cipher.encrypt, gap_batches(gap))
 
 
 def gap_batches(gap: Gap) -> Iterator[Batch]:

@@ -91,7 +91,30 @@ class RebuildIndex(Action):
 
 @dataclass(frozen=True, slots=True)
 class RenewHardState(Action):
-    """Store term and vote again, over the damaged slot."""
+    """Store term and vote again, over the damaged slot. ``is_lost``: no slot has them."""
+
+    is_lost: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class GiveUpEnd(Action):
+    """Continue a replica without its last batches. It is unknown how many there were.
+
+    Attributes:
+        is_only_copy: no peer has these batches, so the log can get gaps in their place.
+    """
+
+    is_only_copy: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RebuildMetadata(Action):
+    """Replace the log of the metadata by the last state that can be read."""
+
+
+@dataclass(frozen=True, slots=True)
+class Reinstate(Action):
+    """Let a replica that waits for its peers vote again, with the log at ``path``."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,11 +19,11 @@ from quorumlog.types import Index, Offset
 class InPlaceRepairs:
     """Adds actions to a plan."""
 
-    def __init__(self, plan: Plan, now_ms: int, start_offset: Offset, *, is_replica: bool) -> None:
+    def __init__(self, plan: Plan, now_ms: int, start_offset: Offset, *, has_peers: bool) -> None:
         self._plan = plan
         self._now_ms = now_ms
         self._start_offset = start_offset
-        self._is_replica = is_replica
+        self._has_peers = has_peers
 
     def run(self, parts: list[Part]) -> None:
         """Plan the repairs for all ``parts``."""
@@ -39,10 +39,11 @@ class InPlaceRepairs:
         if examined.header is not None or part.begin is None:
             return
         begin, target = part.begin, part.target
-        if self._is_replica and before is None and begin != ORIGIN:
+        if self._has_peers and before is None and begin != ORIGIN:
             self._plan.refusals.append(
-                f"{target} has lost its header, and no other file has the term before it: remove "
-                "this node from the cluster and replace it with a new one"
+                f"{target} has lost its header, and no other file has the term before it: start "
+                "the node, which copies the log from the other replicas, or replace it with a new "
+                "one"
             )
             return
         header = SegmentHeader(

@@ -20,12 +20,15 @@ class RepairLayout:
         rewritten: paths of the segments that will be rewritten.
     """
 
-    def __init__(self, plan: Plan, directory: str, now_ms: int, start_offset: Offset) -> None:
+    def __init__(
+        self, plan: Plan, directory: str, now_ms: int, start_offset: Offset, *, has_keys: bool
+    ) -> None:
         self.rewritten: set[str] = set()
         self._plan = plan
         self._directory = directory
         self._now_ms = now_ms
         self._start_offset = start_offset
+        self._has_keys = has_keys
 
     def run(self, parts: list[Part], usable: list[Part], end: Point | None) -> None:
         """Plan all ``parts``, of which ``usable`` can be used. The log has to end at ``end``."""
@@ -129,10 +132,11 @@ class RepairLayout:
         if not all(self._can_stand(gap, examined.source.target) for gap in gaps):
             return
         old = examined.header
-        if old is not None and old.key is not None and any(span.start == span.end for span in lost):
+        lacks_key = old is not None and old.key is not None and not self._has_keys
+        if lacks_key and any(span.start == span.end for span in lost):
             self._plan.refusals.append(
                 f"{examined.source.target} is encrypted and has lost batches without records, "
-                "which a gap cannot replace: restore it from a copy"
+                "which only encrypted ones can replace: give the key file with --keys"
             )
             return
         if old is None or old.first_index != start.index:

@@ -1,12 +1,13 @@
 """Plans a repair from the findings of verify. Changes nothing.
 
-The log of a replica gets no gaps, because it would then differ from the other replicas without an
-error.
+One of several replicas gets no gaps, because it would then differ from the others without an error.
+The files of a log do not tell whether it has peers, so the caller does (:class:`Copies`).
 """
 
 from dataclasses import replace
+from enum import Enum, auto
 
-from quorumlog.log.inspection.damage import Flaw, Severity
+from quorumlog.log.inspection.damage import ORIGIN, Flaw, Point, Severity
 from quorumlog.log.inspection.log_report import Verified
 from quorumlog.log.inspection.repair_actions import (
     KeepAside,
@@ -23,12 +24,30 @@ from quorumlog.log.opening.segment_list import LIST_NAME
 from quorumlog.types import Offset
 
 
-def plan_repair(verified: Verified, now_ms: int) -> Plan:
+class Copies(Enum):
+    """Which copies of a log there are."""
+
+    EMBEDDED = auto()
+    """It is no replica. It gets gaps, but is refused without its end."""
+    SEVERAL = auto()
+    """It is a replica that may have peers. It gets only repairs that lose nothing."""
+    LAST = auto()
+    """It is the only replica, or the others are no better. It gets gaps, and the caller deals with
+    a lost end (:func:`has_lost_end`) and a lost hard state."""
+
+
+def plan_repair(
+    verified: Verified, now_ms: int, copies: Copies | None = None, *, has_keys: bool = False
+) -> Plan:
     """The actions for the findings in ``verified``. For all damage there is an action or a refusal.
 
     Args:
         now_ms: the time for the headers of new segments, in milliseconds since the Unix epoch.
+        copies: None: a log with a hard state is one of several.
+        has_keys: the repair can encrypt the batches that it creates.
     """
+    if copies is None:
+        copies = Copies.SEVERAL if verified.report.is_replica else Copies.EMBEDDED
     plan = Plan()
     _plan_names(verified, plan)
     if not plan.actions:
@@ -37,15 +56,52 @@ def plan_repair(verified: Verified, now_ms: int) -> Plan:
         plan.is_partial = True
         plan.refusals += _refusals_of_unopened(verified)
         return plan
-    _plan_owner_files(verified, plan)
-    refusals = _refusals_of_files(verified)
+    _plan_owner_files(verified, copies, plan)
+    refusals = _refusals_of_files(verified, copies)
     plan.refusals += refusals
     if verified.segments and not refusals:
-        _plan_segments(verified, now_ms, plan)
-        _plan_compacted_beyond_end(verified, plan)
+        _plan_segments(verified, now_ms, copies, has_keys, plan)
+        _plan_compacted_beyond_end(verified, copies, plan)
     if not (plan.actions or plan.refusals or verified.report.is_clean):
-        plan.refusals += _what_is_left(verified)
+        plan.refusals += _what_is_left(verified, copies)
     return plan
+
+
+def has_lost_end(verified: Verified) -> bool:
+    """Whether the files show that the log was longer, and not how long."""
+    parts = [part_of(each) for each in verified.segments]
+    return _has_lost_last_segment(verified) or (bool(parts) and _has_unknown_end(parts))
+
+
+def kept_end(verified: Verified) -> Point:
+    """Where the log ends after the repair of its segments."""
+    parts = _without_lost_end([part_of(each) for each in verified.segments])
+    return _end_of_last_copy(parts) if parts else ORIGIN
+
+
+def _has_lost_last_segment(verified: Verified) -> bool:
+    return bool(verified.inventory.lost_end) or any(
+        each.flaw == Flaw.MISSING_END for each in verified.report.findings
+    )
+
+
+def _has_unknown_end(parts: list[Part]) -> bool:
+    last = parts[-1]
+    has_start = any(part.is_usable or part.begin is not None for part in parts)
+    return is_end_unknown(last) or (last.is_broken and end_of(parts) is None) or not has_start
+
+
+def _without_lost_end(parts: list[Part]) -> list[Part]:
+    """``parts`` without the last ones, as long as nothing tells where those end."""
+    kept = list(parts)
+    while kept and not kept[-1].runs and _has_unknown_end(kept):
+        kept.pop()
+    return kept
+
+
+def _end_of_last_copy(parts: list[Part]) -> Point:
+    last = parts[-1]
+    return end_of(parts) or (last.runs[-1].after if last.runs else last.examined.after)
 
 
 def _plan_interrupted_compactions(verified: Verified, plan: Plan) -> None:
@@ -91,7 +147,7 @@ def _plan_names(verified: Verified, plan: Plan) -> None:
             plan.actions.append(KeepAside(sentence, path))
 
 
-def _plan_owner_files(verified: Verified, plan: Plan) -> None:
+def _plan_owner_files(verified: Verified, copies: Copies, plan: Plan) -> None:
     for each in verified.report.findings:
         if each.flaw == Flaw.STATE_SNAPSHOT:
             sentence = f"quarantine {each.file}: it is damaged and not used"
@@ -99,14 +155,14 @@ def _plan_owner_files(verified: Verified, plan: Plan) -> None:
         elif each.flaw == Flaw.HARD_STATE and each.severity == Severity.REPAIRABLE:
             sentence = f"store term and vote in {each.file} again, in place of a damaged slot"
             plan.actions.append(RenewHardState(sentence, each.file))
-        elif each.flaw == Flaw.HARD_STATE:
+        elif each.flaw == Flaw.HARD_STATE and copies is not Copies.LAST:
             plan.refusals.append(
-                f"{each.file} has lost term and vote, and no other file has them: remove this "
-                "node from the cluster and replace it with a new one"
+                f"{each.file} has lost term and vote: start the node, which copies the log from "
+                "the other replicas, or replace it with a new one"
             )
 
 
-def _refusals_of_files(verified: Verified) -> list[str]:
+def _refusals_of_files(verified: Verified, copies: Copies) -> list[str]:
     """Why the segments cannot be repaired in their present state."""
     inventory = verified.inventory
     refusals = [
@@ -117,12 +173,14 @@ def _refusals_of_files(verified: Verified) -> list[str]:
         for each in verified.overlapping
     ]
     refusals += _refusals_of_unopened(verified)
+    if copies is Copies.LAST:
+        return refusals
     is_empty = not (verified.segments or verified.unopened or inventory.unfinished)
-    is_end_lost = inventory.lost_end or any(
-        each.flaw == Flaw.MISSING_END for each in verified.report.findings
-    )
-    if verified.report.is_replica and (is_end_lost or is_empty):
-        refusals.append(_replica_has_lost_batches(verified))
+    is_end_lost = _has_lost_last_segment(verified)
+    if copies is Copies.SEVERAL:
+        # It is empty on purpose while it waits for a log from its leader.
+        if is_end_lost or (is_empty and not verified.report.is_clean):
+            refusals.append(_replica_has_lost_batches(verified))
     elif inventory.lost_end:
         refusals.append(
             f"{inventory.lost_end} is missing, but its index exists: restore it from a copy, or, "
@@ -140,13 +198,13 @@ def _refusals_of_files(verified: Verified) -> list[str]:
     return refusals
 
 
-def _plan_compacted_beyond_end(verified: Verified, plan: Plan) -> None:
+def _plan_compacted_beyond_end(verified: Verified, copies: Copies, plan: Plan) -> None:
     """Accept segments that were compacted because of newer records that are missing."""
     rewritten = {action.path for action in plan.actions}
     affected = {
         each.file for each in verified.report.findings if each.flaw == Flaw.COMPACTED_BEYOND_END
     }
-    if affected and verified.report.is_replica:
+    if affected and copies is Copies.SEVERAL:
         plan.refusals.append(_replica_has_lost_batches(verified))
         return
     for each in verified.segments:
@@ -168,16 +226,23 @@ def _refusals_of_unopened(verified: Verified) -> list[str]:
     ]
 
 
-def _plan_segments(verified: Verified, now_ms: int, plan: Plan) -> None:
-    report = verified.report
+def _plan_segments(
+    verified: Verified, now_ms: int, copies: Copies, has_keys: bool, plan: Plan
+) -> None:
+    has_peers = copies is Copies.SEVERAL
     marks = [each.mark for each in verified.segments if each.mark is not None]
     start_offset = max((mark.start_offset for mark in marks), default=Offset(0))
     parts = [part_of(each) for each in verified.segments]
-    refusal = _refusal(verified, parts)
-    if refusal:
+    end = end_of(parts)
+    if copies is Copies.LAST and _has_unknown_end(parts):
+        parts = _plan_unknown_end(parts, plan)
+        if not parts:
+            return
+        end = _end_of_last_copy(parts)
+    elif refusal := _refusal(verified, parts, has_peers):
         plan.refusals.append(refusal)
-        if report.is_replica:
-            InPlaceRepairs(plan, now_ms, start_offset, is_replica=True).run(parts)
+        if has_peers:
+            InPlaceRepairs(plan, now_ms, start_offset, has_peers=True).run(parts)
         return
     usable = [part for part in parts if part.is_usable]
     if usable:
@@ -186,19 +251,30 @@ def _plan_segments(verified: Verified, now_ms: int, plan: Plan) -> None:
         if leading and leading[0].begin is not None:
             first = leading[0].begin
         start_offset = max(start_offset, first.offset)
-    layout = RepairLayout(plan, report.directory, now_ms, start_offset)
-    layout.run(parts, usable, end_of(parts))
+    layout = RepairLayout(plan, verified.report.directory, now_ms, start_offset, has_keys=has_keys)
+    layout.run(parts, usable, end)
     left = [part for part in usable if part.target not in layout.rewritten]
-    InPlaceRepairs(plan, now_ms, start_offset, is_replica=report.is_replica).run(left)
+    InPlaceRepairs(plan, now_ms, start_offset, has_peers=has_peers).run(left)
 
 
-def _refusal(verified: Verified, parts: list[Part]) -> str:
+def _plan_unknown_end(parts: list[Part], plan: Plan) -> list[Part]:
+    """Let the log end with its last readable batch. Return the parts that are left."""
+    kept = _without_lost_end(parts)
+    for part in parts[len(kept) :]:
+        sentence = f"quarantine {part.target}: nothing in it can be read"
+        plan.actions.append(KeepAside(sentence, part.target))
+    if kept and is_end_unknown(kept[-1]):
+        kept[-1].is_broken = True
+    return kept
+
+
+def _refusal(verified: Verified, parts: list[Part], has_peers: bool) -> str:
     """Why no gaps can be created, or an empty string."""
     directory = verified.report.directory
     is_torn = any(part.is_broken for part in parts) or any(
         each.flaw in (Flaw.MISSING_SEGMENT, Flaw.MISSING_START) for each in verified.report.findings
     )
-    if verified.report.is_replica and is_torn:
+    if has_peers and is_torn:
         return _replica_has_lost_batches(verified)
     last = parts[-1]
     is_end_lost = last.is_broken and end_of(parts) is None
@@ -215,19 +291,21 @@ def _refusal(verified: Verified, parts: list[Part]) -> str:
 
 def _replica_has_lost_batches(verified: Verified) -> str:
     return (
-        f"{verified.report.directory} is one of several replicas and has lost batches: a gap "
-        "would make it differ from the other replicas without an error; remove this node from "
-        "the cluster and replace it with a new one, which copies the batches from the others"
+        f"{verified.report.directory} has lost batches, and is not known to be the only copy. A "
+        "gap would make it differ from the other replicas: start the node, which copies the "
+        "batches from them, or replace it with a new one"
     )
 
 
-def _what_is_left(verified: Verified) -> list[str]:
+def _what_is_left(verified: Verified, copies: Copies) -> list[str]:
     """A refusal for damage that no action repairs."""
+    for_the_caller = (Flaw.HARD_STATE, Flaw.MISSING_END, Flaw.MISSING_SEGMENT)
+    ignored = for_the_caller if copies is Copies.LAST else ()
     return [
         (
             f"{each}: this cannot be repaired here; restore the file from a copy, on a disk that "
             "can read it"
         )
         for each in verified.report.findings
-        if each.severity != Severity.NOTE
+        if each.severity != Severity.NOTE and each.flaw not in ignored
     ][:1]

@@ -101,3 +101,19 @@ def continuation(
             found.append(batch)
             next_index, end_offset = header.next_index, header.next_offset
     return found
+
+
+def stranded(
+    journaled: Iterable[Batch], *, next_index: int, end_offset: int, last_term: int, saved_term: int
+) -> list[Batch]:
+    """The batches among ``journaled`` which show that a log with this end has lost batches: they
+    are later than it and than its :func:`continuation`.
+
+    A truncation leaves such batches too. But only the leader of a later term truncates a log, and
+    the replica saves that term first. So only batches of ``saved_term`` or later count.
+    """
+    batches = list(journaled)
+    tail = continuation(batches, next_index=next_index, end_offset=end_offset, last_term=last_term)
+    reached = last_term, tail[-1].header.index if tail else next_index - 1
+    later = (each for each in batches if (each.header.term, each.header.index) > reached)
+    return [each for each in later if each.header.term >= saved_term]

@@ -29,7 +29,7 @@ from quorumlog.log.format.batch import Batch, BatchHeader, Kind
 from quorumlog.log.hard_state import read_hard_state
 from quorumlog.log.journal.anchor import JournalPaths
 from quorumlog.log.journal.beside_node import is_running, place_of
-from quorumlog.log.journal.entries import continuation
+from quorumlog.log.journal.entries import continuation, stranded
 from quorumlog.log.opening.install import install_index_of
 from quorumlog.log.ownership import HARD_STATE_NAME, RECOVERING_NAME
 from quorumlog.log.replica.commit_file import CommitEntry
@@ -96,22 +96,24 @@ class ReplicaReader:
             last_term=end.term,
         )
 
-    def stranded_after(self, end: LogEnd) -> list[Batch]:
-        """The batches in the journal that are later than ``end``, and do not continue it."""
-        tail = self.journaled_after(end)
-        reached = end.term, tail[-1].header.index if tail else end.next_index - 1
-        return [it for it in self.journaled() if (it.header.term, it.header.index) > reached]
+    def stranded_after(self, end: LogEnd, saved_term: int = 0) -> list[Batch]:
+        """The batches in the journal that are later than ``end``, and do not continue it. With
+        ``saved_term``, only those that show a loss (:func:`stranded`)."""
+        return stranded(
+            self.journaled(),
+            next_index=end.next_index,
+            end_offset=end.end_offset,
+            last_term=end.term,
+            saved_term=saved_term,
+        )
 
     # What is missing.
 
     def check_journaled(self, end: LogEnd) -> None:
         """Raise IncompleteLog if the journal shows that a log with this end has lost batches."""
-        stranded = self.stranded_after(end)
-        if not stranded or self.place is None or self._has_changed_since(end):
+        if not self.stranded_after(end) or self.place is None or self._has_changed_since(end):
             return
-        # Only the leader of a later term truncates a log, and the replica saves that term first.
-        term = self.saved_term()
-        lost = [batch.header for batch in stranded if batch.header.term >= term]
+        lost = [batch.header for batch in self.stranded_after(end, self.saved_term())]
         if lost:
             raise IncompleteLog(
                 self.directory,

@@ -47,9 +47,13 @@ _FILE_COMMENT = (
 
 class KeyRing:
     """Keys by name, one of which is active, and the source of random bytes for salts and nonces.
-    Immutable."""
+    Immutable.
 
-    __slots__ = ("_active", "_keys", "_random_bytes")
+    Attributes:
+        path: the key file that it was loaded from, or an empty string.
+    """
+
+    __slots__ = ("_active", "_keys", "_random_bytes", "path")
 
     def __init__(
         self,
@@ -99,6 +103,7 @@ class KeyRing:
         self._active = active
         self._keys = MappingProxyType(dict(keys))
         self._random_bytes = random_bytes
+        self.path = ""
 
     def __repr__(self) -> str:
         return f"KeyRing(active={self._active!r}, names={self.names!r})"
@@ -168,9 +173,11 @@ class KeyRing:
             # text, and so the keys.
             raise ConfigError(f"key file {path} is not TOML {failed_at}".rstrip())
         try:
-            return _ring_of(document)
+            ring = _ring_of(document)
         except ConfigError as error:
             raise ConfigError(f"key file {path}: {error}") from None
+        ring.path = path
+        return ring
 
 
 def write_new_key(path: PathArgument, name: str | None, today: date) -> str:

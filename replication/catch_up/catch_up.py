@@ -4,8 +4,10 @@ import asyncio
 import random
 from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING
 
 from quorumlog.errors import ProtocolError
+from quorumlog.log.repair_command import LAST_RESORT, repair_command
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.ports import Clock, Disk, Executor
 from quorumlog.replication.catch_up.feeder import Feeder
@@ -26,6 +28,9 @@ from quorumlog.replication.catch_up.state_receiver import StateReceiver
 from quorumlog.replication.catch_up.state_sender import StateSender
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index, NodeId, RaftGroupId
+
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
 
 _log = get_logger(__name__)
 
@@ -53,6 +58,7 @@ class CatchUp:
         send: Callable[[NodeId, RaftGroupId, bytes], None],
         install: Callable[[StateSnapshot], None],
         removed_at: Index | None = None,
+        keys: "KeyRing | None" = None,
     ) -> None:
         """``install`` is called with a state that is complete in the draft in ``directory``.
 
@@ -81,6 +87,7 @@ class CatchUp:
                 partial(rng.getrandbits, 64),
                 self._send,
                 self._on_recovered,
+                repair_command(directory, keys, LAST_RESORT),
             )
         self._feeder = Feeder(replica, executor, pacer)
         self._receiver = StateReceiver(

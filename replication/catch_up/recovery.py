@@ -57,8 +57,11 @@ class Recovery:
         draw_nonce: Callable[[], int],
         ask: Callable[[NodeId, EndQuestion], None],
         on_recovered: Callable[[], None],
+        last_resort: str,
     ) -> None:
-        """``on_recovered`` is called once, when all batches are in the log again and durable."""
+        """``on_recovered`` is called once, when all batches are in the log again and durable.
+        ``last_resort`` is the command that lets the replica vote without them."""
+        self._last_resort = last_resort
         self._node_id = node_id
         self._replica = replica
         self._draw_nonce = draw_nonce
@@ -122,14 +125,10 @@ class Recovery:
             group=self._replica.group,
             waited_s=LEADERLESS_WARNING_S,
             way_out=(
-                "this replica lost its log because of damage, and cannot vote until it has "
-                "copied the whole log from a leader. Start the other replicas. If a majority of "
-                "them is damaged too, run `quorumlog cluster recover-partitions`. For the "
-                "metadata, or if no replica has a copy left, stop the nodes, replace "
-                "groups/<group> on one of them with the quarantined directory "
-                "(groups/<group>.damaged-<n>), delete `lock` in it, and run `quorumlog log repair` "
-                "on it: what this cannot repair is lost. If a majority has lost its journal "
-                "instead, stop the nodes and delete groups/<group>/recovering on them: the records "
-                "that only these journals had are lost"
+                "this replica has lost batches, and cannot vote until it has copied them from a "
+                "leader. Start the other replicas. If a majority of them has lost batches too, run "
+                "`quorumlog cluster recover-partitions`. For the metadata, or if no replica is "
+                f"intact, stop the nodes instead, and run {self._last_resort} on each, with the "
+                "path of its own replica. It shows what is lost, and --yes carries it out"
             ),
         )

@@ -26,7 +26,8 @@ offset  size  field     meaning
 """
 
 import struct
-from typing import Final
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING, Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
@@ -34,10 +35,14 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, StorageError
 from quorumlog.log.hard_state import VOTE_LOST, HardState, HardStateFile
 from quorumlog.log.opening.install import install_index_of
+from quorumlog.log.repair_command import repair_command
 from quorumlog.log.segments.paths import QUARANTINE_INFIX, first_indexes_of, parent_of, segment_name
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.log.segments.segment_header import decode_segment_header
 from quorumlog.ports import Disk
+
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
 
 HARD_STATE_NAME: Final = "hard-state"
 MARKER_NAME: Final = "recovering"
@@ -46,10 +51,11 @@ MAX_QUARANTINED: Final = 3
 """The limit of damaged directories that are kept per group. With this many, a damaged group stays
 closed. None of them is deleted automatically: an operator has to check the disk and remove them."""
 
-ONLY_COPY_ADVICE: Final = (
-    "this is the only copy: stop the node and run `quorumlog log repair` on the directory; what "
-    "this cannot repair is lost"
-)
+ONLY_COPY: Final = "This is the only copy"
+"""The beginning of each way out for the only replica of a group."""
+
+REPAIR_BEGUN: Final = "a repair that gives up the end of the log was interrupted"
+"""The reason in the marker while ``quorumlog log repair`` changes such a log."""
 
 _BEGUN_SUFFIX: Final = ".begun"
 _MAX_REASON_BYTES: Final = 1000
@@ -115,6 +121,29 @@ def start_resync(
     number, target = next_quarantine(disk, directory)
     replace_directory(disk, directory, target, ResyncMarker(now_ms, number, reason), hard_state)
     return target
+
+
+def reinstate(disk: Disk, directory: str, quarantined: str, hard_state: HardState) -> None:
+    """Exchange ``directory`` with one that was quarantined, which gets ``hard_state`` and stays
+    marked as recovering. Durable when it returns. A crash may leave both quarantined."""
+    path = f"{quarantined}/{HARD_STATE_NAME}"
+    write_marker(disk, quarantined, ResyncMarker(0, 0, "it was quarantined"))
+    with suppress(FileNotFoundError):
+        disk.remove(path)
+    with closing(HardStateFile(disk, path)) as file:
+        file.save(hard_state)
+    _, target = next_quarantine(disk, directory)
+    disk.rename(directory, target)
+    _move_into_place(disk, quarantined, directory)
+
+
+def only_copy_advice(groups_directory: str, keys: "KeyRing | None") -> str:
+    """The way out for the damaged only replica of a group in ``groups_directory``."""
+    data_dir = parent_of(groups_directory)
+    return (
+        f"{ONLY_COPY}: stop the node and run {repair_command(data_dir, keys, '--yes')}. "
+        "Without --yes, it only shows what would be lost, which you may restore from a backup"
+    )
 
 
 def replace_directory(

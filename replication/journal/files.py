@@ -6,6 +6,9 @@ group's log, and flushes it. The batches of a group that is fenced, or was close
 flush, are kept in the same way. That can last until an operator helps. So kept batches are
 *rewritten* at the end of the journal, and its older segments can be deleted.
 
+Batches that are later than a log and do not continue it show that the log has lost batches, unless
+a later leader has replaced them. The replay then fails, as the open of a damaged log does.
+
 A journal that is damaged, missing or outdated is *lost*. Any replica may then lack batches that it
 has acknowledged. So each one gets the marker of :mod:`quorumlog.replication.catch_up.resync`: it
 keeps its log, but does not vote until it has caught up.
@@ -14,21 +17,27 @@ keeps its log, but does not vote until it has caught up.
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from threading import Lock
 from typing import TYPE_CHECKING, Final
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.errors import Corrupt, InvariantViolation
+from quorumlog.errors import Corrupt, IncompleteLog, InvariantViolation
 from quorumlog.log.config import MIN_SEGMENT_BYTES, LogConfig
 from quorumlog.log.format.batch import Batch, Draft, Kind
+from quorumlog.log.hard_state import read_hard_state
 from quorumlog.log.journal.anchor import Anchor, JournalPaths
-from quorumlog.log.journal.entries import RoundBuilder, continuation
+from quorumlog.log.journal.entries import RoundBuilder, continuation, stranded
 from quorumlog.log.journal.reading import has_journal, read_journal
 from quorumlog.log.log import Log
+from quorumlog.log.repair_command import repair_command
 from quorumlog.log.segments.paths import first_indexes_of, parent_of
 from quorumlog.ports import Clock, Disk
 from quorumlog.replication.catch_up.replica_removal import is_removed
 from quorumlog.replication.catch_up.resync import (
+    HARD_STATE_NAME,
+    ONLY_COPY,
+    REPAIR_BEGUN,
     ResyncMarker,
     check_not_lost,
     is_recovering,
@@ -68,6 +77,8 @@ class _Kept:
     first_index: Index
     batches: list[Batch]
     size_bytes: int
+    shows_loss: bool = False
+    """The log of the group ends before the batch that they continue."""
 
 
 class JournalFiles:
@@ -147,6 +158,11 @@ class JournalFiles:
         """Whether ``group`` is closed or fenced, and its segments may lack batches."""
         return group in self._kept
 
+    def shows_loss(self, group: RaftGroupId) -> bool:
+        """Whether a replay has found that the files of ``group`` are older than its entries."""
+        kept = self._kept.get(group)
+        return kept is not None and kept.shows_loss
+
     def kept_groups(self) -> list[RaftGroupId]:
         """The closed or fenced groups that need the journal. Any thread may call this."""
         return sorted(self._kept.copy())
@@ -208,9 +224,12 @@ class JournalFiles:
         """Append the batches that ``log``, which was just opened, lacks. Durable on return.
 
         Raises:
-            StorageError, OSError: the batches stay in the journal.
+            IncompleteLog: they show that ``log`` has lost batches. They stay in the journal.
+            StorageError, OSError: the same for other errors.
         """
         kept = self._kept.get(group)
+        if kept is not None:
+            self._check_continues(group, log, kept)
         if log.last_index < log.start_index:
             # A log that has used the journal has a batch on disk. So this is another one.
             self.forget(group)  # first, or a rewrite could follow the entries that are void
@@ -319,7 +338,7 @@ class JournalFiles:
         whether its recovery has ended, because a repair has accepted the loss of the journal.
 
         Raises:
-            Corrupt: it waits for batches of a lost journal.
+            Corrupt: it waits for batches of a lost journal, or for the rest of a repair.
         """
         disk, directory = self._disk, self._directory_of(group)
         marker = read_marker(disk, directory)
@@ -332,10 +351,45 @@ class JournalFiles:
                 0,
                 "a log with all acknowledged batches",
                 f"one that may lack those of its last seconds, because {marker.reason}",
-                f"This is the only copy. Stop the node. If you have its journal, put it back at "
-                f"{self._paths.journal}. Then run `quorumlog log repair {self._paths.groups}`",
+                f"{ONLY_COPY}. Stop the node. If you have its journal, put it back at "
+                f"{self._paths.journal}. Then run {repair_command(self._paths.groups, self.keys)}",
             )
+        if marker is not None and marker.reason == REPAIR_BEGUN:
+            raise Corrupt(directory, 0, "a whole log", f"one in which {REPAIR_BEGUN}")
         return False
+
+    def _check_continues(self, group: RaftGroupId, log: Log, kept: _Kept) -> None:
+        """Raise IncompleteLog if batches are missing between ``log`` and those in the journal.
+
+        It is no loss if they were replaced by a later leader, or if ``log`` has begun again: it is
+        then marked as recovering until its entries are void, or starts after all of them.
+        """
+        directory = self._directory_of(group)
+        find = partial(
+            stranded,
+            kept.batches,
+            next_index=log.next_index,
+            end_offset=log.end_offset,
+            last_term=log.last_term,
+        )
+        if not find(saved_term=0) or is_recovering(self._disk, directory):
+            return
+        path = f"{directory}/{HARD_STATE_NAME}"
+        if not self._disk.exists(path):
+            return  # the log is new, or its open fails for that reason
+        lost = find(saved_term=read_hard_state(self._disk, path)[0].term)
+        if not lost:
+            return
+        kept.shows_loss = True
+        first, last = lost[0].header, lost[-1].header
+        raise IncompleteLog(
+            directory,
+            0,
+            f"a log that offsets [{first.base_offset}, {last.next_offset}) in "
+            f"{self._paths.journal} continue",
+            f"one that ends at offset {log.end_offset}: its last segment is missing, or is an "
+            "older copy",
+        )
 
     def _load(self) -> None:
         contents = read_journal(self._disk, self._paths.groups, self.keys)

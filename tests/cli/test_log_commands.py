@@ -95,7 +95,7 @@ def test_repair_shows_its_plan_and_repairs_with_yes(directory: Path) -> None:
     outcome = run("repair", directory)
     assert outcome.code == 1
     assert "offsets [0, 1) are lost" in outcome.out
-    assert "with --yes" in outcome.out
+    assert f"`quorumlog log repair {directory} --yes`" in outcome.out
     assert (directory / FIRST).read_bytes() == before
     done = run("repair", directory, "--yes")
     assert (done.code, "the log has no errors now" in done.out) == (0, True)

@@ -66,6 +66,7 @@ class Subject:
             lambda: len(self.questions),
             lambda peer, question: self.questions.append((peer, question)),
             self._on_recovered,
+            "`quorumlog log repair groups/1 --last-resort`",
         )
 
     def _on_recovered(self) -> None:

@@ -28,6 +28,7 @@ from quorumlog.log.inspection.log_report import LogReport
 from quorumlog.log.inspection.verify import verify
 from quorumlog.log.journal.beside_node import is_running
 from quorumlog.log.ownership import HARD_STATE_NAME, ReplicaOwner, node_through_links
+from quorumlog.log.repair_command import repair_command
 from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.replica.stored import StoredEnd, stored_end
 from quorumlog.log.segments.paths import first_indexes_of, parent_of
@@ -156,6 +157,7 @@ class _NodeCheck:
         self._disk = disk
         self._path = path
         self._clock = clock
+        self._ring = ring
         self._files = NodeFiles(disk, path, clock, ring)
         self._present: list[RaftGroupId] = []
         """Listed first, because a node creates a directory after the metadata that names it."""
@@ -269,8 +271,8 @@ class _NodeCheck:
         elif partition is not None and len(partition[1].holders) == 1:
             advice = (
                 "It was the only copy. Stop the node, and put it back if you have it. Otherwise "
-                "keep your backups, which `quorumlog restore` reads, and start the node: "
-                "`quorumlog cluster status` then names the way out"
+                "keep your backups, which `quorumlog restore` reads, and give its records up with "
+                f"{repair_command(self._path, self._ring)}"
             )
         expected = f"the replica of {name_of(group, known)}"
         return directory, _damage(Flaw.MISSING_LOG, directory, expected, found, advice)
@@ -318,7 +320,8 @@ class _NodeCheck:
         expected = f"metadata that has created Raft group {unknown[-1]}"
         advice = (
             "Do not start the node before you have put the right directory back. Without it, "
-            "replace the node with a new one, or restore a backup if it has no peers"
+            "replace the node with a new one. If it has no peers, restore a backup, or run "
+            f"{repair_command(self._path, self._ring)}"
         )
         return [(directory, _damage(Flaw.METADATA, directory, expected, "an older copy", advice))]
 

@@ -561,7 +561,7 @@ class Controller:
             self.reachability,
             self._metadata_voters,
             ReadCacheReconciler(self._host),
-            _UnknownMetadata(self._host),
+            _UnknownMetadata(self._host, self._on_failure),
         ]
         if self.has_bucket:
             from quorumlog.broker.reconcilers.buckets.upkeep import BucketUpkeep
@@ -915,10 +915,17 @@ class _UnknownMetadata:
     """A reconciler that stops the node if it cannot apply a command or a snapshot of the metadata.
     The node would otherwise serve its partitions with settings that are out of date."""
 
-    def __init__(self, host: GroupHost) -> None:
+    def __init__(self, host: GroupHost, on_failure: Callable[[BaseException], None] | None) -> None:
         self._host = host
+        self._on_failure = on_failure
 
     async def reconcile(self) -> None:
         replica = self._host.replicas.get(METADATA_GROUP)
         if replica is not None and isinstance(replica.failure, InvariantViolation | ProtocolError):
             raise InvariantViolation(str(replica.failure)) from replica.failure
+        # Not after the loss of its directory: a restart would form a new cluster without an error.
+        if replica is not None and replica.log.loss is None:
+            damage = self._host.damage_of_only_copy(replica)
+            if damage is not None and self._on_failure is not None:
+                on_failure, self._on_failure = self._on_failure, None
+                on_failure(damage)

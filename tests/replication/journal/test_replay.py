@@ -8,15 +8,23 @@ from itertools import count
 
 import pytest
 
-from quorumlog.errors import Corrupt, InvariantViolation, KeyMissing, OutcomeUnknown, StorageError
+from quorumlog.errors import (
+    Corrupt,
+    IncompleteLog,
+    InvariantViolation,
+    KeyMissing,
+    OutcomeUnknown,
+    StorageError,
+)
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft
-from quorumlog.log.journal.entries import continuation
+from quorumlog.log.journal.entries import continuation, stranded
 from quorumlog.log.segments.paths import segment_name
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.replication.journal.config import JournalConfig
 from quorumlog.replication.journal.files import empty_journal
 from quorumlog.replication.journal.repair import JournalRepair
+from quorumlog.runtime.durable_files import replace_file
 from quorumlog.types import RaftGroupId
 from sim.corruption import copy_directory
 from sim.mutants_of_journal import STALE_ENTRIES_COUNT, TERM_NOT_COMPARED, TRIMMED_TOO_EARLY
@@ -419,3 +427,65 @@ async def test_a_missing_key_is_not_taken_for_the_loss_of_the_journal():
     assert node.disk.image(".") == before
     node.log_config = LogConfig(keys=RING)
     await restart_and_check(node)
+
+
+async def lose_batches_before_the_journal(leader: Node, node: Node) -> None:
+    """Crash ``node``, and give group 1 an older segment, which its journal does not continue."""
+    path = f"{PATHS.groups}/1/{segment_name(1)}"
+    await leader.write([1])
+    await leader.wait(2)
+    older = node.disk.content(path)
+    await leader.write([1])
+    await leader.wait(0.1)
+    await leader.write([2])
+    await leader.write_together()
+    await leader.wait(0.1)
+    node.crash()
+    replace_file(node.disk, path, older)
+
+
+@simulated
+async def test_an_only_copy_that_its_journal_does_not_continue_stays_closed():
+    node = Node()
+    await node.start()
+    await lose_batches_before_the_journal(node, node)
+    for _ in range(2):
+        await node.start(groups=[2, 3])
+        with pytest.raises(IncompleteLog, match=r"older copy.*`quorumlog log repair \. --yes`"):
+            await node.open(1)
+        node.check_complete()
+        await node.wait(10 * CHECKPOINT_S)
+        await node.stop()
+
+
+@simulated
+async def test_a_replica_that_its_journal_does_not_continue_votes_only_when_it_has_caught_up():
+    leader, follower, _ = await three_nodes()
+    await lose_batches_before_the_journal(leader, follower)
+    await follower.start()
+    assert [each.core.recovering for each in follower.host.replicas.values()] == [1, 0, 0]
+    # The hard state may be as old as the segment.
+    assert follower.replica(1).core.term > leader.replica(2).core.term
+    await until(lambda: not follower.replica(1).core.recovering)
+    await follower.wait(1)
+    follower.check_complete()
+
+
+@pytest.mark.parametrize(
+    ("next_index", "last_term", "saved_term", "is_loss"),
+    [
+        (5, 2, 2, False),  # they continue the log
+        (7, 2, 2, False),  # it has them
+        (4, 3, 3, False),  # a later leader has replaced them
+        (4, 2, 3, False),  # it has truncated the log, and its batches have not arrived
+        (4, 1, 3, False),
+        (4, 2, 2, True),
+        (5, 1, 1, True),  # the first batch of their term is lost
+    ],
+)
+def test_only_batches_that_no_leader_can_have_truncated_show_a_loss(
+    next_index, last_term, saved_term, is_loss
+):
+    journaled = [draft(b"x").stamp(index, 2, index, 0) for index in (5, 6)]
+    end = {"next_index": next_index, "end_offset": next_index, "last_term": last_term}
+    assert bool(stranded(journaled, **end, saved_term=saved_term)) == is_loss

@@ -80,26 +80,27 @@ class Takeovers:
             if current is None or self.due(current) != generation:
                 return False
             settings = self._metadata.topic_of(group).config
-            skip = partial(_skip_lost_offsets, settings, generation, self._host.clock.wall_ms())
+            # With the generation, a second recovery also passes the offsets of a lost first one.
+            now_ms = self._host.clock.wall_ms()
+            skip = partial(skip_lost_offsets, settings, generation.number, now_ms)
             await self._host.take_over(group, generation, config, skip)
             _log.warning("partition_recovered", group=group, lost=generation.loss.name.lower())
         self._complete[group] = generation
         return True
 
 
-def _skip_lost_offsets(
-    config: TopicConfig, generation: Generation, now_ms: int, log: Log, term: Term
-) -> None:
+def skip_lost_offsets(config: TopicConfig, steps: int, now_ms: int, log: Log, term: Term) -> None:
     """Continue above the offsets of all lost records. A consumer that has read some of them would
-    otherwise skip as many new ones, and a lock would give out the same tokens again."""
+    otherwise skip as many new ones, and a lock would give out the same tokens again.
+
+    A topic advances by ``steps`` multiples of a billion."""
     if config.table:
         from quorumlog.tables.restoring import LostTime, skip_lost_revisions
 
         # The revisions of a table follow the time, so any earlier moment will do.
         skip_lost_revisions(log, term, LostTime(now_ms - 1000, now_ms))
     elif not reuses_offsets(config):
-        # With the generation, a second recovery also passes the offsets of a lost first one.
-        end = (log.end_offset // _OFFSET_STEP + generation.number) * _OFFSET_STEP
+        end = (log.end_offset // _OFFSET_STEP + steps) * _OFFSET_STEP
         while count := min(end - log.end_offset, _OFFSET_STEP):
             time_ms = log.last_timestamp_ms
             log.append([gap_batch(log.next_index, 1, log.end_offset, count, term, time_ms)])

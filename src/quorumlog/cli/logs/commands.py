@@ -8,7 +8,6 @@ repair.
 import shlex
 import sys
 import time
-from collections.abc import Iterator
 from dataclasses import asdict
 from functools import partial
 from io import TextIOWrapper
@@ -151,10 +150,18 @@ def dump(
 @click.option(
     "--yes", is_flag=True, help="Carry out the repair. Without this, only show what would be done."
 )
+@click.option(
+    "--last-resort",
+    is_flag=True,
+    help="Also repair replicas that have peers, and lost metadata. Only if no node has an intact "
+    "copy.",
+)
 @keys_option
 @json_option
 @pass_context
-def repair(context: CliContext, directory: str, yes: bool, keys: str | None) -> int:
+def repair(
+    context: CliContext, directory: str, yes: bool, last_resort: bool, keys: str | None
+) -> int:
     """Show how damage in DIR can be repaired; with --yes, repair it.
 
     DIR is as for verify, and must not be in use. Offsets never change: records that cannot be read
@@ -164,14 +171,14 @@ def repair(context: CliContext, directory: str, yes: bool, keys: str | None) -> 
     from quorumlog.backups.one_replica import unlisted_records
     from quorumlog.cli.logs.repair_lines import document_of, notes_on_transactions, print_repair
     from quorumlog.errors import StorageError
-    from quorumlog.log.inspection.find_logs import find_logs
-    from quorumlog.log.inspection.repair import RepairReport, plan
-    from quorumlog.log.inspection.repair import repair as repair_log
+    from quorumlog.log.inspection.repair import RepairReport
+    from quorumlog.log.repair_command import LAST_RESORT, repair_command
+    from quorumlog.node.repair.directory import DirectoryRepair
     from quorumlog.runtime.system import SystemClock, SystemDisk
 
     disk = SystemDisk()
-    clock = SystemClock()
     ring = ring_of(keys)
+    work = DirectoryRepair(disk, SystemClock(), ring, directory, is_last_resort=last_resort)
     reports: list[RepairReport] = []
 
     def add(report: RepairReport) -> None:
@@ -182,29 +189,24 @@ def repair(context: CliContext, directory: str, yes: bool, keys: str | None) -> 
         for note in notes:
             print_note(note, context.json)
 
-    paths = find_logs(disk, directory)
     unlisted: list[LeftOut] = []
-    for path in paths:
+    for path in work.paths:
         try:
-            found = unlisted_records(path, ring)
+            found = [] if path in work.missing else unlisted_records(path, ring)
             for records in found:
                 print_note(
                     f"{records}. Without these commands, a node cannot read them", context.json
                 )
             unlisted += found
-            if yes:
-                report = repair_log(disk, path, clock, ring)
-            else:
-                made = plan(disk, path, clock, ring)
-                report = RepairReport(path, made.actions, made.refusals, made.is_partial)
+            report = work.repair_log(path, is_done=yes)
         except StorageError as error:
-            if len(paths) == 1:
+            if len(work.paths) == 1:
                 raise
             # Continue with the other logs, and report all results.
             report = RepairReport(path, error=str(error))
         add(report)
     # After the logs, because they must open to get the batches of a journal.
-    for report in _repair_journals(paths, ring, yes=yes):
+    for report in work.repair_journals(is_done=yes):
         add(report)
     if context.json:
         logs = [document_of(report) for report in reports]
@@ -212,32 +214,11 @@ def repair(context: CliContext, directory: str, yes: bool, keys: str | None) -> 
             {"done": yes, "logs": logs, "left_out": [asdict(records) for records in unlisted]}
         )
     elif not yes and any(report.actions for report in reports):
-        print("nothing was changed: run the command again with --yes to carry out the repair")
+        flags = (LAST_RESORT, "--yes") if last_resort else ("--yes",)
+        print(f"nothing was changed: {repair_command(directory, ring, *flags)} carries it out")
     damaged = {report.directory for report in reports if report.actions}
     has_lost_objects = any(records.partition in damaged for records in unlisted)
     return 0 if all(map(is_repaired, reports)) and not has_lost_objects else DAMAGED
-
-
-def _repair_journals(
-    paths: list[str], ring: "KeyRing | None", *, yes: bool
-) -> "Iterator[RepairReport]":
-    """Yield a report for each lost journal of the replicas in ``paths``."""
-    from quorumlog.errors import StorageError
-    from quorumlog.log.inspection.repair import RepairReport
-    from quorumlog.log.journal.beside_node import place_of
-    from quorumlog.replication.journal.repair import JournalRepair
-    from quorumlog.runtime.system import SystemClock, SystemDisk
-
-    disk = SystemDisk()
-    places = [place_of(disk, path) for path in paths]
-    for groups in sorted({place.groups for place in places if place is not None}):
-        work = JournalRepair(disk, groups, SystemClock(), ring)
-        try:
-            report = work.run() if yes else work.plan()
-        except StorageError as error:
-            report = RepairReport(groups, error=str(error))
-        if report.actions or report.refusals or report.error:
-            yield report
 
 
 def is_repaired(report: "RepairReport") -> bool:

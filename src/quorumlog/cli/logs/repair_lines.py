@@ -7,7 +7,15 @@ from quorumlog.errors import StorageError
 from quorumlog.log.format.batch import TRANSACTIONAL
 from quorumlog.log.inspection.dump import DumpedBatch, dump
 from quorumlog.log.inspection.repair import RepairReport
-from quorumlog.log.inspection.repair_actions import AcceptLoss, Gap, Rewrite, describe_loss
+from quorumlog.log.inspection.repair_actions import (
+    AcceptLoss,
+    Gap,
+    GiveUpEnd,
+    RebuildMetadata,
+    Reinstate,
+    Rewrite,
+    describe_loss,
+)
 from quorumlog.ports import Disk
 
 
@@ -18,7 +26,8 @@ def print_repair(report: RepairReport, *, is_done: bool, may_abort: bool) -> Non
         print(f"{report.directory}: failed: {report.error}", file=sys.stderr)
         return
     aborts = ", and perhaps the records of committed transactions" if may_abort else ""
-    print(f"{report.directory}: {_summary(report)}{aborts}")
+    name = f" ({report.name})" if report.name else ""
+    print(f"{report.directory}{name}: {_summary(report)}{aborts}")
     for action in report.actions:
         print(f"  {action.sentence}")
     if report.is_partial:
@@ -40,7 +49,9 @@ def print_repair(report: RepairReport, *, is_done: bool, may_abort: bool) -> Non
 def notes_on_transactions(disk: Disk, report: RepairReport) -> list[str]:
     """Name the logs in which the repair may drop the end of a transaction. An end has no offset,
     so the lost offsets do not show that."""
-    directories = {action.path for action in report.actions if isinstance(action, AcceptLoss)}
+    directories = {
+        action.path for action in report.actions if isinstance(action, AcceptLoss | GiveUpEnd)
+    }
     rewrites = (action for action in report.actions if isinstance(action, Rewrite))
     if any(isinstance(piece, Gap) for action in rewrites for piece in action.pieces):
         directories.add(report.directory)
@@ -91,6 +102,10 @@ def _summary(report: RepairReport) -> str:
         return "cannot be repaired in its present state"
     if any(isinstance(action, AcceptLoss) for action in report.actions):
         return "the journal is lost, and with it perhaps the last records of these replicas"
+    if any(isinstance(action, RebuildMetadata) for action in report.actions):
+        return "its last changes are lost"
     lost = [span for action in report.actions for span in action.lost]
+    if not lost and any(isinstance(action, Reinstate) for action in report.actions):
+        return "records that no other replica has may be lost"
     # Further repairs, or damage that cannot be repaired, may still lose records.
     return f"{describe_loss(lost)} are lost" if lost else "these repairs lose no records"

@@ -1,0 +1,15 @@
+"""The command that repairs a directory, as advice that can be pasted into a shell."""
+
+import shlex
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from quorumlog.log.segments.key_ring import KeyRing
+
+LAST_RESORT: Final = "--last-resort"
+
+
+def repair_command(directory: str, keys: "KeyRing | None", *flags: str) -> str:
+    """The command in backticks. It names the file of ``keys``, if they came from one."""
+    key_flags = () if keys is None or not keys.path else ("--keys", keys.path)
+    return f"`{shlex.join(('quorumlog', 'log', 'repair', directory, *key_flags, *flags))}`"

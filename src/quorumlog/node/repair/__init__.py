@@ -1,0 +1,1 @@
+"""``quorumlog log repair`` for the data directory of a stopped node."""
