@@ -328,7 +328,7 @@ async def test_with_keep_all_positions_move_back_and_records_stay(
     printed = succeed([], "restore", *map(str, paths), str(tmp_path / "new"), "--keep-all")
     assert f"{MAIL}: moved the position in inputs/0 back from 4 to 2" in printed
     assert "audit: has parts of transactions that accounts lacks" in printed
-    assert "warning: the cluster never had this state" in printed
+    assert "warning: the cluster may never have had this state" in printed
     async with running(tmp_path / "new") as client:
         for group in ("copiers", "readers", "mail"):
             assert await position_of(client, group) == 2

@@ -6,6 +6,7 @@ from collections import Counter
 from contextlib import asynccontextmanager
 from copy import copy
 from itertools import count
+from types import SimpleNamespace
 from typing import NamedTuple
 from unittest.mock import patch
 
@@ -15,6 +16,7 @@ from quorumlog.backups import new_cluster
 from quorumlog.backups.cluster.calls import ClusterCalls
 from quorumlog.backups.cluster.restoring.plan import Plan
 from quorumlog.backups.cluster.stored.damage import DamageSearch
+from quorumlog.backups.copying import copy_node
 from quorumlog.backups.recovery import Recovery
 from quorumlog.backups.restore import restore
 from quorumlog.broker.metadata.levels import LEVEL_0_3
@@ -31,6 +33,7 @@ from quorumlog.log.format.transaction_end import is_transaction_end
 from quorumlog.node.identity import Identity, IdentityFile
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.replication.group_list import GroupList
+from sim.disk import SimDisk
 from sim.node import DATA_DIRECTORY
 from sim.restore.backups import DATA, Backups
 from sim.restore.over_the_network import SimBucket
@@ -100,7 +103,7 @@ class Load:
         self._numbers = count(1)
 
     async def prepare(self, **config):
-        await self.site.client.create_topic("out", PARTITIONS, config=config)
+        await self.site.client.create_topic("out", PARTITIONS, config=config, exist_ok=True)
         await self.site.client.create_topic("orders", 2)
         async with self.site.client.producer("orders") as producer:
             for partition in (0, 1):
@@ -400,6 +403,50 @@ def test_a_recovery_completes_a_commit_and_aborts_what_was_open(unreachable):
     unreachable.clear()
     assert Recovery(disk, clock, DATA, None).run(lambda *_: None, lambda _: True).is_done
     assert load.faults(found_on(disk, load.producers[1]), load.ended) == []
+
+
+async def power_failure_after_a_commit(site, unreachable, replicas):
+    """Return the load, the disks of all nodes, and a clock. The end of the last transaction has
+    reached one partition of ``out``, and not the other."""
+    await site.client.create_topic("out", PARTITIONS, assignments=[replicas] * PARTITIONS)
+    load = await Load(site).prepare()
+    await asyncio.sleep(0.1)
+    unreachable.add(site.cluster.metadata.partition("out", 1).group)
+    await load.run(0, [0, 1])
+    await asyncio.sleep(0.5)
+    disks = []
+    for node in site.cluster.nodes.values():
+        disks.append(disk := node.disk.copy())
+        IdentityFile(disk, DATA).save(Identity(node.node_id, node.world.cluster_id))
+    return load, disks, site.cluster.nodes["n1"].clock
+
+
+@pytest.mark.parametrize("keep_all", [False, True])
+@pytest.mark.parametrize("replicas", [["n1"], ["n1", "n2", "n3"]], ids=["one", "three"])
+def test_backups_of_nodes_that_have_stopped_just_after_a_commit_have_all_of_it(
+    unreachable, replicas, keep_all
+):
+    load, disks, clock = happen(
+        lambda site: power_failure_after_a_commit(site, unreachable, replicas)
+    )
+    unreachable.clear()
+    later = SimpleNamespace(wall_ms=lambda: clock.wall_ms() + 61_000, monotonic_s=lambda: 0.0)
+    storage = SimDisk(random.Random(0))
+    for number, disk in enumerate(disks):
+        copy_node(disk, DATA, f"backup-{number}", later)
+        storage.mount(disk, f"backup-{number}")
+    restored = restore(storage, storage.list_directory(""), DATA, later, keep_all=keep_all)
+    assert (restored.is_consistent, restored.notes) == (True, ())
+    assert load.faults(found_on(storage, load.producers[1]), load.ended) == []
+
+
+@pytest.mark.parametrize("replicas", [["n1"], ["n1", "n2", "n3"]], ids=["one", "three"])
+def test_a_recovery_just_after_a_commit_doubts_only_replicas_that_may_be_behind(
+    unreachable, replicas
+):
+    _, disks, clock = happen(lambda site: power_failure_after_a_commit(site, unreachable, replicas))
+    plan = Recovery(disks[0], clock, DATA, None).run(lambda *_: None, lambda _: True).plan
+    assert any(note.startswith("out/1") for note in plan.result.notes) == (len(replicas) > 1)
 
 
 def test_a_verified_topic_is_restored_below_level_0_4():

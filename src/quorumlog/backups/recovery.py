@@ -362,6 +362,7 @@ class Recovery:
                 "cluster_id": old.cluster_id,
                 "started_ms": last_write_ms,
                 "created_ms": last_write_ms,
+                "is_final": True,  # these replicas never get another batch
                 "has_used_object_storage": has_used_bucket(disk, worker.path),
                 "logs": {str(group): end._asdict() for group, end in logs.items()},
             }

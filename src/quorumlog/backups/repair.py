@@ -225,7 +225,11 @@ class Repair:
                 copy = backups.newest[history.group]
                 times_ms[group] = copy.point_ms or copy.created_ms
         margin_ms = clock_margin_ms(metadata)
-        copies = Copies(times_ms, backups.are_of_leaders, self._moment.oldest_ms, margin_ms)
+        complete_ms = times_ms
+        if not backups.are_of_leaders:
+            copied = times_ms.keys() & self._histories.keys()
+            complete_ms = {group: backups.complete_ms(self._partitions[group]) for group in copied}
+        copies = Copies(times_ms, complete_ms, self._moment.oldest_ms, margin_ms)
         table_group = table_named(metadata, KAFKA_TRANSACTIONS)
         if table_group in backups.behind:
             copies = copies.with_table_behind()

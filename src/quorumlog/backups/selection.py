@@ -195,3 +195,26 @@ class Backups:
         )
         # This end and the greater ones are a majority: 2 of 3, or 3 of 4.
         return ends[(len(ends) - 1) // 2]
+
+    def complete_ms(self, partition: PartitionInfo) -> int:
+        """Return a time before which the newest copy of ``partition`` has all that was committed,
+        by the clock of one of its nodes. 0: none is known.
+
+        Each committed batch is on a majority of the replicas. So it is in one of the copies of any
+        other majority, if these were all taken later. An only replica is such a majority.
+        """
+        if partition.pending_replicas:
+            return 0
+        times_ms = []
+        for node in partition.replicas:
+            manifest = self._by_node.get(node, {})
+            log = manifest.get("logs", {}).get(str(partition.group))
+            # A copy from before the last move may be that of a replica which was still empty.
+            is_member = log is not None and log["last_index"] >= partition.config_index
+            if not is_member or partition.group in manifest.get("skipped", ()):
+                times_ms.append(0)
+            elif manifest.get("is_final"):
+                times_ms.append(_NO_LIMIT)
+            else:
+                times_ms.append(manifest.get("point_ms", 0))
+        return sorted(times_ms)[(len(times_ms) - 1) // 2]

@@ -51,7 +51,8 @@ class Copies(NamedTuple):
 
     Attributes:
         times_ms: by Raft group, when the target was copied.
-        are_of_leaders: each has all that was committed by then. A follower may have been behind.
+        complete_ms: by Raft group, a time before which the copy has all that was committed.
+            That may be earlier, because a follower may have been behind.
         oldest_ms: no commit from before this time is given up.
         margin_ms: how far the clocks of two nodes may differ.
         early_index: the table had its batches through this one before any target was last copied.
@@ -59,7 +60,7 @@ class Copies(NamedTuple):
     """
 
     times_ms: Mapping[int, int]
-    are_of_leaders: bool
+    complete_ms: Mapping[int, int]
     oldest_ms: int
     margin_ms: int
     early_index: int = 0
@@ -315,7 +316,7 @@ class Decisions:
     def _complete_ms(self, group: int) -> int:
         """The copy has all batches from before this time, by the clock of any node."""
         copies = self._copies
-        copied_ms = copies.times_ms.get(group, 0) if copies.are_of_leaders else 0
+        copied_ms = copies.complete_ms.get(group, 0)
         return max(self._targets[group].last_ms, copied_ms) - copies.margin_ms
 
     def _as_log(self) -> Outline:

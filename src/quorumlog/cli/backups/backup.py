@@ -344,8 +344,8 @@ def print_findings(restored: "RestoredNode") -> None:
         print(note)
     if not restored.is_consistent:
         print(
-            "warning: the cluster never had this state, because the partitions could not be "
-            "brought to a common one: check the lines above before programs use it"
+            "warning: the cluster may never have had this state, because the partitions could not "
+            "be brought to a common one: check the lines above before programs use it"
         )
 
 
