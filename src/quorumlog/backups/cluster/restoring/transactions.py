@@ -84,7 +84,7 @@ class TopicTransactions:
         await for_each(partitions.values(), _read)
         table, early_index = await self._read_table()
         times_ms = {group: each.log.reached_ms for group, each in partitions.items()}
-        copies = Copies(times_ms, True, oldest_ms, margin_ms, early_index)
+        copies = Copies(times_ms, times_ms, oldest_ms, margin_ms, early_index)
         on_table = self._notes_on_table()
         if on_table:
             copies = copies.with_table_behind()
