@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from random import Random
 
 import pytest
 
@@ -9,16 +10,20 @@ from quorumlog.broker import broker
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.reconcilers.placement import reassignment
+from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.client.admin.partition_recovery import Recovery
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, UnsafeChange
 from quorumlog.log.segments.paths import QUARANTINE_INFIX
 from quorumlog.ports import MemberState
+from quorumlog.protocol.names import GROUP_TABLE
 from quorumlog.replication.replica import Replica
 from quorumlog.types import METADATA_GROUP
 from sim.history import Violation
 from sim.mutant import Mutant
 from sim.node import DATA_DIRECTORY
 from sim.process import Process
+from sim.restore.over_the_network import SimBucket
+from support.cluster_backups import Site
 from support.lost_majority import FIRST, LostMajority
 from support.moving_cluster import RECORDS, SETTINGS, TOPIC
 
@@ -256,6 +261,80 @@ def test_retention_by_records_keeps_the_surviving_records():
         assert await cluster.values() == [*FIRST, b"new"]
 
     LostMajority().run(scenario)
+
+
+def test_a_group_whose_table_is_lost_begins_again():
+    async def read_as_group(cluster: LostMajority) -> list[bytes]:
+        async with (
+            cluster.client() as client,
+            client.consumer(TOPIC, group="g", follow=False) as consumer,
+        ):
+            return [record.value async for record in consumer]
+
+    async def scenario(cluster: LostMajority) -> None:
+        await cluster.start("n1")
+        assert await read_as_group(cluster) == FIRST
+        table = f"{GROUP_TABLE}g"
+        async with cluster.client() as client:
+            await client.assign_replicas(table, 0, ["n4"])
+        await cluster.until(lambda: cluster.metadata.partition(table, 0).replicas == ("n4",))
+        await cluster.lose("n4")
+        await cluster.recover(allow_missing=True)
+        assert await read_as_group(cluster) == FIRST
+        assert await read_as_group(cluster) == []
+        await cluster.until(lambda: len(cluster.metadata.partition(table, 0).replicas) == 3)
+
+    LostMajority(4).run(scenario)
+
+
+def test_the_next_backup_drops_the_objects_of_lost_records():
+    objects = SimBucket(Random(0))
+
+    async def uploaded(cluster: LostMajority, name: str, end_offset: int) -> None:
+        await cluster.until(lambda: cluster.open_replica(name).log.start_offset >= end_offset)
+
+    async def scenario(cluster: LostMajority) -> None:
+        await cluster.start("n4", "n5", "n1")
+        async with cluster.client("n2") as client:
+            site = Site(cluster, client, objects)
+            await client.alter_topic(TOPIC, config={"local_retention_ms": 200}, force=True)
+            await uploaded(cluster, "n1", RECORDS)
+            await cluster.lose("n1")
+            await cluster.append(*LOST)
+            await uploaded(cluster, "n4", RECORDS + len(LOST))
+            await site.back_up()
+            await cluster.lose("n4", "n5")
+            cluster.restart(cluster["n1"])
+            await asyncio.sleep(2.0)
+            await cluster.recover()
+            await cluster.produce(b"new")
+            await cluster.until_regrown()
+            await uploaded(cluster, "n1", cluster.open_replica("n1").log.end_offset)
+            await site.back_up()
+            await site.restore_topic(TOPIC, "copy")
+        assert await cluster.values("copy") == await cluster.values() == [*FIRST, b"new"]
+
+    LostMajority(tiering=TieringConfig(objects)).run(scenario)
+
+
+def test_a_survivor_that_is_lost_in_turn_is_fenced_by_the_next_recovery():
+    async def scenario(cluster: LostMajority) -> None:
+        await cluster.start("n4")
+        await cluster.lose("n4")
+        (first,) = await cluster.recover(allow_missing=True)
+        await cluster.produce(b"first")
+        await cluster.lose(first.node)
+        cluster.restart(cluster["n4"])
+        await asyncio.sleep(2.0)
+        (second,) = await cluster.recover(allow_missing=True)
+        await cluster.produce(b"second")
+        cluster.restart(cluster[first.node])
+        await cluster.until(lambda: is_set_aside(cluster, first.node))
+        await cluster.move(second.node, first.node)
+        await cluster.until_regrown(2)
+        assert await cluster.values() == [b"second"]
+
+    LostMajority(4).run(scenario)
 
 
 # -- crashes -------------------------------------------------------------------------------------

@@ -6,8 +6,12 @@ own last reading, so they do not disturb each other.
 
 from dataclasses import field
 from operator import sub
+from typing import Final
 
 from quorumlog._dataclasses import dataclass
+
+_MAX_FETCHED_RECORDS: Final = 100_000_000
+"""No fetch has so many."""
 
 Counts = tuple[int, ...]
 """Appended records and bytes, then fetched records and bytes."""
@@ -29,7 +33,9 @@ class Traffic:
         self.appended_bytes += size_bytes
 
     def count_fetch(self, records: int, size_bytes: int) -> None:
-        self.fetched_records += records
+        """``records`` counts offsets, so it may include the billions that a recovery skips."""
+        if records < _MAX_FETCHED_RECORDS:
+            self.fetched_records += records
         self.fetched_bytes += size_bytes
 
     def take(self, reader: str) -> Counts | None:
@@ -46,4 +52,5 @@ class Traffic:
         if counts := other.take("metrics"):
             appended_records, appended_bytes, fetched_records, fetched_bytes = counts
             self.count_append(appended_records, appended_bytes)
-            self.count_fetch(fetched_records, fetched_bytes)
+            self.fetched_records += fetched_records
+            self.fetched_bytes += fetched_bytes

@@ -73,6 +73,7 @@ from quorumlog.errors import (
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.protocol._pb import backup_pb2 as pb
+from quorumlog.replication.catch_up.generations import is_left_behind
 from quorumlog.runtime.tasks import for_each
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
@@ -513,7 +514,14 @@ class _Backup:
         the log to the bucket in between, and be in neither copy.
         """
         copy = self._copies[group]
-        await copy.update(read, name, is_deleted=is_deleted)
+        old = copy.entry and copy.entry.end
+        try:
+            await copy.update(read, name, is_deleted=is_deleted)
+        finally:
+            new = copy.entry and copy.entry.end
+            if old and new and is_left_behind(old.term, old.next_index, new.next_index):
+                # The partition was recovered, so the copied objects may have records that it lost.
+                self._objects[group] = ObjectCopies(self._copying, group, None)
         if group != METADATA_GROUP and copy.entry is not None:
             await self._objects_of(group).update(read, copy.entry.start.next_offset)
 
