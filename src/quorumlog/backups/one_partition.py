@@ -84,9 +84,7 @@ def restore_partition(
         source = _find_copy(disk, workers, partition, ring, f"{destination.path}/{SCRATCH}")
         if ring is not None:
             check_keys(disk, source.path, ring)
-        restore = _PartitionRestore(
-            disk, partition, ring, allow_missing=allow_missing or bucket is None
-        )
+        restore = _PartitionRestore(disk, partition, ring, allow_missing=allow_missing)
         # The copied log has the catalog, the list of its objects in the bucket. Records that are
         # before the log and not in the catalog are unexplained: they were deleted, or uploaded.
         uploads = find_uploads(disk, source.path, ring, source.last_index)
@@ -98,13 +96,12 @@ def restore_partition(
             restore.leave_out(unexplained)
             copied = restore.with_objects(source, bucket, catalog, destination.path)
         else:
-            restore.leave_out([*uploads.listed(partition), *unexplained])
+            leave_out = restore.note if bucket is None else restore.leave_out
+            leave_out([*uploads.listed(partition), *unexplained])
             copied = restore.copy(source, destination.path)
             if ring is not None:
                 # Segments that only an earlier key file can read get the active key.
                 ring.adopt(disk, destination.path)
-        if not allow_missing:
-            check_is_whole(source.path, copied, source.last_index)
         committed = ReplicaReader(disk, source.path).committed()
         destination.finish()
         return replace(
@@ -157,15 +154,19 @@ class _PartitionRestore:
                 "Check that --object-storage is the bucket of the node and --keys its key file, "
                 "or restore the other records with --allow-missing"
             )
+        self.note(records)
+
+    def note(self, records: Sequence[LeftOut]) -> None:
+        """Name ``records`` in a warning, and in the result."""
         warn_of(records)
         self.left_out += records
 
     def copy(self, source: Copy, target: str) -> CopiedLog:
         """Copy the files of ``source``, and note the records that they have lost."""
         copied = LogCopy(self._disk, source.path, target).run()
-        lost = source.lost_in(self._partition, copied)
-        warn_of(lost)
-        self.left_out += lost
+        if not self._allow_missing:
+            check_is_whole(source.path, copied, source.last_index)
+        self.note(source.lost_in(self._partition, copied))
         return copied
 
     def with_objects(
