@@ -130,6 +130,7 @@ groups:
         expr: >-
           increase(quorumlog_corruptions_total[1h]) > 0
           or quorumlog_corruptions_total > 0 and time() - process_start_time_seconds < 3600
+          or quorumlog_damaged_only_copies > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has found a damaged log."

@@ -10,6 +10,7 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Closed, Corrupt, ForeignLog, InvariantViolation, StorageError
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.log import LogConfig
+from quorumlog.log.segments.paths import first_index_of, name_of
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.ports import Clock, ClockReading, Disk, Executor, PeerTransport, Space
 from quorumlog.replication.catch_up.clean_points import FIRST_CLEAN_TYPE, CleanPoints
@@ -109,6 +110,7 @@ class GroupHost:
         self._events = events
         self._closed = False
         self._specs: dict[RaftGroupId, GroupSpec] = {}
+        self._only_copy_damage: dict[RaftGroupId, Corrupt] = {}
         self._locks: dict[RaftGroupId, asyncio.Lock] = {}
         self._reopener = Reopener(
             replicas=self.replicas,
@@ -466,12 +468,22 @@ class GroupHost:
         replica = self.replicas.get(group)
         if replica is None or replica.core.members.voting == (self.node_id,):
             self.counts.corruptions += 1
+            self._only_copy_damage.setdefault(group, error)
             _log.error(
                 "only_copy_damaged", group=group, error=error.damage, way_out=self._only_copy_advice
             )
             return False
         replica.fail(error)
         return True
+
+    def damaged_only_copies(self) -> dict[RaftGroupId, Corrupt]:
+        """The damage that readers have found in only copies, unless it has been deleted since."""
+        for group, error in tuple(self._only_copy_damage.items()):
+            first_index = first_index_of(name_of(error.file))
+            replica = self.replicas.get(group)
+            if first_index is None or replica is None or replica.log.start_index > first_index:
+                del self._only_copy_damage[group]
+        return dict(self._only_copy_damage)
 
     def _count_corruption(self) -> None:
         self.counts.corruptions += 1

@@ -23,7 +23,7 @@ from quorumlog.cli.main import cli
 from quorumlog.errors import Corrupt, TableFull
 from quorumlog.net.tls import certificates
 from quorumlog.node import node as node_module
-from quorumlog.node.metrics import checkpoint_lag, files, problems
+from quorumlog.node.metrics import checkpoint_lag, conditions, files, problems
 from quorumlog.protocol import table_limits as limits
 from quorumlog.replication.flush_place import FlushPlace
 from quorumlog.runtime.system import SystemClock, SystemDisk
@@ -349,6 +349,20 @@ async def test_a_damaged_only_copy(node, client):
     node.host.report_damage(1, Corrupt("file", 0, "a", "b"))
     also = ["ReplicasClosed", "PartitionsWithoutLeader", "UnderReplicated"]
     await expect(client, "Corruption", among=also)
+
+
+async def test_damage_in_an_only_copy_is_a_problem_until_it_is_deleted(node, client, monkeypatch):
+    monkeypatch.setattr(conditions, "_risen", lambda *_: [])  # as after an hour
+    await client.alter_topic("t", segment_bytes=1 << 16)
+    await send(client, 4, 40_000)
+    directory = node.host.path_of(1)
+    node.host.report_damage(1, Corrupt(str(min(Path(directory).glob("*.log"))), 100, "a", "b"))
+    (problem,) = await expect(client, "Corruption")
+    assert "the only copy of t/0" in problem.message
+    assert f"`quorumlog log repair {directory}`" in problem.action
+    assert (await scrape(node))("damaged_only_copies") == 1
+    await client.delete_before("t", 0, 4)
+    await expect(client)
 
 
 @pytest.mark.slow

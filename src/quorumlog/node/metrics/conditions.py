@@ -111,6 +111,7 @@ class NodeFacts:
         bucket_fault: what is wrong with its object storage, then a colon and the remedy.
         waiting_moves: why moves of partitions wait, by the name of the partition.
         late_purges: the worst partition of each topic, by the topic's label in the metrics.
+        damaged: the directories of damaged only copies, by the name of the partition.
     """
 
     id: str
@@ -121,6 +122,7 @@ class NodeFacts:
     bucket_fault: str = ""
     waiting_moves: Mapping[str, str] = field(default_factory=dict, kw_only=True)
     late_purges: Mapping[str, LatePurge] = field(default_factory=dict, kw_only=True)
+    damaged: Mapping[str, str] = field(default_factory=dict, kw_only=True)
 
 
 class Finding(NamedTuple):
@@ -318,7 +320,14 @@ def _share_of_slow(flushes: Counter[Labels]) -> float:
 
 
 def _corruption(node: NodeFacts) -> Iterator[Finding]:
-    if _risen(node, f.CORRUPTIONS, _HOUR_S):
+    # No other replica repairs these, so they do not end with time.
+    for name, directory in sorted(node.damaged.items()):
+        yield Finding(
+            f"{node.name} has the only copy of {name}, and some of its records are damaged",
+            f"Stop the node, run `quorumlog log repair {shlex.quote(directory)}` on its machine, "
+            "and start it again. The damaged records are lost, unless you restore a backup.",
+        )
+    if not node.damaged and _risen(node, f.CORRUPTIONS, _HOUR_S):
         yield Finding(
             f"{node.name} has found a damaged log in the last hour",
             "See in its log whether the replica has recovered, and check the disk.",

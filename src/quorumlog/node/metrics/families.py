@@ -184,6 +184,10 @@ DISK_SIZE = _gauge("quorumlog_disk_size_bytes", "Size of the file system of the 
 DISK_FREE = _gauge("quorumlog_disk_free_bytes", "Space in it that the node can use.")
 DISK_FULL = _gauge("quorumlog_disk_full", "1 while the node refuses records for lack of space.")
 CORRUPTIONS = _counter("quorumlog_corruptions_total", "Times that the node found a damaged log.")
+DAMAGED_ONLY_COPIES = _gauge(
+    "quorumlog_damaged_only_copies",
+    "Open partitions with one replica in which the node has found damage since its start.",
+)
 EXPIRED_RECORDS = _counter(
     "quorumlog_retention_deleted_records_total", "Offsets that this node deleted as leader."
 )

@@ -122,11 +122,23 @@ class NodeMetrics:
             waiting_moves=lambda: controller.move_room.waiting,
             bucket_fault=lambda: controller.bucket.reason,
             late_purges=lambda: partitions.late_purges,
+            damaged=self._damaged,
         )
 
     async def close(self) -> None:
         await self.problems.close()
         await self.scraper.close()
+
+    def _damaged(self) -> dict[str, str]:
+        """The directories of the damaged only copies, by the name of the partition."""
+        metadata = self._controller.metadata
+        directories = {}
+        for group in self._host.damaged_only_copies():
+            name = "the cluster's metadata"
+            if (partition := metadata.group(group)) is not None:
+                name = f"{metadata.topic_of(group).name}/{partition.partition}"
+            directories[name] = self._host.path_of(group)
+        return directories
 
     async def _collect(self, samples: Samples, slices: TimeSlices) -> None:
         self._read_node(samples)
@@ -199,6 +211,7 @@ class NodeMetrics:
         samples.set(f.DISK_DELAY, host.disk_monitor.delay_s())
         samples.set(f.DISK_FULL, host.space.is_low)
         samples.set(f.CORRUPTIONS, host.counts.corruptions)
+        samples.set(f.DAMAGED_ONLY_COPIES, len(host.damaged_only_copies()))
         samples.set(f.EXPIRED_RECORDS, cleaned.expired_records)
         samples.set(f.FREED_BYTES, cleaned.removed_bytes)
         samples.set(f.COMPACTED_RECORDS, cleaned.compacted_records)

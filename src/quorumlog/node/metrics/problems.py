@@ -72,6 +72,7 @@ class ProblemWatch:
         waiting_moves: Callable[[], Mapping[str, str]] = dict,
         bucket_fault: Callable[[], str] = str,
         late_purges: Callable[[], Mapping[str, LatePurge]] = dict,
+        damaged: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
         """
         Args:
@@ -82,7 +83,9 @@ class ProblemWatch:
             waiting_moves: returns why moves of replicas wait, by the name of the partition.
             bucket_fault: returns why the node cannot read the cluster's objects.
             late_purges: returns the partitions with too many aborted transactions.
+            damaged: returns the directories of damaged only copies, by the name of the partition.
         """
+        self._damaged = damaged
         self._late_purges = late_purges
         self._bucket_fault = bucket_fault
         self._node_id = node_id
@@ -128,6 +131,7 @@ class ProblemWatch:
                 bucket_fault=self._bucket_fault(),
                 waiting_moves=self._waiting_moves(),
                 late_purges=self._late_purges(),
+                damaged=self._damaged(),
             )
             problems = problems_of(facts)
         except Exception as error:  # the rest of the status is needed most when something fails
