@@ -107,3 +107,16 @@ def test_the_cluster_view_explains_a_lost_majority(console, cluster):
     expect(console.text("The metadata has no leader")).to_be_visible()
     expect(console.figure("Leader")).to_have_text("none")
     assert console.accessibility_violations() == []
+
+
+def test_a_topic_is_not_available_only_because_this_node_has_no_replica(console, cluster):
+    others = cluster.nodes[1:]
+    cluster.client().create_topic("pair", assignments=[[node.id for node in others]])
+    console.open("topics")
+    expect(console.rows("Topics")).to_contain_text("at risk")
+    console.link("pair").click()
+    notice = console.page.locator(".notice", has_text="two replicas")
+    expect(notice.locator("code")).to_have_text("quorumlog topic alter pair --replicas 3")
+    others[0].kill()
+    console.open("topics")
+    expect(console.rows("Topics")).to_contain_text("1 without a leader")
