@@ -58,6 +58,9 @@ HARD_STATE_THREADS: Final = 4
 """Threads that save terms and votes and flush the journal, in addition to those of the executor for
 everything else."""
 
+REOPENING: Final = "it is being opened again"
+"""The reason of a replica that is closed for a moment, for example to install a state."""
+
 _log = get_logger(__name__)
 
 
@@ -104,7 +107,7 @@ class GroupHost:
         self._files = GroupFiles(disk, directory, clock, node_id, keys, self._config.journal)
         self._disk = self.disk = disk
         self._directory = directory
-        self._only_copy_advice = only_copy_advice(directory, keys)
+        self.only_copy_advice = only_copy_advice(directory, keys)
         self._has_spare_handles = True
         self.executor = executor
         self._events = events
@@ -327,7 +330,7 @@ class GroupHost:
             return f"it is fenced: {damage.damage}. {damage.way_out}"
         if replica.failure is not None:
             return f"it is fenced: {replica.failure}"
-        return "it is being opened again"
+        return REOPENING
 
     def damage_of_only_copy(self, replica: Replica) -> Corrupt | None:
         """The corruption that has fenced ``replica``, with its way out, if no peer can heal it."""
@@ -470,7 +473,7 @@ class GroupHost:
             self.counts.corruptions += 1
             self._only_copy_damage.setdefault(group, error)
             _log.error(
-                "only_copy_damaged", group=group, error=error.damage, way_out=self._only_copy_advice
+                "only_copy_damaged", group=group, error=error.damage, way_out=self.only_copy_advice
             )
             return False
         replica.fail(error)
@@ -515,7 +518,7 @@ class GroupHost:
     def _damaged(self, replica: Replica, error: Corrupt) -> None:
         self.counts.corruptions += 1
         if replica.core.members.voting == (self.node_id,):
-            _log.error("only_copy_damaged", group=replica.group, way_out=self._only_copy_advice)
+            _log.error("only_copy_damaged", group=replica.group, way_out=self.only_copy_advice)
         else:
             self._reopener.begin(replica, partial(self._repair_or_resync, replica, error))
 
@@ -574,7 +577,7 @@ class GroupHost:
         # A repair does not help a foreign log, and a lost journal may still be put back.
         if isinstance(error, ForeignLog) or error.way_out.startswith(ONLY_COPY):
             return error
-        advice = self._only_copy_advice
+        advice = self.only_copy_advice
         return type(error)(error.file, error.position, error.expected, error.got, advice)
 
     # -- files ---------------------------------------------------------------------------------

@@ -25,6 +25,7 @@ from quorumlog.broker.status.redundancy import two_replicas_warning
 from quorumlog.broker.status.safety import names_of
 from quorumlog.broker.status.warnings import UNREACHABLE_S
 from quorumlog.protocol._pb import quorumlog_pb2
+from quorumlog.replication.host import REOPENING
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 _MAX_DESCRIPTION_BYTES: Final = 12 * 1024 * 1024
@@ -139,8 +140,10 @@ class ReplicationSummary:
         status.partitions_under_replicated = self.under_replicated
         status.partitions_unknown = self.unknown
         for node, report in sorted(self._states.reports.items()):
-            status.replicas_closed += len(report.closed)
             for group, reason in report.closed.items():
+                if reason == REOPENING:
+                    continue  # it needs no operator, and counts as under-replicated meanwhile
+                status.replicas_closed += 1
                 if len(status.closed) < MAX_CLOSED_NAMED:
                     status.closed.append(self._closed(node, group, reason))
         status.problems.extend(self._two_replicas())

@@ -21,6 +21,7 @@ from quorumlog.broker.groups import queue_state
 from quorumlog.broker.status import survey
 from quorumlog.cli.main import cli
 from quorumlog.errors import Corrupt, TableFull
+from quorumlog.log.segments.paths import segment_name
 from quorumlog.net.tls import certificates
 from quorumlog.node import node as node_module
 from quorumlog.node.metrics import checkpoint_lag, conditions, files, problems
@@ -355,11 +356,9 @@ async def test_damage_in_an_only_copy_is_a_problem_until_it_is_deleted(node, cli
     monkeypatch.setattr(conditions, "_risen", lambda *_: [])  # as after an hour
     await client.alter_topic("t", segment_bytes=1 << 16)
     await send(client, 4, 40_000)
-    directory = node.host.path_of(1)
-    node.host.report_damage(1, Corrupt(str(min(Path(directory).glob("*.log"))), 100, "a", "b"))
+    node.host.report_damage(1, Corrupt(f"{node.host.path_of(1)}/{segment_name(1)}", 9, "a", "b"))
     (problem,) = await expect(client, "Corruption")
-    assert "the only copy of t/0" in problem.message
-    assert f"`quorumlog log repair {directory}`" in problem.action
+    assert problem.message == "a has found damaged records in t/0"
     assert (await scrape(node))("damaged_only_copies") == 1
     await client.delete_before("t", 0, 4)
     await expect(client)

@@ -10,6 +10,7 @@ from quorumlog.broker.status.warnings import UNREACHABLE_S
 from quorumlog.errors import LogFenced
 from quorumlog.ports import MemberState
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.replication.host import REOPENING
 from support.brokers import Brokers
 from support.virtual_time import simulated
 
@@ -133,3 +134,12 @@ async def test_two_followers_that_do_not_hear_each_other_are_a_problem():
         await asyncio.sleep(UNREACHABLE_S)
         (problem,) = await problems(cluster, "b")
         assert problem.message == "node-a and node-c run, but do not hear each other"
+
+
+@simulated
+async def test_a_replica_that_is_being_opened_again_needs_no_operator():
+    async with Brokers() as cluster:
+        await cluster.create("t", replicas=3, leader="a")
+        cluster.nodes["c"].host.inactive = lambda: {cluster.group("t"): REOPENING}
+        status = await cluster.admin().Status(pb.ClusterStatusRequest(), LOCAL_CALLER)
+        assert (status.replicas_closed, status.partitions_under_replicated) == (0, 1)

@@ -282,3 +282,14 @@ def test_an_encrypted_directory_needs_its_keys_for_a_batch_without_records(tmp_p
         messages = [problem.message for problem in client.cluster_status().problems]
     assert run_advice(" ".join(messages)).code == 0
     check_works(path, [])
+
+
+def test_the_status_names_the_repair_of_damage_that_a_reader_has_found(path):
+    flip(segments(path)[1], segments(path)[1].read_bytes().index(b"<order 15>") - 30)
+    with connect(path) as client:
+        with pytest.raises(quorumlog.QuorumlogError):
+            read(client)
+        (problem,) = (it for it in client.cluster_status().problems if it.name == "Corruption")
+    assert "orders/0" in problem.message
+    assert run_advice(problem.action).code == 0
+    check_works(path, [[15, 16]])

@@ -111,7 +111,7 @@ class NodeFacts:
         bucket_fault: what is wrong with its object storage, then a colon and the remedy.
         waiting_moves: why moves of partitions wait, by the name of the partition.
         late_purges: the worst partition of each topic, by the topic's label in the metrics.
-        damaged: the directories of damaged only copies, by the name of the partition.
+        damaged: the way out for each damaged only copy, by the name of the partition.
     """
 
     id: str
@@ -321,12 +321,8 @@ def _share_of_slow(flushes: Counter[Labels]) -> float:
 
 def _corruption(node: NodeFacts) -> Iterator[Finding]:
     # No other replica repairs these, so they do not end with time.
-    for name, directory in sorted(node.damaged.items()):
-        yield Finding(
-            f"{node.name} has the only copy of {name}, and some of its records are damaged",
-            f"Stop the node, run `quorumlog log repair {shlex.quote(directory)}` on its machine, "
-            "and start it again. The damaged records are lost, unless you restore a backup.",
-        )
+    for name, way_out in sorted(node.damaged.items()):
+        yield Finding(f"{node.name} has found damaged records in {name}", f"{way_out}.")
     if not node.damaged and _risen(node, f.CORRUPTIONS, _HOUR_S):
         yield Finding(
             f"{node.name} has found a damaged log in the last hour",

@@ -130,15 +130,15 @@ class NodeMetrics:
         await self.scraper.close()
 
     def _damaged(self) -> dict[str, str]:
-        """The directories of the damaged only copies, by the name of the partition."""
+        """The way out for each damaged only copy, by the name of the partition."""
         metadata = self._controller.metadata
-        directories = {}
+        ways_out = {}
         for group in self._host.damaged_only_copies():
             name = "the cluster's metadata"
             if (partition := metadata.group(group)) is not None:
                 name = f"{metadata.topic_of(group).name}/{partition.partition}"
-            directories[name] = self._host.path_of(group)
-        return directories
+            ways_out[name] = self._host.only_copy_advice
+        return ways_out
 
     async def _collect(self, samples: Samples, slices: TimeSlices) -> None:
         self._read_node(samples)

@@ -83,7 +83,7 @@ class ProblemWatch:
             waiting_moves: returns why moves of replicas wait, by the name of the partition.
             bucket_fault: returns why the node cannot read the cluster's objects.
             late_purges: returns the partitions with too many aborted transactions.
-            damaged: returns the directories of damaged only copies, by the name of the partition.
+            damaged: returns the way out for each damaged only copy, by the name of the partition.
         """
         self._damaged = damaged
         self._late_purges = late_purges
