@@ -82,8 +82,8 @@ def refusal(disk: Disk, source: str, target: str, losses: str, restore: str = ""
         restore: further arguments of the command that restores the lost records.
     """
     old = shlex.quote(target)
-    restored = shlex.quote(_unused(disk, f"{target}-restored"))
-    new = shlex.quote(_unused(disk, target))
+    restored = shlex.quote(unused_path(disk, f"{target}-restored"))
+    new = shlex.quote(unused_path(disk, target))
     return (
         f"{target} was not replaced, because it may be the last copy of records that {source} does "
         f"not have: {losses}. Check that the right disk is mounted, and that no older directory "
@@ -93,7 +93,8 @@ def refusal(disk: Disk, source: str, target: str, losses: str, restore: str = ""
     )
 
 
-def _unused(disk: Disk, path: str) -> str:
+def unused_path(disk: Disk, path: str) -> str:
+    """``path``, with a number after it if it exists."""
     numbered = (path if number == 1 else f"{path}-{number}" for number in count(1))
     return next(each for each in numbered if not disk.exists(each))
 

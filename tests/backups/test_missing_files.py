@@ -257,6 +257,14 @@ def test_verify_compares_a_backup_with_its_manifest(data, nightly, name, lose, f
         assert not flaws_in(nightly)
 
 
+def test_verify_of_a_damaged_backup_names_the_command_for_a_new_one(nightly):
+    (segment,) = (nightly / ORDERS).glob("*.log")
+    segment.write_bytes(segment.read_bytes().replace(b"xxxx", b"xxxy"))
+    (line,) = (it for it in run("log", "verify", nightly).out.splitlines() if "new one" in it)
+    (new,) = follow_advice(line)
+    assert not flaws_in(new)
+
+
 def test_a_worker_that_is_gone_is_found_by_the_metadata(data, tmp_path):
     disk, clock = SystemDisk(), SystemClock()
     worker = NodeFiles(disk, str(data), clock, None).load_identity().node_id + "+1-abc"

@@ -119,6 +119,8 @@ def test_an_upgraded_node_replaces_a_replica_that_a_program_has_changed(
                 # Now a majority needs the upgraded node.
                 nodes[1].kill()
                 producer.send(b"with its vote")
+                with follow(replica) as follower:
+                    wait_for("the replica to learn of the commit", lambda: follower.end_offset >= 3)
     finally:
         for node in nodes:
             if node.running:

@@ -20,6 +20,7 @@ from quorumlog.backups.new_cluster import GROUPS
 from quorumlog.backups.node_files import NodeFiles, name_of
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.log.backup.destination import LOCK_NAME, MANIFEST_NAME, read_manifest
+from quorumlog.log.backup.replacing import unused_path
 from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
 from quorumlog.log.inspection.examined import Progress
 from quorumlog.log.inspection.find_logs import MAX_DEPTH
@@ -134,7 +135,7 @@ def _check_owner(
     """The findings about a node or a backup. Drops the ``reports`` of half-deleted replicas."""
     is_backup = any(disk.exists(f"{path}/{name}") for name in (MANIFEST_NAME, LOCK_NAME))
     if is_backup and not disk.exists(f"{path}/{IDENTITY_NAME}"):
-        return list(_check_backup(disk, path))
+        return list(_check_backup(disk, path, reports))
     if ".partial/" in path:
         return []
     check = _NodeCheck(disk, path, clock, ring)
@@ -353,7 +354,7 @@ class _NodeCheck:
         return directory, _damage(Flaw.MISSING_LOG, directory, expected, found, advice)
 
 
-def _check_backup(disk: Disk, path: str) -> Iterator[_Found]:
+def _check_backup(disk: Disk, path: str, reports: Mapping[str, LogReport]) -> Iterator[_Found]:
     """Compare a backup with its manifest."""
     try:
         manifest = read_manifest(disk, path)
@@ -363,7 +364,15 @@ def _check_backup(disk: Disk, path: str) -> Iterator[_Found]:
         expected = "the manifest of the backup"
         yield path, _damage(Flaw.MANIFEST, f"{path}/{MANIFEST_NAME}", expected, found, advice)
         return
-    advice = "Put the files back, use another backup, or back up the source again"
+    advice = _new_backup_advice(disk, path, manifest)
+    for directory, report in reports.items():
+        is_own = directory == path or parent_of(directory) == f"{path}/{GROUPS}"
+        flaws = {each.flaw for each in report.findings if each.severity is Severity.DAMAGE}
+        if is_own and flaws - {Flaw.LOCKED}:
+            found = "a damaged one, whose segments the next backup to it would keep"
+            note = Finding(Severity.NOTE, Flaw.MANIFEST, path, 0, "a backup", found, advice=advice)
+            yield directory, note
+            break
     if manifest.get("kind") != KIND:
         if "log" in manifest:
             yield from _check_copy(disk, path, "the log", manifest["log"], advice)
@@ -384,6 +393,16 @@ def _check_backup(disk: Disk, path: str) -> Iterator[_Found]:
         advice = "Keep an earlier backup, or the backup of another node, that has it"
         expected = f"a copy of Raft group {group}"
         yield directory, _damage(Flaw.MISSING_LOG, directory, expected, found, advice)
+
+
+def _new_backup_advice(disk: Disk, path: str, manifest: Mapping[str, Any]) -> str:
+    source = str(manifest.get("source"))
+    if number_of(manifest.get("node_id", "")):
+        # A further worker is backed up with its node.
+        source, path = parent_of(parent_of(source)), parent_of(parent_of(path))
+    target = unused_path(disk, os.path.abspath(path))
+    command = f"quorumlog backup {shlex.quote(source)} {shlex.quote(target)}"
+    return f"Use another backup. If the source is intact, make a new one: `{command}`"
 
 
 def _check_copy(

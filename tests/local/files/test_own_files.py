@@ -20,6 +20,7 @@ NAMES = [
         for suffix in ("", ".new")
     ),
     "groups",
+    "groups.committed",
     "groups.reserve",
     "key-indexes",
     "node.json.new",
