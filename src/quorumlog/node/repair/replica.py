@@ -349,6 +349,8 @@ class ReplicaRepair:
             marker = resync.ResyncMarker(self._clock.wall_ms(), 0, resync.REPAIR_BEGUN)
             # Atomically, because a torn marker would look like that of a resync.
             replace_file(disk, f"{directory}/{resync.MARKER_NAME}", marker.encode())
+            # Without a folder of the repair, the next backup would take the gaps for compaction.
+            work.quarantine.copy(f"{directory}/{resync.MARKER_NAME}", 0, None, end.sentence)
         if own:
             self._save_term(work, term)
         if any(isinstance(each, RebuildMetadata) for each in own):
