@@ -68,7 +68,7 @@ def find_loss(
             f"with batch {described['last_index']} at offset {described['end_offset']}"
         )
     old, new = _header_at(disk, earlier, index), _header_at(disk, copy, index)
-    if old is not None and new is not None and _stamp_of(old) != _stamp_of(new):
+    if old is not None and new is not None and not _is_same(old, new):
         return f"it has other records than the backup before offset {old.next_offset}"
     if not set(repairs_in(disk, source)) <= set(described.get("repairs", ())):
         return _find_gap(disk, earlier, copy, copied)
@@ -107,16 +107,19 @@ def _commit_floor(disk: Disk, directory: str) -> int:
 
 
 def _header_at(disk: Disk, directory: str, index: int) -> BatchHeader | None:
-    """None: retention or compaction has removed the batch, or it is damaged."""
+    """The batch with this index, or its gap. None: retention has removed it, or it is damaged."""
     with suppress(Corrupt, FileNotFoundError):
         for header in stored_headers(disk, directory, index):
-            return header if header.index == index and header.kind is not Kind.GAP else None
+            return header if header.index <= index else None
     return None
 
 
-def _stamp_of(header: BatchHeader) -> tuple[int, int, int]:
-    """What tells a batch from another one with its index, also after a compaction."""
-    return header.term, header.timestamp_ms, header.next_offset
+def _is_same(old: BatchHeader, new: BatchHeader) -> bool:
+    """Whether two batches with one index are the same, apart from what compaction changes."""
+    if Kind.GAP in (old.kind, new.kind):
+        return old.term == new.term
+    has_same_time = old.timestamp_ms == new.timestamp_ms
+    return old.term == new.term and has_same_time and old.next_offset == new.next_offset
 
 
 def _find_gap(disk: Disk, earlier: str, copy: str, copied: CopiedLog) -> str:

@@ -16,12 +16,13 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.errors import IncompleteLog, UnusableDirectory
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft, Kind
+from quorumlog.log.format.records import encode_body
 from quorumlog.log.log import Log
 from quorumlog.log.segments.segment import DATA_START
 from quorumlog.replication.catch_up.resync import start_resync
 from quorumlog.replication.group_list import GroupList
 from quorumlog.runtime.system import SystemClock, SystemDisk
-from quorumlog.types import RaftGroupId, Term
+from quorumlog.types import RaftGroupId, RecordData, Term
 
 pytestmark = pytest.mark.long
 
@@ -194,7 +195,24 @@ def restart_with_older(template, data):
         send(client, "orders", 10)
 
 
+def repaired(lose):
+    def accident(template, data):
+        lose(data / ORDERS)
+        assert run("log", "repair", data, "--yes").code == 0
+        with opened(data) as client:
+            send(client, "orders", 10)
+
+    return accident
+
+
+def remove_segments(path):
+    for each in (*path.glob("*.log"), *path.glob("*.index")):
+        remove(each)
+
+
 ACCIDENTS = {
+    "removed and repaired": repaired(remove),
+    "no segments and repaired": repaired(remove_segments),
     "removed": lambda template, data: remove(data / ORDERS),
     "emptied": lambda template, data: empty(data / ORDERS),
     "no segments": lose_segments,
@@ -277,6 +295,25 @@ def test_a_worker_that_is_gone_is_found_by_the_metadata(data, tmp_path):
     log.close()
     assert "far/0" in run("log", "verify", data).out
     assert quorumlog.back_up_node(data, tmp_path / "backup").missing == ("far/0",)
+
+
+def test_dump_and_restore_name_the_records_that_are_not_known_to_be_committed(data, tmp_path):
+    def restore(name):
+        assert run("backup", data, tmp_path / "backup").code == 0
+        return run("restore", tmp_path / "backup", "--partition", "orders/0", tmp_path / name).out
+
+    assert "unconfirmed" not in restore("before")
+    with closing(Log.open(SystemDisk(), f"{data}/{ORDERS}", LogConfig(), SystemClock())) as log:
+        draft = Draft.of(encode_body([RecordData(b"new")]), 1)
+        log.append([draft.stamp(log.next_index, log.last_term + 1, 6, log.last_timestamp_ms)])
+    assert end_of(data / ORDERS) == 6
+    for kind in ("--batches", "--records"):
+        *lines, last = run("log", "dump", data / ORDERS, kind).out.splitlines()
+        assert "unconfirmed" in last
+        assert "unconfirmed" not in "".join(lines)
+        *_, last = run("log", "dump", data / ORDERS, kind, "--json").out.splitlines()
+        assert json.loads(last)["unconfirmed"]
+    assert "unconfirmed: offsets [6, 7)" in restore("after")
 
 
 def fill(path, count):
