@@ -117,6 +117,16 @@ def test_a_node_that_is_up_and_silent_stops_the_plan():
     LostMajority().run(scenario)
 
 
+def test_a_new_machine_at_the_address_of_a_lost_node_does_not_speak_for_it():
+    async def scenario(cluster: LostMajority) -> None:
+        await lose_the_newest(cluster)
+        cluster.roster.says["n4"] = cluster["n2"].address
+        (step,) = await cluster.recover()
+        assert step.down == ["n4", "n5"]
+
+    LostMajority().run(scenario)
+
+
 def test_the_longest_copy_is_chosen_even_if_it_is_a_learner():
     async def scenario(cluster: LostMajority) -> None:
         await cluster.start("n4", "n5", "n1")
@@ -201,6 +211,18 @@ def test_a_partition_without_a_copy_continues_empty_only_on_request(is_node_up):
         assert step.loss == "everything"
         await cluster.produce(b"new")
         assert await cluster.values(start=RECORDS) == await cluster.values() == [b"new"]
+
+    LostMajority(4).run(scenario)
+
+
+def test_a_topic_without_a_copy_can_be_deleted_and_its_node_removed():
+    async def scenario(cluster: LostMajority) -> None:
+        await cluster.start("n4")
+        await cluster.lose("n4")
+        async with cluster.client("n1") as client:
+            await client.delete_topic(TOPIC)
+            await client.remove_node("n4")
+        await cluster.until(lambda: cluster.metadata.is_removed("n4"))
 
     LostMajority(4).run(scenario)
 

@@ -106,7 +106,7 @@ class PartitionRecovery:
         running = broker.running_nodes()
         for node, error in sorted(failures.items()):
             # Such a node may have the best copy. One of release 0.4 would not fence old replicas.
-            if node in running or error.is_answer:
+            if node in running:
                 raise UnsafeChange(
                     f"{names_of(broker.metadata, [node])} seems to be up, but does not report its "
                     f"replicas ({error}): upgrade it if it runs an earlier release. If it has just "

@@ -16,7 +16,7 @@ def copies_reply(
 ) -> peer_pb2.CopiesReply:
     """``closed`` has the partitions that this node could not open, with the reasons."""
     reasons = {**closed, **host.inactive()}
-    reply = peer_pb2.CopiesReply()
+    reply = peer_pb2.CopiesReply(node_id=host.node_id)
     for group in map(RaftGroupId, groups):
         replica = host.replicas.get(group)
         if replica is not None and replica.takes_part:

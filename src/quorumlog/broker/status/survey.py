@@ -28,7 +28,7 @@ from quorumlog.broker.reports.replica_states import (
     node_report_of,
     seen_by_leader,
 )
-from quorumlog.errors import QuorumlogError
+from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.host import GroupHost
@@ -142,6 +142,8 @@ class GroupSurvey:
             return self.copies_here(groups).copies
         request = peer_pb2.CopiesRequest(groups=groups)
         reply: peer_pb2.CopiesReply = await self._calls.ask_node("Copies", request, node)
+        if reply.node_id != node:
+            raise Unavailable(f"its address belongs to node {reply.node_id} now")
         return reply.copies
 
     # -- replica states ------------------------------------------------------------------------

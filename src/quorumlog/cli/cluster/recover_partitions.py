@@ -123,7 +123,7 @@ def _consequences(step: "PartitionRecovery") -> Iterator[str]:
             "counts of records include that gap"
         )
     if not step.is_table:
-        yield "checkpoints and fencing tokens in these partitions go back with their records"
+        yield "checkpoints, fencing tokens and the versions of keys go back with their records"
     elif step.topic == KAFKA_TRANSACTIONS:
         yield (
             "Kafka transactions whose commit is lost are aborted where they are still open: "

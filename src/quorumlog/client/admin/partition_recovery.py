@@ -11,8 +11,8 @@ if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
 
 _PER_REQUEST: Final = 200
-_SURVEY_S: Final = 5.0
-"""The node waits about this long for nodes that are down."""
+_HELD_S: Final = 12.0
+"""The node may wait this long for a leader of the metadata, and for nodes that are down."""
 _POLL_S: Final = 0.5
 
 
@@ -59,5 +59,5 @@ class Recovery:
             request,
             pb.RecoverPartitionsResponse,
             self._client._request_timeout_s,
-            held_s=_SURVEY_S,
+            held_s=_HELD_S,
         )

@@ -436,7 +436,7 @@ class CopiesRequest(_message.Message):
     def __init__(self, groups: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class CopiesReply(_message.Message):
-    __slots__ = ("copies",)
+    __slots__ = ("copies", "node_id")
     class Copy(_message.Message):
         __slots__ = ("group", "closed", "term", "last_term", "last_index", "end_offset", "last_write_ms", "voters", "outgoing", "is_leader", "is_recovering")
         GROUP_FIELD_NUMBER: _ClassVar[int]
@@ -463,8 +463,10 @@ class CopiesReply(_message.Message):
         is_recovering: bool
         def __init__(self, group: _Optional[int] = ..., closed: _Optional[str] = ..., term: _Optional[int] = ..., last_term: _Optional[int] = ..., last_index: _Optional[int] = ..., end_offset: _Optional[int] = ..., last_write_ms: _Optional[int] = ..., voters: _Optional[_Iterable[str]] = ..., outgoing: _Optional[_Iterable[str]] = ..., is_leader: bool = ..., is_recovering: bool = ...) -> None: ...
     COPIES_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
     copies: _containers.RepeatedCompositeFieldContainer[CopiesReply.Copy]
-    def __init__(self, copies: _Optional[_Iterable[_Union[CopiesReply.Copy, _Mapping]]] = ...) -> None: ...
+    node_id: str
+    def __init__(self, copies: _Optional[_Iterable[_Union[CopiesReply.Copy, _Mapping]]] = ..., node_id: _Optional[str] = ...) -> None: ...
 
 class ProblemsRequest(_message.Message):
     __slots__ = ()
