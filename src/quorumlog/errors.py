@@ -1032,7 +1032,7 @@ class IdentityError(QuorumlogError):
 
 
 class WrongCluster(IdentityError):
-    """The data or the peer belongs to another cluster."""
+    """The data or the peer belongs to another cluster, or the addresses of a client do."""
 
     reason = "WRONG_CLUSTER"
 

@@ -95,6 +95,11 @@ class GrpcConnection:
         self._duplex: WeakKeyDictionary[SwitchingStream, ref[Any]] = WeakKeyDictionary()
         """The duplex streams and their calls."""
 
+    @property
+    def is_connected(self) -> bool:
+        """False: the next call makes a new connection, which another process may accept."""
+        return self._current().get_state() is grpc.ChannelConnectivity.READY
+
     async def unary(
         self, method: str, request: Message, response_type: type[MessageT], timeout_s: float
     ) -> MessageT:

@@ -54,7 +54,10 @@ class Stream(Protocol[ResponseT_co]):
 
 
 class Connection(Protocol):
-    """A connection to one node. It connects at the first call, and again after a failure."""
+    """A connection to one node. It connects at the first call, and again after a failure.
+
+    One that can reconnect without a failed call also has the property ``is_connected``.
+    """
 
     async def unary(
         self, method: str, request: Message, response_type: type[MessageT], timeout_s: float

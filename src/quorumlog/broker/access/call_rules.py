@@ -201,7 +201,8 @@ def _undelete_topic(request: Any) -> Iterator[Need]:
 
 
 def _metadata(request: Any) -> Iterator[Need]:
-    return ((DESCRIBE, STORED, name) for name in request.topics)
+    # A client that only wants to know the cluster asks for the empty name.
+    return ((DESCRIBE, STORED, name) for name in request.topics if name)
 
 
 def _subscription(request: Any) -> Sequence[Need]:

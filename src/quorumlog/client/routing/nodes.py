@@ -3,8 +3,9 @@
 import asyncio
 import random
 from collections.abc import Sequence
+from copy import copy
 from time import perf_counter
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import Message
 
@@ -23,11 +24,15 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.net.addresses import parse_address
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.local_wording import Error, reword
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.calling_thread import enter_loop
+
+if TYPE_CHECKING:
+    from quorumlog.client.routing.one_cluster import OneCluster
 
 FIRST_ATTEMPT_TIMEOUT_S: Final = 2.5
 """Time limit of the first attempt. If the node hangs, another one usually responds."""
@@ -105,6 +110,12 @@ class Nodes:
         """The node that has responded last."""
         self._answered = False
         """Whether any node has ever responded. Until then, the address may be wrong."""
+        self._cluster: OneCluster | None = None
+        """None: the connector knows its directory, and makes sure that it stays the same."""
+        if not isinstance(connector, AddressedConnector):
+            from quorumlog.client.routing import one_cluster
+
+            self._cluster = one_cluster.OneCluster(self.connection)
         self._tls_cause = ""
         self._closed = False
 
@@ -146,6 +157,39 @@ class Nodes:
             connection = self._connections[address] = self._connector.connect(address)
             self._streams[address] = KeptStreams(connection)
         return connection
+
+    async def choose_cluster(self, timeout_s: float) -> None:
+        """Call this before an address is chosen. Raises WrongCluster if the user's servers belong
+        to several clusters."""
+        cluster = self._cluster
+        if cluster is None or cluster.id or len(set(self._servers)) < 2:
+            return
+        servers = list(dict.fromkeys(self._servers))
+        first = await cluster.choose(servers, timeout_s)
+        if first is not None:
+            self._preferred, self._answered = first, True
+
+    async def check_cluster(self, address: str, metadata: pb.Metadata) -> None:
+        """Call this before ``metadata`` is used. Raises as :meth:`OneCluster.check`."""
+        if self._cluster is None:
+            return
+        if self._cluster.id not in ("", metadata.cluster_id):
+            self._preferred = None
+        await self._cluster.check(address, metadata, self._all_addresses())
+
+    async def _confirm_cluster(self, address: str, timeout_s: float) -> None:
+        """Make sure that a call reaches this client's cluster. That costs a request only at another
+        node than the last one, or on a new connection."""
+        if self._cluster is None or not self._cluster.id:
+            return
+        is_connected = getattr(self.connection(address), "is_connected", True)
+        if address != self._preferred or not is_connected:
+            if address == self._preferred:
+                self._preferred = None
+            await self._cluster.confirm(address, self._all_addresses(), timeout_s)
+
+    def _all_addresses(self) -> list[str]:
+        return list(dict.fromkeys([*self._addresses.values(), *self._servers]))
 
     async def call_once(
         self,
@@ -231,9 +275,12 @@ class Nodes:
         rounds = 0
         too_old: NodeTooOld | None = None
         while True:
+            await self.choose_cluster(attempt_limit_s(0, deadline_s - clock.time()))
             for address in self.candidates():
-                limit_s = attempt_limit_s(rounds, deadline_s - clock.time(), held_s)
                 try:
+                    limit_s = attempt_limit_s(rounds, deadline_s - clock.time())
+                    await self._confirm_cluster(address, limit_s)
+                    limit_s = attempt_limit_s(rounds, deadline_s - clock.time(), held_s)
                     return await self.call_once(address, method, request, response_type, limit_s)
                 except NodeTooOld as error:
                     too_old = error  # another node may be upgraded already
@@ -281,6 +328,10 @@ class Nodes:
                 what = str(last_error).partition(": check")[0]
                 last_error = Unavailable(f"{what}: see {self._connector.messages} for the cause")
                 last_error.is_definite = True
+        stranger = self._cluster.stranger if self._cluster is not None else ""
+        if stranger not in str(last_error):
+            last_error = copy(last_error)
+            last_error.args = (f"{last_error}; {stranger}",)
         if self._answered or isinstance(self._connector, AddressedConnector):
             return gave_up(last_error, timeout_s) if timeout_s else last_error
         if self._tls_cause:

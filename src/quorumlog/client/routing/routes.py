@@ -27,6 +27,7 @@ from quorumlog.errors import (
     TopicRecreated,
     Unavailable,
     UnknownTopic,
+    WrongCluster,
 )
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.releases import release_of
@@ -285,11 +286,6 @@ class Routes:
     def _learn_cluster(self, metadata: pb.Metadata) -> None:
         restored = metadata.restored
         self._backup_ms = restored.backup_ms if metadata.HasField("restored") else None
-        if self._backup_ms is not None and self._cluster_id not in ("", metadata.cluster_id):
-            # Producers continue without an error, although acknowledged records may be lost.
-            _log.warning(
-                "cluster_restored", cluster_id=metadata.cluster_id, backup_ms=restored.backup_ms
-            )
         if not self.keeps_event_times or self._cluster_id != metadata.cluster_id:
             self.keeps_event_times = release_of(metadata.feature_level) >= (0, 3)
         self._cluster_id = metadata.cluster_id
@@ -363,11 +359,14 @@ class Routes:
     async def _refresh(self, topic: str, avoid: str | None) -> _Topic | QuorumlogError:
         """An error is returned, not raised, because several callers wait for this task."""
         try:
+            await self._nodes.choose_cluster(METADATA_TIMEOUT_S)
             outcome = await self._fetch_metadata(topic, avoid, asks_leader=False)
             if isinstance(outcome, UnknownTopic) and self._nodes.known > 1:
                 await asyncio.sleep(UNKNOWN_TOPIC_RETRY_S)
                 outcome = await self._fetch_metadata(topic, avoid, asks_leader=True)
             return outcome
+        except WrongCluster as error:
+            return error
         finally:
             # Not in a callback of the task: until it ran, new callers would get the old outcome.
             self._refreshing.pop(topic, None)
@@ -399,13 +398,13 @@ class Routes:
                     pb.Metadata,
                     METADATA_TIMEOUT_S,
                 )
+                if not metadata.nodes:
+                    raise Unavailable(f"{address} has not joined its cluster yet")
+                await self._check_cluster(topic, address, metadata)
             except QuorumlogError as error:
                 if not can_retry(error):
                     return error
                 last_error = error
-                continue
-            if not metadata.nodes:
-                last_error = Unavailable(f"{address} has not joined its cluster yet")
                 continue
             # Gossip remembers removed nodes for some time. They must not count for the majority.
             members = (node for node in metadata.nodes if node.standing != "removed")
@@ -426,6 +425,18 @@ class Routes:
             self._topics.pop(topic, None)
             return self._unknown(topic)
         return self._nodes.exhausted(last_error)
+
+    async def _check_cluster(self, topic: str, address: str, metadata: pb.Metadata) -> None:
+        """Raise as ``Nodes.check_cluster``. If a cluster that has replaced this one has the cached
+        ``topic`` too, raise TopicRecreated, as its nodes do."""
+        try:
+            await self._nodes.check_cluster(address, metadata)
+        except WrongCluster as error:
+            known = self._topics.pop(topic, None)
+            if known is None or not metadata.topics:
+                raise
+            current = topic_id_of(metadata.cluster_id, metadata.topics[0].partitions[0].group)
+            raise self._nodes.worded(changed_id(topic, known.id, current, None)) from error
 
     def _counts(self, address: str) -> bool:
         """Whether a response from ``address`` counts for the majority.
