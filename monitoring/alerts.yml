@@ -175,6 +175,13 @@ groups:
           summary: "{{ $labels.instance }} has found missing or damaged objects in the bucket."
           description: "Run `quorumlog cluster check-objects` for their names, and for what to do."
 
+      - alert: QuorumlogTwoClusters
+        expr: quorumlog_other_cluster_nodes > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found another cluster at the addresses of its own."
+          description: "Run `quorumlog cluster status` with only this node in `--server`. It says what to do."
+
       - alert: QuorumlogClocksDisagree
         expr: max by (job, instance) (abs(quorumlog_peer_clock_offset_seconds)) > 5
         for: 10m

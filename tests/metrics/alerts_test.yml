@@ -427,6 +427,21 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'quorumlog_other_cluster_nodes{job="quorumlog",instance="a"}', values: 0 1x8 0x10}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: QuorumlogTwoClusters
+        exp_alerts:
+          - exp_labels: {job: quorumlog, instance: a, severity: critical}
+            exp_annotations:
+              summary: "a has found another cluster at the addresses of its own."
+              description: "Run `quorumlog cluster status` with only this node in `--server`. It says what to do."
+      - eval_time: 11m
+        alertname: QuorumlogTwoClusters
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
       - {series: 'quorumlog_object_storage_lost_objects{job="quorumlog",instance="a"}', values: 0 2x8 0x10}
     alert_rule_test:
       - eval_time: 1m

@@ -112,6 +112,7 @@ class NodeFacts:
         waiting_moves: why moves of partitions wait, by the name of the partition.
         late_purges: the worst partition of each topic, by the topic's label in the metrics.
         damaged: the way out for each damaged only copy, by the name of the partition.
+        other_clusters: a message and an action for each node of another cluster.
     """
 
     id: str
@@ -123,6 +124,7 @@ class NodeFacts:
     waiting_moves: Mapping[str, str] = field(default_factory=dict, kw_only=True)
     late_purges: Mapping[str, LatePurge] = field(default_factory=dict, kw_only=True)
     damaged: Mapping[str, str] = field(default_factory=dict, kw_only=True)
+    other_clusters: Sequence[tuple[str, str]] = field(default=(), kw_only=True)
 
 
 class Finding(NamedTuple):
@@ -361,6 +363,13 @@ def _wrong_bucket(node: NodeFacts) -> Iterator[Finding]:
         )
 
 
+def _two_clusters(node: NodeFacts) -> Iterator[Finding]:
+    if node.metrics.value(f.OTHER_CLUSTER_NODES):
+        unnamed = f"{node.name} has found another cluster", "See another_cluster_found in its log."
+        for message, action in node.other_clusters or [unnamed]:
+            yield Finding(message, action)
+
+
 def _objects_lost(node: NodeFacts) -> Iterator[Finding]:
     if count := node.metrics.value(f.LOST_OBJECTS):
         which = "an object" if count == 1 else f"{count:,.0f} objects"
@@ -538,6 +547,7 @@ CONDITIONS: Final[Mapping[str, tuple[str, Callable[[NodeFacts], Iterator[Finding
     "DiskHangs": ("critical", _disk_hangs),
     "WrongBucket": ("critical", _wrong_bucket),
     "ObjectsLost": ("critical", _objects_lost),
+    "TwoClusters": ("critical", _two_clusters),
     "NodeNotReady": ("warning", _not_ready),
     "DiskFillsUp": ("warning", _disk_fills_up),
     "MovesWait": ("warning", _moves_wait),

@@ -261,6 +261,10 @@ GOSSIP_UNSENT = _counter(
 PEER_CONNECTED = _gauge(
     "quorumlog_peer_connected", "1 if this node has a replication stream with the peer.", "peer"
 )
+OTHER_CLUSTER_NODES = _gauge(
+    "quorumlog_other_cluster_nodes",
+    "Nodes of other clusters that run at the address of a member, or take this node for a member.",
+)
 CLOCK_OFFSET = _gauge(
     "quorumlog_peer_clock_offset_seconds",
     "Time by which the wall clock of the peer is ahead of that of this node.",

@@ -15,7 +15,7 @@ arguments of ``samples.set`` are the metric, its value, and the values of its la
 
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -56,6 +56,7 @@ class NodeMetrics:
     Args:
         requests: the counts and durations of the node's calls.
         network: the node's gossip and its connections to other nodes. None: it has no network.
+        other_clusters: returns a message and an action for each node of another cluster.
 
     Attributes:
         scraper: collects the metrics.
@@ -76,6 +77,7 @@ class NodeMetrics:
         calls: PeerCalls,
         network: "tuple[Gossip, GrpcPeers] | None" = None,
         certificates: "NodeCertificates | None" = None,
+        other_clusters: Callable[[], Sequence[tuple[str, str]]] = tuple,
     ) -> None:
         host, controller, tables = core.host, core.controller, core.broker.tables
         disk, executor, clock = resources.disk, resources.executors.disk, resources.clock
@@ -94,6 +96,7 @@ class NodeMetrics:
         self._network = network
         self._clock = clock
         self._certificates = certificates
+        self._other_clusters = other_clusters
         limit = config.metrics_max_names
         partitions = PartitionMetrics(host, controller, tables, limit)
         groups = GroupLagMetrics(
@@ -123,6 +126,7 @@ class NodeMetrics:
             bucket_fault=lambda: controller.bucket.reason,
             late_purges=lambda: partitions.late_purges,
             damaged=self._damaged,
+            other_clusters=other_clusters,
         )
 
     async def close(self) -> None:
@@ -236,6 +240,7 @@ class NodeMetrics:
         for reason, count in gossip.rejected.items():
             samples.set(f.GOSSIP_REJECTED, count, reason)
         samples.set(f.GOSSIP_UNSENT, gossip.unsent_packets)
+        samples.set(f.OTHER_CLUSTER_NODES, len(self._other_clusters()))
         offsets_s = self._host.clock_offsets_s
         for node, peer in peer_labels(self._controller.metadata, self._host.node_id).items():
             samples.raise_to(f.PEER_CONNECTED, peers.connected(node), peer)

@@ -73,6 +73,7 @@ class ProblemWatch:
         bucket_fault: Callable[[], str] = str,
         late_purges: Callable[[], Mapping[str, LatePurge]] = dict,
         damaged: Callable[[], Mapping[str, str]] = dict,
+        other_clusters: Callable[[], Sequence[tuple[str, str]]] = tuple,
     ) -> None:
         """
         Args:
@@ -84,9 +85,11 @@ class ProblemWatch:
             bucket_fault: returns why the node cannot read the cluster's objects.
             late_purges: returns the partitions with too many aborted transactions.
             damaged: returns the way out for each damaged only copy, by the name of the partition.
+            other_clusters: returns a message and an action for each node of another cluster.
         """
         self._damaged = damaged
         self._late_purges = late_purges
+        self._other_clusters = other_clusters
         self._bucket_fault = bucket_fault
         self._node_id = node_id
         self._name = name
@@ -132,6 +135,7 @@ class ProblemWatch:
                 waiting_moves=self._waiting_moves(),
                 late_purges=self._late_purges(),
                 damaged=self._damaged(),
+                other_clusters=self._other_clusters(),
             )
             problems = problems_of(facts)
         except Exception as error:  # the rest of the status is needed most when something fails
