@@ -101,6 +101,11 @@ class PeerLink:
             self._idle_stream = None
             self._wakeup.notify()
 
+    async def wait_for_end(self) -> None:
+        """Wait until the present stream ends, if there is one."""
+        if self._stream is not None:
+            await asyncio.wait([self._stream])
+
     def disconnect(self) -> None:
         if self._stream is not None:
             self._stream.cancel()

@@ -9,8 +9,8 @@ hello offers to continue on plain TCP (:mod:`quorumlog.net.tcp_streams`). Older 
 
 import asyncio
 import random
-from collections.abc import Callable, Iterable
-from contextlib import closing
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import closing, suppress
 from functools import partial
 from typing import Any
 
@@ -19,6 +19,7 @@ from google.protobuf.message import DecodeError
 
 from quorumlog.api.peers.frames import FORMAT
 from quorumlog.api.peers.link import MessageHandler, PeerLink
+from quorumlog.api.peers.lookout import watch_address
 from quorumlog.api.serving.grpc_caller import certificate_of
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.errors import (
@@ -34,8 +35,10 @@ from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.net.tcp_streams.switching import SwitchingStream
 from quorumlog.net.tls.certificates import Certificates
 from quorumlog.protocol._pb import peer_pb2
+from quorumlog.protocol.workers import is_further_worker
 from quorumlog.runtime.backoff import doubled
 from quorumlog.runtime.logger import error_text, get_logger
+from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.types import Buffer, NodeId, RaftGroupId
 
 _log = get_logger(__name__)
@@ -53,6 +56,7 @@ _ABSENT_BACKOFF_S = 30.0
 node connects itself."""
 _OTHER_NODE_DIALS_S = 3.0
 """The node with the larger id connects when there has been no stream for this time."""
+_OTHER_CLUSTER_LOG_S = 60.0
 _BREAKS = (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError, Unavailable)
 _REFUSALS: dict[str, type[QuorumlogError]] = {
     error.reason: error
@@ -74,9 +78,12 @@ class GrpcPeers:
         listener: StreamListener | None = None,
         certificates: Certificates | None = None,
         metadata: Callable[[], Metadata] = tuple,
+        identify: Callable[[str], Awaitable[Introduction]] | None = None,
     ) -> None:
         """Without ``certificates``, this node opens its streams in clear text. ``metadata``
-        returns that of a new stream."""
+        returns that of a new stream. With ``identify``, it watches the addresses of peers that have
+        no stream (``lookout.py``)."""
+        self._identify = identify
         self._metadata = metadata
         self.cluster_id = ""
         """Set when this node has joined a cluster. Until then, all streams are refused."""
@@ -86,6 +93,10 @@ class GrpcPeers:
         """Returns whether a node is not expected to answer. :meth:`set_peers` follows a change."""
         self.on_removed: Callable[[str], None] = lambda message: None
         """Called when a peer reports that this node was removed."""
+        self.on_refused_caller: Callable[[peer_pb2.Hello], None] = lambda hello: None
+        """Called with the hello of each stream that this node refuses."""
+        self.on_other_cluster: Callable[[str, NodeId, str], None] = lambda *found: None
+        """Called with an address, the peer that should be there, and the cluster that is."""
         self.timeout_slack_s: Callable[[NodeId], float] = lambda peer: 0.0
         """Returns how much longer than normal messages to a peer take at present."""
         self._node_id = node_id
@@ -99,6 +110,7 @@ class GrpcPeers:
         self._dials: dict[NodeId, asyncio.Task[None]] = {}
         self._handler: MessageHandler = lambda sender, group, payload: None
         self._peers_changed = asyncio.Event()
+        self._other_cluster_log = RateLimit(_OTHER_CLUSTER_LOG_S)
         self._closed = False
 
     # -- PeerTransport -------------------------------------------------------------------------
@@ -134,7 +146,7 @@ class GrpcPeers:
                 continue
             link = self._link_to(peer)
             if peer not in self._dials:
-                self._dials[peer] = asyncio.create_task(self._keep_dialling(link))
+                self._dials[peer] = asyncio.create_task(self._keep_peer(link))
             elif link.connected and link.address not in (None, self._resolve(peer)):
                 link.disconnect()
 
@@ -194,11 +206,7 @@ class GrpcPeers:
                 "directory, and it joins as a new one"
             )
         if hello.cluster_id != self.cluster_id:
-            raise WrongCluster(
-                f"node {hello.node_id} at {hello.address} belongs to cluster {hello.cluster_id}, "
-                f"this node to {self.cluster_id}: start it with --join of its own cluster, or "
-                "with an empty data directory to add it to this cluster as a new node"
-            )
+            raise WrongCluster(_two_clusters(hello, self.hello()))
         link = self._links.get(NodeId(hello.node_id))
         now = asyncio.get_running_loop().time()
         is_in_use = hello.node_id == self._node_id or (
@@ -238,8 +246,9 @@ class GrpcPeers:
             return
         peer, reply = NodeId(hello.node_id), self.answer(hello)
         if reply.error:
+            self.on_refused_caller(hello)
             await context.write(reply.SerializeToString())
-            _log_refusal("peer_refused", peer, reply)
+            self._log_refusal("peer_refused", peer, reply)
             return
         stream = _stream_with(peer, context, is_caller=False)
         offering = self._listener.offering(
@@ -248,6 +257,25 @@ class GrpcPeers:
         with closing(stream), offering as reply.tcp_offer:
             await context.write(reply.SerializeToString())
             await self._carry(self._link_to(peer), hello.process_id, stream)
+
+    async def _keep_peer(self, link: PeerLink) -> None:
+        identify = self._identify
+        # Only the first worker of a node can form a cluster, and one caller for each is enough.
+        if identify is None or is_further_worker(link.peer) or is_further_worker(self._node_id):
+            await self._keep_dialling(link)
+            return
+
+        async def greet_stranger(address: str) -> None:
+            """Send the hello if the node at ``address`` is not of this cluster. It refuses the
+            stream. The peer itself is left to ``_keep_dialling``, which reports all errors."""
+            with suppress(*_BREAKS, TimeoutError, QuorumlogError, DecodeError):
+                found = await identify(address)
+                if found.node != link.peer and found.cluster_id != self.cluster_id:
+                    await self._dial(link, address)
+
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._keep_dialling(link))
+            tasks.create_task(watch_address(link, lambda: self._resolve(link.peer), greet_stranger))
 
     async def _keep_dialling(self, link: PeerLink) -> None:
         backoff_s = _BACKOFF_S[0]
@@ -293,8 +321,12 @@ class GrpcPeers:
             if answer is grpc.aio.EOF:
                 raise Unavailable("the stream ended before the hello")
             reply = peer_pb2.HelloReply.FromString(answer)
+            if reply.error == WrongCluster.reason:
+                # In its own words, a node of release 0.4 would advise emptying this one.
+                reply.message = _two_clusters(self.hello(), reply.hello)
+                self.on_other_cluster(address, link.peer, reply.hello.cluster_id)
             if reply.error:
-                _log_refusal("peer_refused_us", link.peer, reply)
+                self._log_refusal("peer_refused_us", link.peer, reply)
                 if reply.error == NodeRemoved.reason:
                     self.on_removed(reply.message)
                 raise _REFUSALS.get(reply.error, ProtocolError)(reply.message)
@@ -323,6 +355,25 @@ class GrpcPeers:
         except _BREAKS as error:
             _log.debug("peer_stream_broke", peer=link.peer, error=str(error))
 
+    def _log_refusal(self, event: str, peer: NodeId, reply: peer_pb2.HelloReply) -> None:
+        """Log a refused stream. A node that is not in a cluster yet refuses streams for a moment,
+        which is normal. A node of another cluster does so for as long as it runs."""
+        is_quiet = reply.error == Unavailable.reason
+        if reply.error == WrongCluster.reason:
+            is_quiet = not self._other_cluster_log.allows(asyncio.get_running_loop().time())
+        log = _log.debug if is_quiet else _log.warning
+        log(event, peer=peer, error=reply.message)
+
+
+def _two_clusters(caller: peer_pb2.Hello, called: peer_pb2.Hello) -> str:
+    """Return a message that is true in the logs of both nodes. Neither knows which is right."""
+    return (
+        f"the node at {caller.address} belongs to cluster {caller.cluster_id}, and has called the "
+        f"node at {called.address}, which belongs to cluster {called.cluster_id}: keep all data "
+        f"directories. If the node at {called.address} has started without its data, stop that "
+        "one. Otherwise stop the cluster that is no longer used, or correct the addresses"
+    )
+
 
 async def _wait_for_other_node(link: PeerLink) -> None:
     """Wait until the other node has not managed to connect for ``_OTHER_NODE_DIALS_S``."""
@@ -345,10 +396,3 @@ def _log_no_tcp(peer: NodeId, address: str, error: Exception) -> None:
         error=error_text(error),
         hint="replication continues on gRPC, which is slower: set stream_port, and open that port",
     )
-
-
-def _log_refusal(event: str, peer: NodeId, reply: peer_pb2.HelloReply) -> None:
-    """Log a refused stream. A node that is not in a cluster yet refuses streams for a moment, which
-    is normal."""
-    log = _log.debug if reply.error == Unavailable.reason else _log.warning
-    log(event, peer=peer, error=reply.message)

@@ -318,7 +318,7 @@ class _Gossip(SimGossipMembership):
         process = present_process()
         me = Member(name, *bind, MemberState.ALIVE, tags)
         gossip = cls(process.host.gossip_network, process, me, list(seeds), rng)
-        gossip.address, gossip.rejected = bind, {}
+        gossip.address, gossip.advertised, gossip.rejected = bind, bind, {}
         return gossip
 
     def on_failure(self, handler: object) -> None:

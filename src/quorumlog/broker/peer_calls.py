@@ -58,6 +58,8 @@ class Introduction:
     """The nodes that this node cannot reach. None if it does not check, as in release 0.1."""
     more_tags: Mapping[str, str] = field(default_factory=dict)
     """The tags of the node that do not fit into gossip."""
+    gossip_address: str = ""
+    """Empty before release 0.5."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,7 +183,11 @@ def _find_method(name: str, request: Any) -> RemoteMethod:
 def introduction_message(own: Introduction) -> peer_pb2.Introduction:
     """Encode for another node."""
     message = peer_pb2.Introduction(
-        node_id=own.node, cluster_id=own.cluster_id, address=own.address, more_tags=own.more_tags
+        node_id=own.node,
+        cluster_id=own.cluster_id,
+        address=own.address,
+        more_tags=own.more_tags,
+        gossip_address=own.gossip_address,
     )
     if own.unreachable is not None:
         nodes = [
@@ -203,4 +209,6 @@ def introduction_of(message: peer_pb2.Introduction) -> Introduction:
             for entry in message.unreachable.nodes
         }
     node, more_tags = NodeId(message.node_id), dict(message.more_tags)
-    return Introduction(node, message.cluster_id, message.address, unreachable, more_tags)
+    return Introduction(
+        node, message.cluster_id, message.address, unreachable, more_tags, message.gossip_address
+    )

@@ -74,6 +74,15 @@ class Identity:
     """The feature level with which this node and others have formed the cluster."""
     in_recovery: bool = False
     """The logs may still be those of the node that this one succeeds. Stored as the format."""
+    formed_ms: int = 0
+    """When this node has formed its cluster, in ms since 1970. 0: it has joined one or got it in
+    another way, or an earlier release has written the file."""
+
+    @property
+    def is_prepared(self) -> bool:
+        """Whether a restore, a recovery, an import or a ``file:`` address has written the
+        directory. They leave the addresses of the first nodes empty."""
+        return any(not seat.address for seat in self.voters)
 
 
 def random_id() -> str:
@@ -194,6 +203,7 @@ def _decode(raw: Any) -> Identity:
         level=_level(raw, "level"),
         first_level=_level(raw, "first_level"),
         in_recovery=raw["format"] == _IN_RECOVERY,
+        formed_ms=int(raw.get("formed_ms", 0)),
     )
     accepted = raw["accepted"]
     if accepted is None:

@@ -49,7 +49,8 @@ def run(
 
     - 1: the node failed. A restart may help.
     - 2: a setting is invalid.
-    - 78: the node was removed from its cluster, or its data directory belongs to another cluster.
+    - 78: the node was removed from its cluster, or its data directory or its address belongs to
+      another cluster.
     """
     prepare_process(config)
 

@@ -64,6 +64,7 @@ from quorumlog.errors import (
     TimedOut,
 )
 from quorumlog.log.segments.paths import parent_of
+from quorumlog.net.addresses import parse_address
 from quorumlog.net.http_server.messages import HttpLimits
 from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.net.tls.certificates import NodeCertificates, outgoing
@@ -80,10 +81,12 @@ from quorumlog.node.core import (
     open_node_bucket,
 )
 from quorumlog.node.identity import Seat
-from quorumlog.node.joining.announcement import announce, check_own_address, loss_tags
+from quorumlog.node.joining.announcement import announce, check_own_address, loss_tags, may_be_stray
 from quorumlog.node.joining.bootstrap import LEVEL_TAG, Bootstrap
+from quorumlog.node.joining.claims import Standing, check_not_claimed, refusal, save_claim
 from quorumlog.node.joining.gossip_settings import gossip_advertise, gossip_config, load_gossip_keys
 from quorumlog.node.joining.long_tags import LongTags, split_tags
+from quorumlog.node.joining.other_clusters import OtherClusters
 from quorumlog.node.joining.peer_port import NodePeerPort
 from quorumlog.node.lifecycle import Lifecycle
 from quorumlog.node.metrics.node_metrics import NodeMetrics
@@ -98,6 +101,7 @@ from quorumlog.node.workers.directories import has_workers
 from quorumlog.ports import Disk, Executor, Member
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.releases import level_text
+from quorumlog.protocol.workers import machines_of
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.ready import Event
 from quorumlog.replication.replica import Replica
@@ -152,7 +156,8 @@ class Node(KeepsFormerNames):
     then ready for clients. Otherwise :meth:`wait_ready` waits for the cluster.
 
     ``failed`` is set if the node cannot continue, for example because its data directory belongs to
-    another cluster. ``failure`` then has the error, and the program should close the node.
+    another cluster. ``failure`` then has the error, and the program should close the node. A new
+    node at the address of another cluster's member also closes itself.
 
     ``start`` and ``close`` can be repeated, cancelled and called in any order. After ``close``,
     create a new object to start the node again.
@@ -192,6 +197,8 @@ class Node(KeepsFormerNames):
         self._bucket_token = ""
         """Tells what this process writes to object storage from what earlier ones have written."""
         self._console_url = ""
+        self._in_cluster = asyncio.Event()
+        self._closing: asyncio.Task[None] | None = None
 
     # -- life ----------------------------------------------------------------------------------
 
@@ -205,6 +212,7 @@ class Node(KeepsFormerNames):
             LogLocked, UnusableDirectory, Corrupt, DiskFull: the data directory cannot be used.
             AddressInUse: a port cannot be used.
             ConfigError: a key file or a certificate is invalid.
+            WrongCluster: an earlier start has found that another cluster has this address.
             Closed: the node was closed.
         """
         if self.config.log_level:
@@ -233,18 +241,22 @@ class Node(KeepsFormerNames):
         self._data = await self._hold_directory(stack, disk, threads)
         self.node_id = self._data.identity.node_id
         self.name = config.name or f"node-{self.node_id[:8]}"
+        self._directory = parent_of(self._data.groups)
+        self._is_new = not self._data.identity.cluster_id
+        await executor.run(lambda: check_not_claimed(disk, self._directory, self.node_id))
 
         # The ports are bound before gossip starts, because the tags have their addresses.
         sockets = await self._bind_ports(stack, executor)
         self._create_peer_connections(stack, sockets.streams)
         await self._start_gossip(stack, gossip_keys)
 
-        resources = Resources(
+        resources = self._resources = Resources(
             disk, SystemClock(), executors, self._new_key_stores(), self._rng, self._capacity
         )
         core = self._create_core(stack, resources, keys)
         self._create_gate(stack, audit)
         self._create_bootstrap(executor)
+        self._create_other_clusters()
         self._create_metrics(stack, core, resources)
 
         # Only now do the ports answer, because a request may use any of the parts.
@@ -293,6 +305,7 @@ class Node(KeepsFormerNames):
             listener=streams,
             certificates=outgoing(self._certificates),
             metadata=tokens.metadata,
+            identify=self._calls.identify,
         )
         stack.push_async_callback(self._peers.close)
 
@@ -320,6 +333,8 @@ class Node(KeepsFormerNames):
         self._members = LongTags(self._gossip, self._tags(cluster_id), self._calls.identify)
         stack.push_async_callback(self._members.close)
         self.gossip_address = "{}:{}".format(*self._gossip.address)
+        host, port = self._gossip.advertised
+        self._seed = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
     def _create_core(
         self, stack: contextlib.AsyncExitStack, resources: Resources, keys: "KeyRing | None"
@@ -373,7 +388,24 @@ class Node(KeepsFormerNames):
             calls=self._calls,
             seeds=self._gossip.seeds,
             level=parse_level(self._initial_level),
+            wall_ms=self._resources.clock.wall_ms,
         )
+
+    def _create_other_clusters(self) -> None:
+        """Create the part that finds other clusters at the addresses of this one."""
+        self._other_clusters = others = OtherClusters(
+            name=self.name,
+            address=self.address,
+            gossip_address=self._seed,
+            metadata=self._controller.metadata,
+            calls=self._calls,
+            standing=self._standing,
+        )
+        self._peers.on_refused_caller = others.called_by
+        self._peers.on_other_cluster = others.found_at
+        self._gossip.on_change(others.member_changed)
+        for member in self._gossip.members():
+            others.member_changed(member)
 
     def _create_metrics(
         self, stack: contextlib.AsyncExitStack, core: NodeCore, resources: Resources
@@ -388,6 +420,7 @@ class Node(KeepsFormerNames):
             calls=self._calls,
             network=(self._gossip, self._peers),
             certificates=self._certificates,
+            other_clusters=self._other_clusters.conflicts,
         )
         stack.push_async_callback(self._metrics.close)
 
@@ -404,6 +437,7 @@ class Node(KeepsFormerNames):
             problems.here,
             self._metrics.scraper.scrape,
             self._members,
+            self._seed,
         )
         replication = self._peers.rpc_handler()
         await self._server.start(
@@ -546,6 +580,7 @@ class Node(KeepsFormerNames):
         return [
             *tasks,
             asyncio.create_task(self._enter_cluster()),
+            asyncio.create_task(self._watch_other_clusters()),
             asyncio.create_task(self._controller.watch.run()),
             asyncio.create_task(self._metrics.problems.run()),
             asyncio.create_task(self._report_health()),
@@ -566,7 +601,8 @@ class Node(KeepsFormerNames):
         """
         # A task that starts the node may exist, but not have run yet.
         await asyncio.sleep(0)
-        self._lifecycle.check()
+        if self._closing is None:  # otherwise the failure says why it is closed
+            self._lifecycle.check()
         events = (self._ready, self.failed, self._lifecycle.stopped)
         waits = [asyncio.ensure_future(event.wait()) for event in events]
         try:
@@ -635,12 +671,18 @@ class Node(KeepsFormerNames):
         """
         try:
             identity = await self._bootstrap.run()
+            self._in_cluster.set()
             await announce(
                 self._hello(identity.cluster_id),
                 identity.voters,
                 membership=self._members,
                 calls=self._calls,
                 has_seeds=bool(self.config.join),
+                is_stray=lambda: may_be_stray(
+                    self._data.identity,
+                    self._gossip.seeds,
+                    is_claimed=bool(self._other_clusters.conflicts()),
+                ),
             )
             self._peers.is_removed = self._controller.metadata.is_removed
             self._peers.is_absent = self._controller.gossip.is_absent
@@ -666,6 +708,36 @@ class Node(KeepsFormerNames):
         self._ready.set()
         await self._server.set_health(self._health())
         _log.info("node_ready", node=self.node_id, cluster=identity.cluster_id)
+
+    async def _watch_other_clusters(self) -> None:
+        """Close this node if it has formed a second cluster at the address of another's member."""
+        await self._in_cluster.wait()
+        try:
+            claim = await self._other_clusters.watch(self._bootstrap.identity.cluster_id)
+        except Exception as error:  # no caller waits for this task
+            self._fail(error)
+            return
+        disk, executor = self._resources.disk, self._resources.executors.disk
+        try:
+            await executor.run(lambda: save_claim(disk, self._directory, self.node_id, claim))
+        except OSError as error:
+            _log.error("claim_not_saved", error=str(error))
+        self._fail(refusal(claim, self._directory))
+        # A program that embeds the node may not watch `failed`.
+        self._closing = asyncio.create_task(self.close())
+
+    def _standing(self) -> Standing:
+        controller, formed_ms = self._controller, self._bootstrap.identity.formed_ms
+        age_s = None
+        # A port that the system has chosen is another cluster's only by chance.
+        if formed_ms and parse_address("listen", self.config.listen)[1]:
+            age_s = (self._resources.clock.wall_ms() - formed_ms) / 1000
+        knows_topics = self._is_new or controller.caught_up
+        return Standing(
+            age_s,
+            is_unused=knows_topics and controller.metadata.next_group == 1,
+            is_alone=len(machines_of(node.id for node in controller.metadata.nodes())) <= 1,
+        )
 
     async def _run_tables(self) -> None:
         try:
@@ -837,4 +909,4 @@ class Node(KeepsFormerNames):
         return SystemDisk()
 
     def _new_key_stores(self) -> KeyStores:
-        return SqliteKeyStores(f"{parent_of(self._data.groups)}/{KEY_INDEXES}")
+        return SqliteKeyStores(f"{self._directory}/{KEY_INDEXES}")

@@ -2,6 +2,7 @@
 
 - ``node.lock``: the lock. It is a directory, so that release 0.1 cannot take it (decision 0037)
 - ``node.json``: the identity
+- ``claim.json``: only if the node has given way to another cluster (``joining/claims.py``)
 - ``groups/<group>/``: the log of each Raft group
 - ``groups.list``: all Raft groups that the node has ever had
 - ``groups.committed``: how far each Raft group is committed, for programs that read the files

@@ -35,7 +35,9 @@ class Answers:
         return peer_pb2.HelloReply(error=answer, message=answer)
 
 
-def announced(answers: dict[str, Callable[[float], str | None]]) -> float:
+def announced(
+    answers: dict[str, Callable[[float], str | None]], may_be_stray: bool = True
+) -> float:
     """Announce the node, and return the time in seconds at which it can start."""
     loop = SimLoop(end_s=60)
     try:
@@ -46,6 +48,7 @@ def announced(answers: dict[str, Callable[[float], str | None]]) -> float:
                 membership=StaticMembership([]),
                 calls=Answers(loop, answers),
                 has_seeds=False,
+                is_stray=lambda: may_be_stray,
             )
         )
         return loop.time()
@@ -72,6 +75,10 @@ def test_a_node_does_not_start_after_repeated_refusals(error: Any) -> None:
 def test_a_temporary_refusal_does_not_count(error: Any) -> None:
     began_s = announced({"b:1": lambda now: error.reason if now < 2.5 else ""})
     assert 2.5 <= began_s < 4
+
+
+def test_another_cluster_does_not_stop_a_node_that_has_peers_of_its_own() -> None:
+    assert announced({"b:1": always(WrongCluster.reason)}, may_be_stray=False) == 0
 
 
 def test_a_removed_node_does_not_start() -> None:

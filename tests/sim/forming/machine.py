@@ -18,7 +18,7 @@ from quorumlog.api.peers.streams import GrpcPeers
 from quorumlog.api.serving.methods import MethodTable
 from quorumlog.errors import IdentityError, LogLocked, QuorumlogError, Unavailable, WrongCluster
 from quorumlog.node.identity import Identity, Seat
-from quorumlog.node.joining.announcement import announce
+from quorumlog.node.joining import announcement, claims
 from quorumlog.node.joining.bootstrap import Bootstrap
 from quorumlog.node.storage import DataDirectory
 from quorumlog.ports import Member, Membership, MemberState
@@ -39,8 +39,8 @@ from support.handler_calls import Aborted
 
 RPC_PORT: Final = 7400
 GOSSIP_PORT: Final = 7946
+DATA_DIRECTORY: Final = "data"
 
-_DATA_DIRECTORY: Final = "data"
 _COMMIT_S: Final = (0.001, 0.05)
 _SECOND_CRASH_S: Final = 2.0
 _CRASH_CHANCE: Final = 0.3
@@ -147,13 +147,13 @@ class Machine:
 
     def start_twice(self) -> None:
         """Start a second process, which must find the data directory locked."""
-        if self.up and self.disk.is_locked(f"{_DATA_DIRECTORY}/node.lock"):
+        if self.up and self.disk.is_locked(f"{DATA_DIRECTORY}/node.lock"):
             second = Process(self.name)
             self.world.loop.spawn(second, self._run_second(), "second")
 
     async def _run_second(self) -> None:
         try:
-            DataDirectory.open(self.disk, _DATA_DIRECTORY, new_id=self.world.new_id)
+            DataDirectory.open(self.disk, DATA_DIRECTORY, new_id=self.world.new_id)
         except LogLocked:
             self.world.trace.add(f"{self.name} was started twice: the second process ends")
         else:
@@ -227,10 +227,11 @@ class Machine:
         """Start the node. Raises the errors that end its process."""
         world = self.world
         data = await executor.run(
-            lambda: DataDirectory.open(self.disk, _DATA_DIRECTORY, new_id=world.new_id)
+            lambda: DataDirectory.open(self.disk, DATA_DIRECTORY, new_id=world.new_id)
         )
         identity = self.identity = data.identity
         world.checker.read(self.name, identity)
+        claims.check_not_claimed(self.disk, DATA_DIRECTORY, identity.node_id)
         peers = GrpcPeers(
             node_id=identity.node_id,
             process_id=world.new_id(),
@@ -265,12 +266,13 @@ class Machine:
         identity = await bootstrap.run()
         hello = peers.hello()
         hello.cluster_id = identity.cluster_id
-        await announce(
+        await announcement.announce(
             hello,
             identity.voters,
             membership=membership,
             calls=calls,
             has_seeds=bool(self.seeds),
+            is_stray=lambda: announcement.may_be_stray(identity, membership.seeds),
         )
         world.checker.serves(self.name, identity)
         self.identity, self.serves = identity, identity.cluster_id
@@ -335,7 +337,14 @@ class Port:
         self._machine = machine
         self._bootstrap = bootstrap
         self.announce = peers.answer
-        self.bootstrap_status = bootstrap.status
+
+    def bootstrap_status(self, cluster_id: str, caller: str = "") -> peer_pb2.BootstrapReply:
+        """The question of ``caller`` also reports its acceptance, whose response may be lost."""
+        checker = self._machine.world.checker
+        saved = checker.saved_identity(NodeId(caller))
+        if saved and saved.accepted and saved.accepted.cluster_id == cluster_id:
+            checker.accepted_proposal(caller[:6], saved.node_id, cluster_id)
+        return self._bootstrap.status(cluster_id, caller)
 
     async def bootstrap_prepare(
         self, proposal: peer_pb2.BootstrapProposal

@@ -10,7 +10,7 @@ from unittest.mock import patch
 from quorumlog.discovery.seeds import SeedFinder
 from quorumlog.errors import QuorumlogError
 from quorumlog.node.identity import Identity, IdentityFile, Proposal, Seat
-from quorumlog.node.joining import announcement
+from quorumlog.node.joining import announcement, claims
 from quorumlog.node.joining.bootstrap import Accepted, Bootstrap, NoSeeds
 from quorumlog.protocol._pb import peer_pb2
 from sim.forming.scenario import Scenario
@@ -250,6 +250,14 @@ def _starters_do_not_count(not_of_another: Any) -> Any:
     return {""}
 
 
+def _every_node_is_stray(may_be_stray: Any) -> Any:
+    return lambda *_: True
+
+
+def _does_nothing(function: Any) -> Any:
+    return lambda *_: None
+
+
 def _lossy(drawn: Scenario) -> Scenario:
     """Destroy machines, including coordinators."""
     return replace(drawn, faults=("destroy", "crash_at_write", "kill"), fault_interval_s=0.05)
@@ -391,6 +399,8 @@ MUTANTS: Final = (
     ),
     Mutant("outcome not requested", Bootstrap, "_learn_outcome", _outcome_not_requested, within=10),
     Mutant("proposal never aborted", Bootstrap, "_coordinate", _never_aborted, within=10),
+    Mutant("never yields", claims.Standing, "yields_to", _does_nothing, within=10, shape=_eager),
+    Mutant("claim not stored", claims, "save_claim", _does_nothing, within=10, shape=_eager),
     Mutant(
         "node of another cluster ends a start",
         announcement,
@@ -399,11 +409,18 @@ MUTANTS: Final = (
         within=20,
         shape=_with_foreign_nodes,
         also=Mutant(
-            "starting nodes do not count",
+            "every node may be stray",
             announcement,
-            "_MAY_BE_SAME_CLUSTER",
-            _starters_do_not_count,
+            "may_be_stray",
+            _every_node_is_stray,
             within=20,
+            also=Mutant(
+                "starting nodes do not count",
+                announcement,
+                "_MAY_BE_SAME_CLUSTER",
+                _starters_do_not_count,
+                within=20,
+            ),
         ),
     ),
 )

@@ -6,6 +6,8 @@ within ``LIVENESS_S`` virtual seconds.
 A node that has accepted a proposal waits forever if the coordinator is destroyed, because only the
 coordinator decides. Then a simulated operator deletes the data directory of this node, if enough
 other nodes remain.
+
+At the end, a node that has formed the cluster alone loses its disk (``second_cluster.py``).
 """
 
 import asyncio
@@ -21,6 +23,7 @@ from sim.forming.checker import FormationChecker, describe
 from sim.forming.machine import GOSSIP_PORT, Machine, World
 from sim.forming.nemesis import Nemesis
 from sim.forming.scenario import Scenario
+from sim.forming.second_cluster import lose_the_first_disk
 from sim.forming.simulated_gossip import SimGossip
 from sim.forming.views import RandomViews, Views
 from sim.history import Violation
@@ -241,6 +244,8 @@ class Formation:
             await self._settle()
         if not self._is_settled():
             raise Violation("a node has left the cluster")
+        if scenario.expect == 1 and not scenario.foreign_node:
+            await lose_the_first_disk(self.world, rng)
 
     async def _serves(self, machine: Machine) -> None:
         while not machine.serves:

@@ -2,14 +2,14 @@
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.status.gossip_view import INELIGIBLE_TAG
 from quorumlog.errors import DuplicateNode, NodeRemoved, QuorumlogError, Unavailable, WrongCluster
-from quorumlog.node.identity import Seat
-from quorumlog.node.joining.bootstrap import Calls
+from quorumlog.node.identity import Identity, Seat
+from quorumlog.node.joining.bootstrap import Calls, Seeds
 from quorumlog.ports import Membership, MemberState
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.host import GroupHost
@@ -33,6 +33,7 @@ async def announce(
     membership: Membership,
     calls: Calls,
     has_seeds: bool,
+    is_stray: Callable[[], bool],
 ) -> None:
     """Ask the other nodes whether the identity in ``hello`` is free.
 
@@ -42,6 +43,9 @@ async def announce(
     A refusal counts only if it is repeated. After a restart, other nodes may still consider the
     earlier process alive. If all nodes restart, a node of another cluster at an old address may be
     the first to respond.
+
+    Nodes of another cluster end the start only if this one ``is_stray``, which
+    :func:`may_be_stray` tells. Any other node has to start, because those nodes may be the strays.
 
     Raises:
         DuplicateNode: another process has the id of this node.
@@ -61,12 +65,33 @@ async def announce(
                 raise DuplicateNode(errors[DuplicateNode.reason])
         elif NodeRemoved.reason in errors:
             raise NodeRemoved(errors[NodeRemoved.reason])
-        elif WrongCluster.reason in errors and not errors.keys() & _MAY_BE_SAME_CLUSTER:
+        elif _are_all_foreign(errors) and is_stray():
             if remaining == 0:
-                raise WrongCluster(errors[WrongCluster.reason])
+                other = next(each for each in replies if each and each.error == WrongCluster.reason)
+                raise WrongCluster(
+                    f"this node belongs to cluster {hello.cluster_id}, but the node at "
+                    f"{other.hello.address} to {other.hello.cluster_id}: start it with --join of "
+                    "its own cluster, or with an empty data directory to add it to that cluster as "
+                    "a new node"
+                )
         else:
             return
         await asyncio.sleep(_PAUSE_S)
+
+
+def may_be_stray(identity: Identity, seeds: Seeds, *, is_claimed: bool = False) -> bool:
+    """Whether the node could serve alone, although its seeds name other nodes.
+
+    ``is_claimed``: another cluster has a member at its address. A node that was restored there
+    keeps its seeds, at which old nodes may still run.
+    """
+    is_first_voter_alone = [seat.node_id for seat in identity.voters] == [identity.node_id]
+    is_restored_in_place = identity.is_prepared and is_claimed
+    return is_first_voter_alone and not is_restored_in_place and not seeds.only_this_node
+
+
+def _are_all_foreign(errors: Mapping[str, str]) -> bool:
+    return WrongCluster.reason in errors and not errors.keys() & _MAY_BE_SAME_CLUSTER
 
 
 async def check_own_address(

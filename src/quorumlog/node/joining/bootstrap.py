@@ -111,6 +111,7 @@ class Bootstrap:
         seeds: Seeds | None = None,
         new_id: Callable[[], str] = random_id,
         level: Level = LEVEL_0_1,
+        wall_ms: Callable[[], int] = lambda: 0,
     ) -> None:
         """
         Args:
@@ -118,6 +119,7 @@ class Bootstrap:
             expect: number of nodes that form a cluster. 0: only join an existing one.
             seeds: the seeds of ``membership``, or None if it has none.
             level: the highest feature level at which this node forms a cluster.
+            wall_ms: returns the time that is stored when this node forms a cluster.
         """
         # In a directory that `NewCluster` has written, the seat of this node has no address yet.
         voters = (
@@ -133,6 +135,7 @@ class Bootstrap:
         self._seeds = seeds or NoSeeds()
         self._new_id = new_id
         self._level = level
+        self._wall_ms = wall_ms
         self._lock = asyncio.Lock()
         """Held from a check of ``identity`` until its change is stored, because rounds and the
         requests of other nodes both change it."""
@@ -372,6 +375,8 @@ class Bootstrap:
         if not self.identity.cluster_id:
             first = self.identity.accepted.level if self.identity.accepted else LEVEL_0_1
             entered = replace(self.identity, cluster_id=cluster_id, voters=voters, accepted=None)
+            if self.identity.accepted is not None:
+                entered = replace(entered, formed_ms=self._wall_ms())
             await self._store_identity(replace(entered, level=max(level, first), first_level=first))
 
     async def require_level(self, level: Level) -> None:
@@ -406,7 +411,12 @@ class Bootstrap:
             coordinator = self.identity.accepted.coordinator
             _log.warning("waiting_for_bootstrap", coordinator=coordinator, **details)
         elif len(clusters := self._clusters()) > 1:
-            _log.error("two_clusters_seen", clusters=sorted(clusters), hint="check --join")
+            _log.error(
+                "two_clusters_seen",
+                clusters=sorted(clusters),
+                nodes={each.tags["rpc"]: each.tags["cluster"] for each in self._in_clusters()},
+                hint="check --join, or stop the nodes of the cluster that is no longer used",
+            )
         else:
             _log.warning(
                 "waiting_for_nodes",
@@ -418,6 +428,12 @@ class Bootstrap:
 
     def _hint(self) -> dict[str, str]:
         """Return a hint why this node does not form a cluster."""
+        if self._in_clusters():
+            return {
+                "hint": "a cluster exists, and takes new nodes only while a majority of it runs: "
+                "start its nodes with their own data directories, or see `quorumlog cluster "
+                f"status --server {self._in_clusters()[0].tags['rpc']}`"
+            }
         if not self._expect or self._may_form():
             return {}
         if not self._seeds.tried:

@@ -47,12 +47,14 @@ class NodePeerPort:
         problems: Callable[[], Awaitable[Sequence[quorumlog_pb2.Problem]]],
         metrics: Callable[[], Awaitable[bytes]],
         membership: LongTags,
+        gossip_address: str,
     ) -> None:
         self._peers = peers
         self._bootstrap = bootstrap
         self._controller = controller
         self._calls = calls
         self._membership = membership
+        self._gossip_address = gossip_address
         self.reports = ReportService(controller, host, problems, metrics)
         self.announce = peers.answer
         self.bootstrap_prepare = bootstrap.prepare
@@ -64,7 +66,10 @@ class NodePeerPort:
         """Return the identity of this node, the nodes that it cannot reach, and its long tags."""
         found = self._controller.reachability.answer(caller)
         return replace(
-            self._peers.introduce(), unreachable=found, more_tags=self._membership.left_out
+            self._peers.introduce(),
+            unreachable=found,
+            more_tags=self._membership.left_out,
+            gossip_address=self._gossip_address,
         )
 
     async def join(self, request: peer_pb2.JoinRequest) -> peer_pb2.JoinReply:

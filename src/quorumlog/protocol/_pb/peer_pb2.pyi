@@ -139,7 +139,7 @@ class IdentifyRequest(_message.Message):
     def __init__(self, node_id: _Optional[str] = ...) -> None: ...
 
 class Introduction(_message.Message):
-    __slots__ = ("node_id", "cluster_id", "address", "unreachable", "more_tags")
+    __slots__ = ("node_id", "cluster_id", "address", "unreachable", "more_tags", "gossip_address")
     class MoreTagsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -152,12 +152,14 @@ class Introduction(_message.Message):
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     UNREACHABLE_FIELD_NUMBER: _ClassVar[int]
     MORE_TAGS_FIELD_NUMBER: _ClassVar[int]
+    GOSSIP_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     cluster_id: str
     address: str
     unreachable: UnreachableNodes
     more_tags: _containers.ScalarMap[str, str]
-    def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., address: _Optional[str] = ..., unreachable: _Optional[_Union[UnreachableNodes, _Mapping]] = ..., more_tags: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    gossip_address: str
+    def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., address: _Optional[str] = ..., unreachable: _Optional[_Union[UnreachableNodes, _Mapping]] = ..., more_tags: _Optional[_Mapping[str, str]] = ..., gossip_address: _Optional[str] = ...) -> None: ...
 
 class UnreachableNodes(_message.Message):
     __slots__ = ("nodes",)

@@ -1,0 +1,120 @@
+"""Decides when a node gives way to another cluster, and keeps it from starting again after that.
+
+A node that loses its data directory, or starts without its mount, forms a new cluster if its
+settings allow that. The old cluster still lists its address, and so *claims* it. A new cluster
+*yields* to the claim: the node exits, and stores the claim in its directory. An established or a
+restored cluster never yields, so no stray node can stop it.
+
+``other_clusters.py`` finds the claims.
+"""
+
+import json
+import shlex
+from dataclasses import asdict
+from typing import Final
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.errors import WrongCluster
+from quorumlog.ports import Disk
+from quorumlog.runtime.durable_files import replace_file
+from quorumlog.types import NodeId
+
+CLAIM_NAME: Final = "claim.json"
+
+NEW_S: Final = 600.0
+"""A cluster counts as new for this time. That covers machines that boot at different speeds."""
+
+
+@dataclass(frozen=True, slots=True)
+class Claim:
+    """Another cluster has a member at the address of this node.
+
+    Attributes:
+        address, gossip_address: those of the node that has told this. The second may be empty.
+        member: the id of the member. Empty: not known.
+        has_leader: the metadata of that cluster has a leader, so a majority of it runs.
+    """
+
+    cluster_id: str
+    address: str
+    gossip_address: str = ""
+    member: str = ""
+    has_leader: bool = False
+
+    def how_to_join(self) -> str:
+        """Return the flag with which a new node joins that cluster, for use in a sentence."""
+        if self.gossip_address:
+            return f"`--join {shlex.quote(self.gossip_address)}`"
+        return f"the gossip address of the node at {self.address} in --join"
+
+    def removal(self) -> str:
+        """Return the command that ends the claim."""
+        member, server = shlex.quote(self.member or "NODE"), shlex.quote(self.address)
+        return f"`quorumlog cluster remove {member} --server {server}`"
+
+
+@dataclass(frozen=True, slots=True)
+class Standing:
+    """What a node would give up if it yielded.
+
+    Attributes:
+        age_s: the time since this node has formed its cluster. None: it has joined one, or its
+            directory is from a restore, an import, a ``file:`` address or an earlier release.
+        is_unused: the cluster is known never to have had a topic or a table.
+        is_alone: the cluster has no other node.
+    """
+
+    age_s: float | None
+    is_unused: bool
+    is_alone: bool
+
+    def yields_to(self, claim: Claim) -> bool:
+        if self.age_s is None:
+            return False
+        # The absolute value, because the clock may have been set back.
+        is_new = abs(self.age_s) < NEW_S
+        if self.is_unused:
+            return is_new or self.is_alone
+        # Clients may have written before the claim arrived. A node without a majority may be a
+        # leftover, and is no reason to take data out of service.
+        return is_new and claim.has_leader
+
+
+def refusal(claim: Claim, directory: str) -> WrongCluster:
+    """Return the error of the node in ``directory``, which has yielded to ``claim``."""
+    aside = shlex.quote(f"{directory}.second-cluster")
+    return WrongCluster(
+        f"this node has formed a new cluster in {directory}, but its address belongs to a member "
+        f"of cluster {claim.cluster_id}, which runs at {claim.address}. So it does not serve. "
+        "If the member's disk is not mounted, mount it and start the node again. If the member's "
+        f"data is lost, run `mkdir {aside} && mv {shlex.quote(directory)}/* {aside}`, start the "
+        f"node with {claim.how_to_join()}, and then remove the lost member with {claim.removal()}. "
+        "If you want a new cluster at this address, stop all nodes of the other one, run "
+        f"`rm {shlex.quote(f'{directory}/{CLAIM_NAME}')}`, and start the node again"
+    )
+
+
+def save_claim(disk: Disk, directory: str, node: NodeId, claim: Claim) -> None:
+    """Store durably that ``node`` has yielded. This blocks. Raises OSError."""
+    tree = {"format": 1, "node_id": node, "claim": asdict(claim)}
+    replace_file(disk, f"{directory}/{CLAIM_NAME}", json.dumps(tree, indent=2).encode())
+
+
+def check_not_claimed(disk: Disk, directory: str, node: NodeId) -> None:
+    """Raise WrongCluster if ``node`` has yielded before. This blocks."""
+    path = f"{directory}/{CLAIM_NAME}"
+    if not disk.exists(path):
+        return
+    try:
+        file = disk.open_readonly(path)
+        try:
+            tree = json.loads(file.read_at(0, file.size_bytes()))
+        finally:
+            file.close()
+        claim = Claim(**tree["claim"])
+        # The member's own disk gets the file if it is mounted while the new node runs.
+        is_own = tree["node_id"] == node
+    except (OSError, ValueError, LookupError, TypeError):
+        return  # if the other cluster still runs, it claims the address again
+    if is_own:
+        raise refusal(claim, directory)
