@@ -1,6 +1,6 @@
 """The log: an ordered sequence of batches on disk, with the newest ones in memory."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Self
 
 from quorumlog.errors import IncompleteLog, InvariantViolation
@@ -23,6 +23,7 @@ from quorumlog.log.writing.segment_list_updater import SegmentListUpdater
 from quorumlog.log.writing.segment_maintenance import SegmentInfo, SegmentMaintenance
 from quorumlog.log.writing.writer import SegmentWriter
 from quorumlog.ports import Clock, Disk
+from quorumlog.signal_handlers import IgnoredOSErrors
 from quorumlog.types import Index, Offset
 
 __all__ = ["Fetched", "Flushed", "Log", "LogConfig", "RecoveryReport", "SegmentInfo"]
@@ -356,6 +357,20 @@ class Log(ReadableLog):
             Closed
         """
         self._flusher.check_open_segment()
+
+    def watch_sealed_segments(self, on_missing: Callable[[IncompleteLog], None]) -> None:
+        """Let flushes look for missing segments from time to time, for an owner without a timer.
+        ``on_missing`` is called on the flushing thread, once for each."""
+        reported: set[str] = set()
+
+        def check() -> None:
+            with IgnoredOSErrors():
+                missing = self.maintenance.find_missing_segment()
+                if missing is not None and missing.file not in reported:
+                    reported.add(missing.file)
+                    on_missing(missing)
+
+        self._flusher.presence.check_sealed = check
 
     @property
     def loss(self) -> IncompleteLog | None:

@@ -26,6 +26,7 @@ from weakref import WeakKeyDictionary
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Closed, Corrupt, DiskFull, LogFenced
 from quorumlog.ports import Executor
+from quorumlog.replication.group_files import GroupFiles
 from quorumlog.replication.journal.journal import Journal
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.idleness import Idleness
@@ -63,6 +64,7 @@ class FileWatch:
         self,
         *,
         replicas: Mapping[RaftGroupId, Replica],
+        files: GroupFiles,
         journal: Journal,
         executor: Executor,
         idleness: Idleness,
@@ -71,6 +73,7 @@ class FileWatch:
     ) -> None:
         """``on_healed`` is called for each file that was gone, and whose loss has cost no data."""
         self._replicas = replicas
+        self._files = files
         self._journal = journal
         self._executor = executor
         self._idleness = idleness
@@ -92,7 +95,7 @@ class FileWatch:
         while True:
             await self._idleness.routine_sleep(INTERVAL_S)
             replicas = self._take_next()
-            all_found = await self._executor.run(partial(_examine_all, replicas))
+            all_found = await self._executor.run(partial(_examine_all, self._files, replicas))
             for replica, found in zip(replicas, all_found, strict=True):
                 # One that has closed meanwhile may have removed its files itself.
                 if replica.takes_part:
@@ -124,7 +127,9 @@ class FileWatch:
             self._on_damage(replica.group, found.missing)
 
 
-def _examine_all(replicas: list[Replica]) -> list[_Found]:
+def _examine_all(files: GroupFiles, replicas: list[Replica]) -> list[_Found]:
+    with suppress(OSError):
+        files.look_for_directory()
     return [_examine(replica) for replica in replicas]
 
 

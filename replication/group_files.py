@@ -109,7 +109,7 @@ class GroupFiles:
         self._tail_budget = TailBudget()
         self._identity: object = None
         """What the disk has said of the directory when the first group was opened."""
-        self._is_gone = False
+        self.is_gone = False
         self.listed = GroupList(disk, directory)
         self.journal = JournalFiles(
             disk, directory, clock, self.listed, journal_keys, journal_config, self._check_in_place
@@ -328,22 +328,28 @@ class GroupFiles:
         self.journal.forget(group)
         self.listed.forget(group)
 
-    def _check_in_place(self) -> None:
-        """Raise UnusableDirectory if the directory of all groups was deleted or replaced.
-
-        A new replica there would have no ``node.json`` beside it, and may be on another disk.
-        """
-        if self._identity is not None and not self._is_gone:
+    def look_for_directory(self) -> None:
+        """Set ``is_gone`` if the directory of all groups is deleted or replaced. Raises OSError."""
+        if self._identity is not None and not self.is_gone:
             try:
-                self._is_gone = self._disk.identity_of(self._directory) != self._identity
+                self.is_gone = self._disk.identity_of(self._directory) != self._identity
             except (FileNotFoundError, NotADirectoryError):
-                self._is_gone = True
-        if self._is_gone:
-            raise UnusableDirectory(
-                f"{self._directory} was deleted, moved or replaced while it was in use: if you "
-                "have it, put it back and restart the node. Otherwise replace the machine, or "
-                "restore a backup"
-            )
+                self.is_gone = True
+
+    @property
+    def way_out_if_gone(self) -> str:
+        return (
+            f"{self._directory} was deleted, moved or replaced while it was in use: if you have "
+            "it, put it back and restart the node. Otherwise replace the machine, or restore a "
+            "backup"
+        )
+
+    def _check_in_place(self) -> None:
+        """Raise UnusableDirectory if the directory of all groups is gone. A new replica there would
+        have no ``node.json`` beside it, and may be on another disk."""
+        self.look_for_directory()
+        if self.is_gone:
+            raise UnusableDirectory(self.way_out_if_gone)
 
     def _owner_of(self, group: RaftGroupId) -> ReplicaOwner:
         return ReplicaOwner(self._disk, self.path_of(group), group, self._node_id)

@@ -226,6 +226,7 @@ class GroupHost:
         )
         self.file_watch = FileWatch(
             replicas=self.replicas,
+            files=self._files,
             journal=self.journal,
             executor=executor,
             idleness=self.idleness,
@@ -335,7 +336,7 @@ class GroupHost:
     def damage_of_only_copy(self, replica: Replica) -> Corrupt | None:
         """The corruption that has fenced ``replica``, with its way out, if no peer can heal it."""
         if isinstance(replica.failure, Corrupt) and replica.core.members.voting == (self.node_id,):
-            return self._with_advice(replica.failure)
+            return self.with_advice(replica.failure)
         return None
 
     def disk_delay_of(self, node: NodeId) -> float:
@@ -560,7 +561,7 @@ class GroupHost:
         except Corrupt as error:
             self.counts.corruptions += 1
             if spec.members.voting == (self.node_id,):
-                advised = self._with_advice(error)
+                advised = self.with_advice(error)
                 _log.error(
                     "only_copy_damaged", group=group, error=error.damage, way_out=advised.way_out
                 )
@@ -572,12 +573,12 @@ class GroupHost:
                 raise error from refusal
         return await self._open(group, spec, machine_state)
 
-    def _with_advice(self, error: Corrupt) -> Corrupt:
+    def with_advice(self, error: Corrupt) -> Corrupt:
         """``error`` of an only copy, with the command that repairs it."""
         # A repair does not help a foreign log, and a lost journal may still be put back.
         if isinstance(error, ForeignLog) or error.way_out.startswith(ONLY_COPY):
             return error
-        advice = self.only_copy_advice
+        advice = self._files.way_out_if_gone if self._files.is_gone else self.only_copy_advice
         return type(error)(error.file, error.position, error.expected, error.got, advice)
 
     # -- files ---------------------------------------------------------------------------------

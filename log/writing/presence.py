@@ -9,6 +9,7 @@ lost then. In all other cases the log is fenced. It never writes over a file tha
 created, and never into a directory that has taken the place of its own.
 """
 
+from collections.abc import Callable
 from typing import Final
 
 from quorumlog.errors import IncompleteLog
@@ -20,6 +21,8 @@ from quorumlog.ports import Disk
 from quorumlog.signal_handlers import IgnoredOSErrors
 
 CHECK_INTERVAL_S: Final = 1.0
+SEALED_INTERVAL_S: Final = 30.0
+"""A check of the sealed segments may have to list thousands of files."""
 
 
 class Presence:
@@ -28,6 +31,7 @@ class Presence:
     Attributes:
         due_s: the monotonic time from which a write has to call :meth:`check` first.
         put_back_count: how often the segment was put back.
+        check_sealed: called by a check, at most once in ``SEALED_INTERVAL_S``.
     """
 
     def __init__(
@@ -35,6 +39,8 @@ class Presence:
     ) -> None:
         self.due_s = state.clock.monotonic_s() + CHECK_INTERVAL_S
         self.put_back_count = 0
+        self.check_sealed: Callable[[], None] = lambda: None
+        self._sealed_due_s = self.due_s + SEALED_INTERVAL_S
         self._disk = disk
         self._state = state
         self._writer = writer
@@ -52,7 +58,11 @@ class Presence:
         found = self._find_loss()
         if found is not None:
             raise IncompleteLog(self._writer.path, 0, "the segment that is being written", found)
-        self.due_s = self._state.clock.monotonic_s() + CHECK_INTERVAL_S
+        now_s = self._state.clock.monotonic_s()
+        self.due_s = now_s + CHECK_INTERVAL_S
+        if now_s >= self._sealed_due_s:
+            self._sealed_due_s = now_s + SEALED_INTERVAL_S
+            self.check_sealed()
 
     def before_close(self) -> None:
         """Put the segment back if it was deleted. Another loss is no error here, because programs

@@ -82,6 +82,14 @@ async def test_an_only_copy_without_its_directory_is_fenced():
 
 
 @simulated
+async def test_no_repair_is_advised_for_a_directory_that_is_gone():
+    node = await only_node()
+    node.disk.remove_directory(PATHS.groups)
+    await node.wait(INTERVAL_S + 1)
+    assert [("put it back" in reason) for reason in node.host.inactive().values()] == [True] * 3
+
+
+@simulated
 async def test_a_missing_sealed_segment_of_an_only_copy_is_reported_once():
     node = await only_node()
     node.replica(1).log.roll()

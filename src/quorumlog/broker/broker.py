@@ -732,7 +732,7 @@ class Broker:
 
     def _raise_damaged(self, replica: Replica, error: Corrupt) -> NoReturn:
         if not self._host.report_damage(replica.group, error):
-            raise error
+            raise self._host.with_advice(error) from error
         # Other nodes have the records, and one of them will be the leader soon.
         raise NotLeader("this node's replica of the partition is damaged") from error
 

@@ -6,7 +6,14 @@ from typing import TYPE_CHECKING, Final
 
 from quorumlog.embedded.commit import GroupCommit
 from quorumlog.embedded.options import Options
-from quorumlog.errors import Closed, DiskFull, InvariantViolation, LogFenced, QuorumlogError
+from quorumlog.errors import (
+    Closed,
+    DiskFull,
+    IncompleteLog,
+    InvariantViolation,
+    LogFenced,
+    QuorumlogError,
+)
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
 from quorumlog.ports import Clock, Disk
@@ -215,6 +222,15 @@ class ScrubThread:
         # A new tuple, because other threads may be reading the old one.
         self.findings = (*self.findings, finding)[-MAX_FINDINGS:]
         self._log_finding(finding)
+
+
+def log_missing_segment(error: IncompleteLog) -> None:
+    """Log it as the scrubber would, which most embedded logs do not run."""
+    from quorumlog.log.inspection.damage import Finding, Flaw, Severity
+    from quorumlog.log.inspection.scrubber import log_finding
+
+    place = error.file, error.position, error.expected, error.got
+    log_finding(Finding(Severity.DAMAGE, Flaw.MISSING_SEGMENT, *place))
 
 
 def _log_error(event: str, error: Exception) -> None:

@@ -21,6 +21,7 @@ from quorumlog.embedded.background import (
     Stop,
     Syncer,
     create_maintenance,
+    log_missing_segment,
 )
 from quorumlog.embedded.commit import ONLY_INCARNATION, GroupCommit
 from quorumlog.embedded.committed import CommittedLog
@@ -186,6 +187,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         self._commits = GroupCommit(
             self._log, clock, self._written, writes_through=config.fsync != FSYNC_ALWAYS
         )
+        self._log.watch_sealed_segments(log_missing_segment)
         if open_key_store is not None:
             from quorumlog.embedded import keyed
 

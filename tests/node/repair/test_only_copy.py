@@ -183,6 +183,16 @@ def test_the_command_that_a_closed_partition_names_repairs_it(path, name):
         read(client)
 
 
+def test_the_command_in_the_error_of_a_reader_repairs_the_partition(path):
+    # In the header of a later batch than the first of its segment, which only a reader checks.
+    file = segments(path)[0]
+    flip(file, file.read_bytes().index(b"<order 5>") - 50)
+    with connect(path) as client, pytest.raises(quorumlog.Corrupt) as raised:
+        read(client)
+    assert run_advice(str(raised.value)).code == 0
+    check_works(path, [[5, 6]])
+
+
 def test_the_path_of_a_missing_replica_can_be_repaired(path):
     remove(path, ORDERS)
     planned = invoke(None, "log", "repair", str(path / ORDERS))

@@ -189,4 +189,7 @@ def pages_from(
     try:
         yield from pages_of(data, offset, end)
     except ProtocolError as error:
-        raise ProtocolError(f"partition {partition} of {topic!r}: {error}") from error
+        raise ProtocolError(
+            f"partition {partition} of {topic!r}: {error}. If a retry fails too, the stored "
+            "records are corrupt: check their data directory with `quorumlog log verify`"
+        ) from error

@@ -315,13 +315,15 @@ class ReplicaRepair:
             )
         else:
             stored = self._best_metadata()
-            since = "at any time"
-            if stored.end.timestamp_ms:
-                since = f"after {_time_text(stored.end.timestamp_ms)}"
             sentence = (
-                f"rebuild the metadata. The topics, settings, permissions and tokens that were "
-                f"created, changed or deleted {since} are as before that: check them"
+                "begin the metadata again. All topics, settings and tokens are lost, and "
+                "permissions are off"
             )
+            if stored.end.timestamp_ms:
+                sentence = (
+                    f"take the metadata back to {_time_text(stored.end.timestamp_ms)}. Any later "
+                    "changes of topics, settings, permissions and tokens are lost: check them"
+                )
             report.actions.append(RebuildMetadata(sentence, self._directory))
             for topic in self._adopted(stored):
                 path = f"groups/{topic.partitions[0].group}"
