@@ -264,3 +264,19 @@ def test_the_stamp_of_a_directory_changes_only_with_its_names(place: tuple[Disk,
     disk.remove(f"{base}/two")
     stamps.add(stamp())
     assert len(stamps) == 5
+
+
+def test_the_identity_of_a_path_changes_only_with_its_file(place: tuple[Disk, str]) -> None:
+    disk, directory = place
+    path, other = f"{directory}/file", f"{directory}/other"
+    file = disk.open(path, create=True)
+    identity = disk.identity_of(path)
+    file.write_at(0, [b"data"])
+    assert disk.identity_of(path) == identity
+    disk.open(other, create=True).close()
+    disk.rename(other, path)
+    assert disk.identity_of(path) != identity
+    disk.remove(path)
+    with pytest.raises(FileNotFoundError):
+        disk.identity_of(path)
+    file.close()
