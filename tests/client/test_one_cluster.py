@@ -3,12 +3,13 @@
 import asyncio
 
 import pytest
+from structlog.testing import capture_logs
 
 import quorumlog
 from examples.local_cluster import free_address
 from quorumlog.cli.main import run
 from quorumlog.client.client import AsyncClient
-from quorumlog.errors import PermissionDenied, Unavailable, WrongCluster
+from quorumlog.errors import PermissionDenied, Unavailable, UnknownTopic, WrongCluster
 from quorumlog.node.node import Node
 from support.brokers import CLUSTER_ID
 from support.hooked_cluster import HookedCluster, client_of
@@ -97,12 +98,23 @@ async def test_a_client_does_not_move_to_another_cluster_while_its_own_is_down()
 
 
 @simulated
-async def test_a_client_whose_cluster_was_replaced_says_so():
+async def test_a_client_follows_a_cluster_that_has_replaced_its_own_at_all_addresses():
     cluster = HookedCluster()
     async with client_of(cluster) as client:
         await client.list_topics()
         pose_as_another(cluster, A, B, C)
-        with pytest.raises(WrongCluster, match="create a new client"):
+        with capture_logs() as events, pytest.raises(UnknownTopic):
+            await client.fetch("t", 0, 0)
+    assert [each["event"] for each in events] == ["cluster_replaced"]
+
+
+@simulated
+async def test_a_client_does_not_choose_among_the_clusters_that_have_replaced_its_own():
+    cluster = HookedCluster()
+    async with client_of(cluster) as client:
+        await client.list_topics()
+        cluster.intercept("GetMetadata", after=lambda at, it: setattr(it, "cluster_id", at))
+        with pytest.raises(WrongCluster, match="different clusters"):
             await client.fetch("t", 0, 0)
 
 
@@ -151,7 +163,7 @@ async def test_real_nodes_of_two_clusters(tmp_path, capsys):
             assert await asyncio.to_thread(run, status) == 1
             assert "different clusters" in capsys.readouterr().err
             await client.table("t").put("key", b"")
-        # No call fails in between, so only the new connection shows the change.
+        # As after `rm -r` of the directory of `quorumlog dev`.
         async with Node(config_in(tmp_path / "empty", listen=address)):
-            with pytest.raises(WrongCluster, match="create a new client"):
-                await client.create_topic("astray")
+            await client.create_topic("new")
+            assert [topic.name for topic in await client.list_topics()] == ["new"]

@@ -2,7 +2,8 @@
 
 A node that starts without its data can form a second cluster at its old address. So a client with
 several addresses first *surveys* them: it asks all at once for their cluster. Later it compares the
-cluster in each metadata with its own. It follows only a restore, and logs that.
+cluster in each metadata with its own. It follows only a restore, or a cluster that has replaced its
+own at all addresses, and logs that.
 
 Calls for a partition need no check, because the id of their topic is valid in one cluster only.
 """
@@ -99,7 +100,7 @@ class OneCluster:
 
         Raises:
             Unavailable: it is of another one. The own cluster responds elsewhere, or may return.
-            WrongCluster: all addresses lead to other clusters.
+            WrongCluster: all addresses lead to other clusters, and not to the same one.
         """
         if self.id in ("", metadata.cluster_id):
             self._adopt(metadata)
@@ -122,10 +123,11 @@ class OneCluster:
         )
         if own or len(answers) < len(others):
             raise _not_sent(self.stranger)
-        raise WrongCluster(
-            f"{self.stranger}: start that node with its own data directory, or create a new "
-            "client to use the new cluster"
-        )
+        if conflict := _conflict_of({address: metadata, **answers}):
+            raise WrongCluster(conflict)
+        # No node of the old cluster is left, so a new client would use this one too.
+        _log.warning("cluster_replaced", cluster_id=metadata.cluster_id, old_cluster_id=self.id)
+        self._adopt(metadata)
 
     def _adopt(self, metadata: pb.Metadata) -> None:
         self.id = metadata.cluster_id

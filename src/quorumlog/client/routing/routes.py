@@ -400,7 +400,7 @@ class Routes:
                 )
                 if not metadata.nodes:
                     raise Unavailable(f"{address} has not joined its cluster yet")
-                await self._check_cluster(topic, address, metadata)
+                await self._nodes.check_cluster(address, metadata)
             except QuorumlogError as error:
                 if not can_retry(error):
                     return error
@@ -425,18 +425,6 @@ class Routes:
             self._topics.pop(topic, None)
             return self._unknown(topic)
         return self._nodes.exhausted(last_error)
-
-    async def _check_cluster(self, topic: str, address: str, metadata: pb.Metadata) -> None:
-        """Raise as ``Nodes.check_cluster``. If a cluster that has replaced this one has the cached
-        ``topic`` too, raise TopicRecreated, as its nodes do."""
-        try:
-            await self._nodes.check_cluster(address, metadata)
-        except WrongCluster as error:
-            known = self._topics.pop(topic, None)
-            if known is None or not metadata.topics:
-                raise
-            current = topic_id_of(metadata.cluster_id, metadata.topics[0].partitions[0].group)
-            raise self._nodes.worded(changed_id(topic, known.id, current, None)) from error
 
     def _counts(self, address: str) -> bool:
         """Whether a response from ``address`` counts for the majority.
