@@ -68,6 +68,7 @@ _ONLY_IN_A_CLUSTER = (
     *("take over the leadership", "candidates", "replace_failed_after_s", "metadata_voters"),
     *("at least 1 replica", "cannot be placed", "on different nodes", "no other live node"),
     *("worker", "node X cannot", "node X is", "node X still", "was removed after", "a node id"),
+    *("has continued without", "has not received the batches"),
     "only that node may write",  # raised by quorumlog.open
 )
 """Parts of the messages in these modules that need other nodes, or a call that manages nodes."""
