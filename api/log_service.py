@@ -47,6 +47,7 @@ from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.quotas.rates import Rates
+from quorumlog.broker.status.backlogs import MAX_POSITIONS
 from quorumlog.broker.values import At
 from quorumlog.broker.values import Fetch as Fetched
 from quorumlog.errors import (
@@ -265,15 +266,29 @@ class LogService:
     async def _list_offsets(
         self, request: quorumlog_pb2.ListOffsetsRequest, partition: int
     ) -> quorumlog_pb2.ListOffsetsResponse:
-        found = await self._broker.find_offset(
-            request.topic, partition, start_of(request.start), TopicId(request.topic_id)
-        )
-        return quorumlog_pb2.ListOffsetsResponse(
+        broker, topic, topic_id = self._broker, request.topic, TopicId(request.topic_id)
+        if len(request.count_from) > MAX_POSITIONS:
+            raise InvalidArgument(
+                f"count_from may have {MAX_POSITIONS} offsets, not {len(request.count_from)}"
+            )
+        found = await broker.find_offset(topic, partition, start_of(request.start), topic_id)
+        response = quorumlog_pb2.ListOffsetsResponse(
             offset=found.offset,
             log_start_offset=found.log_start_offset,
             high_watermark=found.high_watermark,
             appended_by_ms=found.appended_by_ms,
+            may_have_holes=found.may_have_holes,
         )
+        if count := request.records_before:
+            offset = await broker.start_of_last(topic, partition, count, found.offset, topic_id)
+            response.offset, response.is_counted = offset, True
+            response.ClearField("appended_by_ms")
+        if request.count_from and partition == request.partition:
+            unread = await broker.unread(topic, partition, request.count_from[:], topic_id)
+            for position, (records, first_offset) in unread.items():
+                response.unread[position].records = records
+                response.unread[position].first_offset = first_offset
+        return response
 
     async def InitProducer(
         self, request: quorumlog_pb2.InitProducerRequest, caller: Caller

@@ -344,7 +344,7 @@ class Pass:
             if info.is_active or not info.cleaned_to:
                 break
             clean.append(info)
-        runs = joinable_runs(clean, segment_bytes, limits)
+        runs = joinable_runs(self._context.log, clean, segment_bytes, limits)
         for run in runs:
             self._before_segment()
             with suppress(SegmentChanged):

@@ -330,15 +330,18 @@ def should_roll_to_compact(active: CleanableSegment, settings: Compaction, now_m
     return _has_waited(active.first_timestamp_ms, settings, now_ms)
 
 
-def is_within_retention(first: SegmentExtent, last: SegmentExtent, limits: Retention) -> bool:
+def is_within_retention(
+    first: SegmentExtent, last: SegmentExtent, records: int, limits: Retention
+) -> bool:
     """Whether one segment may replace those from ``first`` to ``last``. Retention deletes a segment
-    when its newest record is due. So it must cover no more than the active segment may."""
+    when its newest record is due. So it must cover no more than the active segment may.
+    ``records`` is their number of records, or a higher one."""
     began_ms = (
         first.last_timestamp_ms if first.first_timestamp_ms is None else first.first_timestamp_ms
     )
     spans = (
         (limits.age_s, (last.last_timestamp_ms - began_ms) / 1000),
-        (limits.records, last.next_offset - first.base_offset),
+        (limits.records, records),
     )
     return all(limit is None or span <= limit / ROLLS_PER_LIMIT for limit, span in spans)
 

@@ -1,13 +1,14 @@
 """The periodic maintenance of a log: retention, then compaction."""
 
 from collections.abc import Callable
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Closed, InvariantViolation, LogFenced, QuorumlogError
 from quorumlog.log.cleaning.compaction_plan import should_roll_to_compact
 from quorumlog.log.cleaning.record_ages import RecordAges
-from quorumlog.log.cleaning.retention import find_deletable
+from quorumlog.log.cleaning.retention import Reason, find_deletable
 from quorumlog.log.log import Log
 from quorumlog.log.writing.segment_maintenance import SegmentInfo
 from quorumlog.ports import Clock
@@ -17,6 +18,7 @@ from quorumlog.types import Offset
 
 if TYPE_CHECKING:
     from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
+    from quorumlog.log.reading.counting import BlockCache
 
 _FIRST_PAUSE_S: Final = 60.0
 _LONGEST_PAUSE_S: Final = 600.0
@@ -133,7 +135,13 @@ class MaintenanceTask:
         age_s = self._retention.age_s or 0.0
         self._ages.observe(committed, age_s)
         is_older = self._ages.by_local_clock(age_s)
-        offset = find_deletable(segments, self._retention, is_older, committed).offset
+        find = partial(find_deletable, segments, self._retention, is_older, committed)
+        expired = find()
+        # A damaged log cannot be counted. Without compaction, its offsets are good enough.
+        needs_count = damage is None or any(info.generation for info in segments)
+        if Reason.RECORDS in expired.reasons and needs_count:
+            expired = find(self._try(partial(self._start_of_newest, segments)) or -1)
+        offset = expired.offset
         if offset > self._log.start_offset:
             self._log.advance_start(offset)
             # This may fail on a full disk. Deleted segments are removed nevertheless: a log without
@@ -141,6 +149,19 @@ class MaintenanceTask:
             self._flush()
         if damage is not None:
             raise damage
+
+    @cached_property
+    def _counted(self) -> "BlockCache":
+        from quorumlog.log.reading.counting import BlockCache
+
+        return BlockCache()
+
+    def _start_of_newest(self, segments: list[SegmentInfo]) -> Offset:
+        """Where the records begin that the limit keeps. Offsets without a record do not count."""
+        from quorumlog.log.reading.counting import newest_blocks, start_of_newest
+
+        blocks = newest_blocks(self._log, segments, segments[-1].next_offset, self._counted)
+        return start_of_newest(blocks, self._retention.records or 0)
 
     def _compact(
         self, compactor: "Compactor"

@@ -72,7 +72,7 @@ class PurgePass:
     def _runs(self, segment_bytes: int, limits: Retention) -> Iterator[Sequence[SegmentInfo]]:
         for is_finished, segments in groupby(self._log.segments(), self._is_finished):
             if is_finished:
-                yield from joinable_runs(list(segments), segment_bytes, limits)
+                yield from joinable_runs(self._log, list(segments), segment_bytes, limits)
 
     def _is_finished(self, info: SegmentInfo) -> bool:
         """Whether a purge has rewritten the segment, and no later one will. Compaction joins the

@@ -67,6 +67,7 @@ def find_deletable(
     limits: Retention,
     is_older: Callable[[SegmentExtent], bool],
     commit_offset: int,
+    newest_from: int | None = None,
 ) -> Deletable:
     """Find the base offset of the first segment that has to be kept.
 
@@ -78,15 +79,18 @@ def find_deletable(
             there is such a limit. See :mod:`quorumlog.log.cleaning.record_ages`.
         commit_offset: the offset after the last committed record. The first segment that goes
             beyond it is kept, and all later ones.
+        newest_from: the newest ``limits.records`` records are at this offset and later ones. None:
+            each offset has a record.
     """
     newer_bytes = sum(segment.size_bytes for segment in segments)
-    end_offset = segments[-1].next_offset
+    if newest_from is None and limits.records is not None:
+        newest_from = segments[-1].next_offset - limits.records
     reasons: dict[Reason, None] = {}
     for segment in segments[:-1]:
         newer_bytes -= segment.size_bytes
         if limits.bytes is not None and newer_bytes >= limits.bytes:
             reason = Reason.BYTES
-        elif limits.records is not None and end_offset - segment.next_offset >= limits.records:
+        elif newest_from is not None and segment.next_offset <= newest_from:
             reason = Reason.RECORDS
         elif limits.age_s is not None and is_older(segment):
             reason = Reason.AGE

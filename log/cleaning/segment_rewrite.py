@@ -1,10 +1,12 @@
 """Reads whole sealed segments, and writes the segments that replace them."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from itertools import accumulate
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.errors import Corrupt
+from quorumlog.errors import Corrupt, IndexOutOfRange, OffsetOutOfRange
 from quorumlog.log.cleaning.compaction_plan import (
     CleanState,
     is_within_retention,
@@ -16,6 +18,7 @@ from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind
 from quorumlog.log.log import Log
 from quorumlog.log.pacer import Pacer
+from quorumlog.log.reading.counting import read_offsets
 from quorumlog.log.reading.reader import Range, read_batches
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.mark import Mark
@@ -167,18 +170,31 @@ class SegmentRewriter:
 
 
 def joinable_runs(
-    segments: Sequence[SegmentInfo], segment_bytes: int, limits: Retention
+    log: Log, segments: Sequence[SegmentInfo], segment_bytes: int, limits: Retention
 ) -> list[Sequence[SegmentInfo]]:
     """The runs of small ones among the consecutive ``segments`` that are worth joining, as far as
     that does not delay their deletion by ``limits``."""
     if limits.bytes is not None:
         segment_bytes = min(segment_bytes, limits.bytes // ROLLS_PER_LIMIT)
     sizes = [info.size_bytes - DATA_START for info in segments]
+    counts = (0 if limits.records is None else _records_in(log, info) for info in segments)
+    before = [0, *accumulate(counts)]
 
     def fits(first: int, last: int) -> bool:
-        return is_within_retention(segments[first], segments[last], limits)
+        records = before[last + 1] - before[first]
+        return is_within_retention(segments[first], segments[last], records, limits)
 
     return [segments[begin:end] for begin, end in runs_to_join(sizes, segment_bytes, fits)]
+
+
+def _records_in(log: Log, info: SegmentInfo) -> int:
+    """At least the number of records. A limit of records can keep any number of segments that
+    have lost most of theirs, so those are counted."""
+    offsets = range(max(info.base_offset, log.start_offset), info.next_offset)
+    if offsets and info.generation and info.size_bytes <= _READ_BYTES:
+        with suppress(OffsetOutOfRange, IndexOutOfRange):  # retention has deleted it
+            return read_offsets(log, offsets, lambda _: False).records
+    return len(offsets)
 
 
 def _check_place(info: SegmentInfo, index: int, offset: int, found: int) -> None:

@@ -57,6 +57,11 @@ class AbortedRanges:
     def __iter__(self) -> Iterator[AbortedRange]:
         return iter(self._ranges)
 
+    @property
+    def end_offset(self) -> int:
+        """No batch from this offset on is aborted."""
+        return self._ranges[-1].end_offset if self._ranges else 0
+
     def add(self, aborted: AbortedRange) -> None:
         """``aborted`` must not overlap a known range of its producer."""
         for ranges in (self._ranges, self._by_producer.setdefault(aborted.producer_id, [])):

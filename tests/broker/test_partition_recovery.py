@@ -11,7 +11,9 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.reconcilers.placement import reassignment
 from quorumlog.broker.tiering.storage import TieringConfig
+from quorumlog.cli.positions import resolve
 from quorumlog.client.admin.partition_recovery import Recovery
+from quorumlog.client.reports.topic_consumers import consumers_of
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, UnsafeChange
 from quorumlog.log.segments.paths import QUARANTINE_INFIX
 from quorumlog.ports import MemberState
@@ -280,6 +282,23 @@ def test_retention_by_records_keeps_the_surviving_records():
         assert step.reuses_offsets
         await cluster.produce(b"new")
         await asyncio.sleep(5.0)
+        assert await cluster.values() == [*FIRST, b"new"]
+
+    LostMajority().run(scenario)
+
+
+def test_the_skipped_offsets_count_for_nothing():
+    async def scenario(cluster: LostMajority) -> None:
+        await lose_the_newest(cluster)
+        await cluster.recover()
+        await cluster.produce(b"new")
+        async with cluster.client() as client:
+            await client.alter_topic(TOPIC, retention_records=len(FIRST) + 1, force=True)
+            await client.commit_checkpoint(TOPIC, "reader", {0: 1})
+            await asyncio.sleep(65.0)
+            [reader] = (await consumers_of(client, TOPIC, "")).consumers
+            assert reader.lag == len(FIRST)
+            assert await resolve(client, TOPIC, [], -2) == {0: len(FIRST) - 1}
         assert await cluster.values() == [*FIRST, b"new"]
 
     LostMajority().run(scenario)

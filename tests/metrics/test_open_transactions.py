@@ -6,6 +6,7 @@ import re
 import shlex
 import subprocess
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from types import SimpleNamespace
 
@@ -211,3 +212,35 @@ async def test_a_late_purge_names_the_node_for_which_it_waits(tmp_path, monkeypa
                 return any(re.fullmatch("t/0 has .* waits for c", each.message) for each in found)
 
             await until(names_the_node, 60)
+
+
+async def test_lags_and_the_last_records_leave_aborted_ones_out(tmp_path):
+    async with node_in(tmp_path / "data") as node, AsyncClient(node.address) as client:
+        await client.create_topic("t")
+        await client.fetch("t", 0)
+        writer = Writer(node.broker, 1)
+        for outcome in (Outcome.ABORT, Outcome.COMMIT, Outcome.ABORT):
+            await writer.send(*[outcome.name.encode()] * (3 if outcome is Outcome.COMMIT else 20))
+            await writer.end(outcome)
+        async with client.consumer("t", group="g", follow=False) as consumer:
+            assert len([record async for record in consumer]) == 3
+
+        for position, lag in ((0, 3), (23, 0)):
+            await client.group("g").reset("t", position)
+            await client.commit_checkpoint("t", "c", {0: position}, rewind=True)
+            [partition] = (await client.group("g").describe()).partitions
+            assert (partition.lag, partition.lag_s > 0) == (lag, lag > 0)
+            _, body = await get(node.http_address, "/v1/topics/t/consumers")
+            assert [each["lag"] for each in json.loads(body)["consumers"]] == [lag, lag]
+            found = await scrape(node)
+            assert found("group_lag_records", group="g", topic="t") == lag
+            assert found("checkpoint_lag_records", topic="t", checkpoint="c") == lag
+            assert (found("group_lag_seconds", group="g", topic="t") > 0) == (lag > 0)
+
+        _, body = await get(node.http_address, "/v1/topics/t/records?from=-2")
+        assert [each["offset"] for each in json.loads(body)["records"]] == [21, 22]
+        _, body = await get(node.http_address, "/v1/topics/t/offsets?at=22&back=2")
+        assert [each["offset"] for each in json.loads(body)["partitions"]] == [20]
+        run = partial(asyncio.to_thread, succeed, [node.address])
+        assert (await run("consume", "t", "--from", "-2")).split() == ["COMMIT"] * 2
+        assert json.loads(await run("checkpoint", "list", "t", "--json"))[0]["lag"] == 0

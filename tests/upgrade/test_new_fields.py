@@ -40,6 +40,8 @@ HARMLESS = {
     "quorumlog.v1.ForgetCheckpointRequest.topic_id": _NO_TOPIC_IDS,
     "quorumlog.v1.ListOffsetsRequest.topic_id": _NO_TOPIC_IDS,
     "quorumlog.v1.ListOffsetsRequest.more_partitions": "The client asks for each of them alone.",
+    "quorumlog.v1.ListOffsetsRequest.records_before": "The client counts offsets instead.",
+    "quorumlog.v1.ListOffsetsRequest.count_from": "The client counts offsets instead.",
     "quorumlog.v1.NotesRequest.more_partitions": "The client asks for each of them alone.",
     "quorumlog.v1.NotesRequest.topic_id": _NO_TOPIC_IDS,
     "quorumlog.v1.ProduceAtRequest.topic_id": _NO_TOPIC_IDS,

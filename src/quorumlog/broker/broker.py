@@ -36,6 +36,7 @@ from quorumlog.broker.partition.transactions import Confirmation
 from quorumlog.broker.partition.uploaded import (
     UploadedRecords,
     aborted_of,
+    is_full,
     stable_offset_of,
     start_of,
     timestamp_of,
@@ -99,6 +100,7 @@ if TYPE_CHECKING:
     from quorumlog.broker.backups.object_reading import ObjectReading
     from quorumlog.broker.backups.reading import LogReading
     from quorumlog.broker.backups.staging import Staging
+    from quorumlog.broker.partition.record_counts import Unread
     from quorumlog.broker.partition.scans import Scans
     from quorumlog.broker.partition.transaction_state import OpenTransaction
     from quorumlog.broker.reconcilers.buckets.object_check import ObjectCheck
@@ -850,7 +852,36 @@ class Broker:
             )
         is_uploaded = offset < min(led.replica.log.start_offset, end)
         appended_by_ms = timestamp_of(led.replica, offset) if is_uploaded else None
-        return OffsetInfo(offset, first, end, appended_by_ms)
+        may_have_holes = not is_full(led.replica, range(first, end))
+        return OffsetInfo(offset, first, end, appended_by_ms, may_have_holes)
+
+    async def start_of_last(
+        self, topic: str, partition: int, count: int, end: int, topic_id: TopicId = ANY_TOPIC
+    ) -> int:
+        """The offset of the first of the last ``count`` records before ``end``, or the start of the
+        partition if it has fewer. Raises as :meth:`fetch`."""
+        from quorumlog.broker.partition.record_counts import RecordCounts
+
+        replica = self.led(topic, partition, topic_id).replica
+        counts = RecordCounts(replica, self._host.executor, self._controller.bucket_reader)
+        try:
+            return await counts.start_of_last(count, end)
+        except Corrupt as error:
+            self._raise_damaged(replica, error)
+
+    async def unread(
+        self, topic: str, partition: int, positions: Sequence[int], topic_id: TopicId = ANY_TOPIC
+    ) -> "dict[int, Unread]":
+        """The records that follow each of ``positions``. Raises as :meth:`fetch`."""
+        from quorumlog.broker.partition.record_counts import RecordCounts
+        from quorumlog.broker.status.backlogs import COUNT_S
+
+        replica = self.led(topic, partition, topic_id).replica
+        until_s = asyncio.get_running_loop().time() + COUNT_S
+        try:
+            return await RecordCounts(replica, self._host.executor, None, until_s).unread(positions)
+        except Corrupt as error:
+            self._raise_damaged(replica, error)
 
     async def end_of_term(self, topic: str, partition: int, term: int) -> tuple[int, int] | None:
         """The last term up to ``term`` that has records, and the offset at which the records of

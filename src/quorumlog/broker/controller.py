@@ -332,6 +332,7 @@ class Controller:
             config=retention,
             confirm=self._freshness.confirm,
             oldest_objects=lambda group: self._uploads.oldest_objects(group),
+            bucket=self.bucket_reader,
         )
         self._uploads: UploadReconciler = UploadReconciler(
             host=self._host,

@@ -129,6 +129,8 @@ class OffsetInfo:
     high_watermark: int
     appended_by_ms: int | None = None
     """If the record at ``offset`` is in the bucket: the time of its append, or a later one."""
+    may_have_holes: bool = False
+    """Whether the partition may have fewer records than offsets."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -74,13 +74,15 @@ def list_checkpoints(context: CliContext, topic: str, names: tuple[str, ...]) ->
 async def _positions(client: "AsyncClient", topic: str) -> list[Position]:
     # In this order, so that a lag is never negative.
     checkpoints = await client.checkpoints(topic)
-    ranges = await client.offsets(topic)
+    counts = await client._fetch_calls.unread_counts(
+        topic, lambda partition: {offsets.get(partition, 0) for offsets in checkpoints.values()}
+    )
     positions = []
     for name, offsets in checkpoints.items():
-        for partition, each in ranges.items():
+        for partition, (each, unread) in counts.items():
             offset = offsets.get(partition)
             done = each.start if offset is None else offset
-            lag = each.end - max(done, each.start)
+            lag = unread[offset or 0]
             deleted = max(each.start - done, 0)
             positions.append(Position(name, partition, offset, each.start, each.end, lag, deleted))
     return positions

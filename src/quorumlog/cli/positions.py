@@ -92,16 +92,11 @@ async def resolve(
 ) -> Start | dict[int, Start]:
     """Return ``position`` as a consumer takes it. No ``partitions`` means all.
 
-    A count becomes a start for each partition. It counts offsets, so a compacted partition can have
-    fewer records after that start.
+    A count becomes a start for each partition.
     """
     if not isinstance(position, int) or position >= 0:
         return absolute(position)
-    return {
-        partition: offsets.end + position if offsets.end + position > offsets.start else "earliest"
-        for partition, offsets in (await client.offsets(topic)).items()
-        if partition in partitions or not partitions
-    }
+    return await client._fetch_calls.starts_of_last(topic, -position, partitions)
 
 
 async def event_time_hint(

@@ -58,9 +58,9 @@ class PagedCalls:
         )
 
     async def list_offsets(
-        self, topic: str, partition: int, start: Start, topic_id: TopicId
+        self, topic: str, partition: int, start: Start, topic_id: TopicId, records_before: int = 0
     ) -> quorumlog_pb2.ListOffsetsResponse:
-        return await self._fetches.list_offsets(topic, partition, start, topic_id)
+        return await self._fetches.list_offsets(topic, partition, start, topic_id, records_before)
 
     async def batches(
         self,

@@ -241,9 +241,9 @@ def _time(value: bytes) -> datetime | int:
 
 
 class BeforeEnd(NamedTuple):
-    """A place in a partition that is written as ``-N``: this number of offsets before its end."""
+    """A place in a partition that is written as ``-N``: this number of records before its end."""
 
-    offsets: int
+    records: int
 
 
 def _place(value: bytes) -> Start | BeforeEnd:
@@ -260,7 +260,7 @@ START: Final = Kind(
     _start,
 )
 PLACE: Final = Kind(
-    "earliest, latest, an offset, -N for N offsets before the end, or a time like "
+    "earliest, latest, an offset, -N for N records before the end, or a time like "
     "2026-01-31T12:00Z",
     STRING,
     _place,

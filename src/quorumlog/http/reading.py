@@ -108,26 +108,32 @@ class Reading:
             found = await self._find_all(dict.fromkeys(self._stops, place))
             self._stops = {at: min(stop, found[at].offset) for at, stop in self._stops.items()}
 
-    async def _find_all(self, places: dict[int, Place]) -> dict[int, Found]:
+    async def found_before(self, records: int) -> dict[int, Found]:
+        """Return the places that are this number of records before the beginnings."""
+        if not records:
+            return self.found
+        return await self._find_all({at: each.offset for at, each in self.found.items()}, records)
+
+    async def _find_all(self, places: dict[int, Place], back: int = 0) -> dict[int, Found]:
         items = list(places.items())
         found = list[Found]()
         for first in range(0, len(items), _PARALLEL):
-            some = (self._find(*item) for item in items[first : first + _PARALLEL])
+            some = (self._find(*item, back) for item in items[first : first + _PARALLEL])
             found += await asyncio.gather(*some)
         return dict(zip(places, found, strict=True))
 
-    async def _find(self, partition: int, place: Place) -> Found:
+    async def _find(self, partition: int, place: Place, back: int) -> Found:
         start: Start = "latest" if isinstance(place, BeforeEnd) else place
+        back += place.records if isinstance(place, BeforeEnd) else 0
         pages = self._call.pages
         try:
-            found = await pages.list_offsets(self._topic, partition, start, self.cursor.topic_id)
+            found = await pages.list_offsets(
+                self._topic, partition, start, self.cursor.topic_id, back
+            )
         except OffsetOutOfRange as error:
             error.args = (f"partition {partition}: {error}",)
             raise
-        offset = found.offset
-        if isinstance(place, BeforeEnd):
-            offset = max(offset - place.offsets, found.log_start_offset)
-        return Found(offset, found.log_start_offset, found.high_watermark)
+        return Found(found.offset, found.log_start_offset, found.high_watermark)
 
     @property
     def is_at_end(self) -> bool:

@@ -33,7 +33,9 @@ class PartitionProgress:
             self.pending += len(states)
             self.delivered += sum(each[HOLDER] in members for each in states if each[HOLDER])
 
-    def lag(self, start: int, end: int) -> int:
-        """The records that are not finished, if the partition has the offsets ``[start, end)``."""
-        unread = (end if self.end is None else self.end) - max(self.position, start)
-        return max(unread, 0) + self.pending
+    def lag(self, start: int, unread: int) -> int:
+        """The records that are not finished, if the partition begins at the offset ``start``, and
+        has ``unread`` records from ``position`` on."""
+        if self.end is not None:
+            unread = min(unread, max(self.end - max(self.position, start), 0))
+        return unread + self.pending

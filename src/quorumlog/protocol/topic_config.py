@@ -63,7 +63,7 @@ class TopicConfig(KeepsFormerNames):
             in the memory of a majority, and on disk within a second.
         retention_ms: keep the records of this time, in milliseconds; -1: no limit.
         retention_bytes: keep this size of the newest segments; -1: no limit.
-        retention_records: keep the newest records, up to this number of offsets; -1: no limit.
+        retention_records: keep at least this number of the newest records; -1: no limit.
         segment_bytes: the size of a segment, the unit of deletion; -1: the setting of the nodes.
         key_index: keep an index of the keys, with versions.
         cleanup: ``delete``: only retention deletes records. ``compact``: also remove each record

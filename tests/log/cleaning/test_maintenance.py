@@ -125,8 +125,9 @@ def test_retention_and_compaction_work_together() -> None:
             keyed.flush()
             assert task.run_once().errors == ()
             keyed.check()
-    assert keyed.log.start_offset >= 600 - 100 - 40
-    assert len(keyed.records()) < 100
+    # Compaction has removed almost half of the records, and those do not count.
+    assert 600 - 200 - 40 <= keyed.log.start_offset <= 600 - 150
+    assert 100 <= len(keyed.records()) < 100 + 40
 
 
 def test_an_idle_log_is_compacted_once_its_records_have_waited() -> None:

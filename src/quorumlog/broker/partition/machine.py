@@ -46,6 +46,7 @@ from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
 from quorumlog.types import Index, Offset
 
 if TYPE_CHECKING:
+    from quorumlog.broker.partition.record_counts import CountedBlocks
     from quorumlog.broker.partition.transaction_state import TransactionState
 
 _RECORDS: Final = Kind.RECORDS  # an attribute of an enum is slow
@@ -88,6 +89,9 @@ class PartitionMachine:
         """At the leader: by checkpoint, the id of the consumer that committed last in this term."""
         self.epochs = LeaderEpochs()
         self.traffic = Traffic()
+        self.counted: CountedBlocks | None = None
+        self.needs_purge = False
+        """At the leader: retention would delete much more if aborted records counted."""
         self.selections = Selections()
         self.watchers = Watchers()
         """Told of each committed batch, and when the replica stops leading or closes."""

@@ -57,6 +57,9 @@ _WAIT_S: Final = 2.5
 """Below the time after which a relay or a client gives a silent node up. The download
 continues."""
 
+_JUMP: Final = 100_000_000
+"""A recovery skips more offsets than this, and so does a repair after the loss of a log's end."""
+
 # The limits of `batches_at`: its duration, its rounds, and the concurrent reads of one round.
 _PAGE_S: Final = 1.0
 _PAGE_ROUNDS: Final = 8
@@ -88,6 +91,22 @@ def aborted_of(replica: Replica) -> "AbortedRanges | None":
     """None: the partition has had no transaction."""
     machine = replica.state_machine
     return machine.transactions.aborted if isinstance(machine, PartitionMachine) else None
+
+
+def end_of_holes(replica: Replica) -> int:
+    """Compaction and aborts have left no offset without a record from this one on."""
+    machine = replica.state_machine
+    if not isinstance(machine, PartitionMachine):
+        return 0
+    compaction, transactions = machine.compaction, machine.transactions
+    aborted_to = 0 if transactions.aborted is None else transactions.aborted.end_offset
+    purge_to = transactions.purge.purge_to
+    return max(compaction.compacted_to, compaction.scavenged_to, purge_to, aborted_to)
+
+
+def is_full(replica: Replica, offsets: range) -> bool:
+    """Whether each of ``offsets`` has a record, as far as the state of the partition tells."""
+    return not offsets or (offsets.start >= end_of_holes(replica) and len(offsets) < _JUMP)
 
 
 async def wait_until_stable(replica: Replica, offset: int, timeout_s: float) -> None:

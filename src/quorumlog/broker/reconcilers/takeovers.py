@@ -34,8 +34,9 @@ def ordered_generation(partition: PartitionInfo) -> Generation | None:
 
 
 def reuses_offsets(config: TopicConfig) -> bool:
-    """Whether new records get the offsets of lost ones. ``retention_records`` counts offsets, so
-    it would delete all surviving records if they were skipped."""
+    """Whether new records get the offsets of lost ones. Before release 0.5,
+    ``retention_records`` counts offsets. After a downgrade, it would delete all surviving records
+    if the offsets were skipped."""
     return config.retention_records != UNSET and not config.table
 
 

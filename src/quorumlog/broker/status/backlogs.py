@@ -8,11 +8,12 @@ positions, but only the leaders of the partitions know their ends and the times 
 checkpoints call ``backlogs_here`` directly.
 """
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from quorumlog.broker.partition.uploaded import stable_offset_of, start_of, timestamp_of
+from quorumlog.broker.partition.uploaded import is_full, stable_offset_of, start_of, timestamp_of
 from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.errors import QuorumlogError
 from quorumlog.protocol._pb import peer_pb2
@@ -23,8 +24,8 @@ from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 Position = tuple[RaftGroupId, int]
 """A partition, and an offset in it."""
 
-END: Final = (1 << 63) - 1
-"""An offset after all records, for a caller that needs no age."""
+COUNT_S: Final = 0.5
+"""A request for lags counts records for this time. The next one continues."""
 
 MAX_POSITIONS: Final = 5000
 """The limit for one call between nodes."""
@@ -34,29 +35,49 @@ class Backlog(NamedTuple):
     """What a reader has not read yet in one partition.
 
     The partition has the offsets ``[start, end)``. ``age_ms`` is the age of the first record from
-    the reader's position on, or 0 if there is none.
+    the reader's position on, or 0 if there is none. ``holes`` is the number of offsets from that
+    position on that have no record.
     """
 
     start: int
     end: int
     age_ms: int
+    holes: int = 0
+
+    def records_from(self, position: int) -> int:
+        """The number of records. ``position`` is the one that was asked for."""
+        return max(self.end - max(position, self.start), 0) - self.holes
 
 
 async def backlogs_here(host: GroupHost, positions: Sequence[Position]) -> dict[Position, Backlog]:
     """The backlogs in those partitions that this node leads and can read. The result lacks all
     other positions."""
-    backlogs, slices = {}, TimeSlices()
+    by_group: dict[RaftGroupId, list[int]] = {}
     for group, offset in positions:
+        by_group.setdefault(group, []).append(offset)
+    backlogs, slices = {}, TimeSlices()
+    until_s = asyncio.get_running_loop().time() + COUNT_S
+    for group, offsets in by_group.items():
         await slices.pause_if_due()
         replica = host.replicas.get(group)
         if group == METADATA_GROUP or replica is None or not replica.serving:
             continue
         start, end = start_of(replica), stable_offset_of(replica)
-        first = max(offset, start)
-        # A damaged record only leaves its position out. Consumers and the scrubber report damage.
-        with suppress(QuorumlogError, OSError):
-            age_ms = host.clock.wall_ms() - timestamp_of(replica, first) if first < end else 0
-            backlogs[group, offset] = Backlog(start, end, max(age_ms, 0))
+        counted: Mapping[int, tuple[int, int]] = {}
+        if not is_full(replica, range(max(min(offsets), start), end)):
+            # Imported here, because most nodes count nothing.
+            from quorumlog.broker.partition.record_counts import RecordCounts
+
+            with suppress(QuorumlogError, OSError):
+                counted = await RecordCounts(replica, host.executor, None, until_s).unread(offsets)
+        for offset in offsets:
+            await slices.pause_if_due()
+            unread = range(max(offset, start), end)
+            records, first = counted.get(offset, (len(unread), unread.start))
+            # A damaged record only leaves its position out. Consumers and the scrubber report it.
+            with suppress(QuorumlogError, OSError):
+                age_ms = host.clock.wall_ms() - timestamp_of(replica, first) if records else 0
+                backlogs[group, offset] = Backlog(start, end, max(age_ms, 0), len(unread) - records)
     return backlogs
 
 
@@ -69,7 +90,7 @@ async def backlogs_at(
         request.positions.add(group=group, offset=offset)
     reply = await calls.ask_node("Backlogs", request, node)
     return {
-        (entry.group, entry.offset): Backlog(entry.start, entry.end, entry.age_ms)
+        (entry.group, entry.offset): Backlog(entry.start, entry.end, entry.age_ms, entry.holes)
         for entry in reply.backlogs
     }
 
@@ -78,7 +99,7 @@ async def backlogs_reply(backlogs: Mapping[Position, Backlog]) -> peer_pb2.Backl
     """Encode for another node. Other tasks can run in between."""
     reply = peer_pb2.BacklogsReply()
     slices = TimeSlices()
-    for (group, offset), (start, end, age_ms) in backlogs.items():
-        reply.backlogs.add(group=group, offset=offset, start=start, end=end, age_ms=age_ms)
+    for (group, offset), backlog in backlogs.items():
+        reply.backlogs.add(group=group, offset=offset, **backlog._asdict())
         await slices.pause_if_due()
     return reply

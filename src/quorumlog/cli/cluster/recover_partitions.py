@@ -118,10 +118,7 @@ def _consequences(step: "PartitionRecovery") -> Iterator[str]:
             "stop its producers until its consumers are restarted, or those may skip new records"
         )
     elif not step.is_table:
-        yield (
-            "offsets jump ahead by some billions, so that consumers miss no new record; lags and "
-            "counts of records include that gap"
-        )
+        yield "offsets jump ahead by some billions, so that consumers miss no new record"
     if not step.is_table:
         yield "checkpoints, fencing tokens and the versions of keys go back with their records"
     elif step.topic == KAFKA_TRANSACTIONS:

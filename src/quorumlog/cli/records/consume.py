@@ -100,7 +100,7 @@ class _Format:
     default="earliest",
     show_default=True,
     metavar="earliest|latest|OFFSET|TIME|-N|-AGE",
-    help="Begin here, in each partition. -10: the last 10 offsets. -1h: the last hour. Times are "
+    help="Begin here, in each partition. -10: the last 10 records. -1h: the last hour. Times are "
     "those of the append.",
 )
 @click.option(

@@ -2,13 +2,14 @@
 ``offsets``."""
 
 import asyncio
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog.client.arguments import count_of, names_offset, start_message
 from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.models import OffsetRange
-from quorumlog.client.routing.leader_calls import LeaderCalls
+from quorumlog.client.routing.leader_calls import PARALLEL_CALLS, LeaderCalls
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.log.filtering.matching import filtered_response
@@ -19,7 +20,7 @@ from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.types import Start
 
 if TYPE_CHECKING:
-    from quorumlog.client.consuming.offset_lists import OffsetLists
+    from quorumlog.client.consuming.offset_lists import OffsetLists, Unread
     from quorumlog.log.format.page import Page
 
 _LONGEST_WAIT_S: Final = 3600.0
@@ -196,10 +197,67 @@ class FetchCalls:
         )
 
     async def list_offsets(
-        self, topic: str, partition: int, start: Start, topic_id: TopicId
+        self, topic: str, partition: int, start: Start, topic_id: TopicId, records_before: int = 0
     ) -> pb.ListOffsetsResponse:
-        """Return the offset of ``start``, and the first offset and the end of the partition."""
-        return await self._lists(topic, topic_id).find(count_of(partition, "partition"), start)
+        """Return the offset of ``start``, and the first offset and the end of the partition. With
+        ``records_before``, the offset is that number of records earlier."""
+        partition = count_of(partition, "partition")
+        return await self._lists(topic, topic_id).find(partition, start, (), records_before)
+
+    async def starts_of_last(
+        self, topic: str, count: int, partitions: Sequence[int]
+    ) -> dict[int, Start]:
+        """Return where the last ``count`` records of each partition begin. No ``partitions``: all.
+        Those that do not exist are left out."""
+
+        async def work(layout: TopicLayout) -> dict[int, Start]:
+            wanted = [at for at in range(layout.partitions) if at in partitions or not partitions]
+            ends: dict[int, Start] = dict.fromkeys(wanted, "latest")
+            found = await self._lists(topic, layout.id).find_all(ends, count)
+            # Retention may delete the first record before it is read.
+            return {
+                at: each.offset if each.offset > each.log_start_offset else "earliest"
+                for at, each in found.items()
+            }
+
+        return await self._leader_calls.in_one_topic(
+            topic, ANY_TOPIC, self._request_timeout_s, work
+        )
+
+    async def unread(
+        self, topic: str, partition: int, position: int, topic_id: TopicId
+    ) -> "tuple[OffsetRange, Unread]":
+        """Return the offsets of a partition, and what follows ``position``."""
+        lists = self._lists(topic, topic_id)
+        listed = await lists.find(partition, "latest")
+        found = await lists.unread(partition, listed, [position])
+        return OffsetRange(listed.log_start_offset, listed.high_watermark), found[position]
+
+    async def unread_counts(
+        self, topic: str, positions: Callable[[int], Collection[int]]
+    ) -> dict[int, tuple[OffsetRange, dict[int, int]]]:
+        """Return the offsets of each partition, and the number of records from each offset on
+        that ``positions`` returns for it."""
+
+        async def work(layout: TopicLayout) -> dict[int, tuple[OffsetRange, dict[int, int]]]:
+            lists = self._lists(topic, layout.id)
+            slots = asyncio.Semaphore(PARALLEL_CALLS)
+
+            async def count(
+                at: int, listed: pb.ListOffsetsResponse
+            ) -> tuple[OffsetRange, dict[int, int]]:
+                async with slots:
+                    found = await lists.unread(at, listed, positions(at))
+                offsets = OffsetRange(listed.log_start_offset, listed.high_watermark)
+                return offsets, {position: each.records for position, each in found.items()}
+
+            answers = await self.list_all(topic, layout, "earliest")
+            counted = await asyncio.gather(*(count(*each) for each in answers.items()))
+            return dict(zip(answers, counted, strict=True))
+
+        return await self._leader_calls.in_one_topic(
+            topic, ANY_TOPIC, self._request_timeout_s, work
+        )
 
     async def list_all(
         self, topic: str, layout: TopicLayout, start: Start

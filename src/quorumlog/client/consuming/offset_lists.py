@@ -1,6 +1,7 @@
 """Finds offsets in many partitions of a topic, with one call for those of each leader."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple
 
 from quorumlog.client.arguments import start_message
 from quorumlog.client.routing.leader_calls import LeaderCalls
@@ -9,6 +10,13 @@ from quorumlog.errors import OffsetOutOfRange
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.types import Start
+
+
+class Unread(NamedTuple):
+    """The number of records from some offset on, and the offset of the first of them."""
+
+    records: int
+    first_offset: int
 
 
 class OffsetLists:
@@ -22,19 +30,29 @@ class OffsetLists:
         self._topic_id = topic_id
         self._timeout_s = timeout_s
 
-    async def find_all(self, starts: Mapping[int, Start]) -> dict[int, pb.ListOffsetsResponse]:
+    async def find_all(
+        self, starts: Mapping[int, Start], records_before: int = 0
+    ) -> dict[int, pb.ListOffsetsResponse]:
         """Return the response for each partition, in the order of ``starts``. Raises as
         :meth:`find`."""
-        return await self._leader_calls.ask_leaders(
+        found = await self._leader_calls.ask_leaders(
             self._topic,
             {at: start_message(start).SerializeToString() for at, start in starts.items()},
-            lambda partition, others: self.find(partition, starts[partition], others),
+            lambda partition, others: self.find(
+                partition, starts[partition], others, records_before
+            ),
         )
+        return {at: _counted_back(each, records_before) for at, each in found.items()}
 
     async def find(
-        self, partition: int, start: Start, more_partitions: Sequence[int] = ()
+        self,
+        partition: int,
+        start: Start,
+        more_partitions: Sequence[int] = (),
+        records_before: int = 0,
     ) -> pb.ListOffsetsResponse:
-        """Return the offset of ``start``, and the first offset and the end of the partition.
+        """Return the offset of ``start``, and the first offset and the end of the partition. With
+        ``records_before``, the offset is that number of records earlier.
 
         Raises OffsetOutOfRange with the topic and the partition, and as ``LeaderCalls.call``.
         """
@@ -43,7 +61,35 @@ class OffsetLists:
             partition=partition,
             start=start_message(start),
             more_partitions=more_partitions,
+            records_before=records_before,
         )
+        return _counted_back(await self._call(partition, request), records_before)
+
+    async def unread(
+        self, partition: int, listed: pb.ListOffsetsResponse, positions: Collection[int]
+    ) -> dict[int, Unread]:
+        """Return what follows each of ``positions``. ``listed`` is a response for the partition.
+        Its leader is asked again only if it may have fewer records than offsets."""
+        found = {}
+        for position in positions:
+            offsets = range(max(position, listed.log_start_offset), listed.high_watermark)
+            found[position] = Unread(len(offsets), offsets.start)
+        behind = [position for position, each in found.items() if each.records]
+        if behind and listed.may_have_holes:
+            request = pb.ListOffsetsRequest(
+                topic=self._topic,
+                partition=partition,
+                start=start_message("latest"),
+                count_from=behind,
+            )
+            for position, each in (await self._call(partition, request)).unread.items():
+                # Records may have been appended since `listed`.
+                found[position] = Unread(
+                    min(each.records, found[position].records), each.first_offset
+                )
+        return found
+
+    async def _call(self, partition: int, request: pb.ListOffsetsRequest) -> pb.ListOffsetsResponse:
         try:
             return await self._leader_calls.call(
                 self._topic,
@@ -57,3 +103,10 @@ class OffsetLists:
         except OffsetOutOfRange as error:
             error.topic, error.partition = self._topic, partition
             raise
+
+
+def _counted_back(found: pb.ListOffsetsResponse, count: int) -> pb.ListOffsetsResponse:
+    """A node before release 0.5 ignores ``records_before``, so offsets are counted instead."""
+    if count and not found.is_counted:
+        found.offset, found.is_counted = max(found.offset - count, found.log_start_offset), True
+    return found

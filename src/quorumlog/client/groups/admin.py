@@ -13,6 +13,7 @@ import asyncio
 import shlex
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final, Literal, NamedTuple
 
 from quorumlog._dataclasses import dataclass
@@ -161,8 +162,7 @@ class Group:
                     *(self._describe(stored, layout, source, end, bucket) for source in some)
                 )
             if kind == "queue" and end is None:
-                dead = await self._dead_range(table, topic)
-                dead_letters[topic] = 0 if dead is None else len(dead.offsets)
+                dead_letters[topic] = await self._count_dead_letters(table, topic)
         return GroupInfo(self.name, kind, tuple(stored.members), tuple(partitions), dead_letters)
 
     async def _describe(
@@ -176,15 +176,16 @@ class Group:
         """Describe one partition. ``end`` is set for dead letters, where the redrive ends."""
         place = TopicPartition(source.topic, source.partition)
         services = self._services
-        start = await services.offset(place, layout.id, "earliest")
-        end = await services.offset(place, layout.id, "latest") if end is None else end
-        position = stored.positions.get(source, start)
+        position = stored.positions.get(source, 0)
         progress = stored.progress.get(source) or PartitionProgress(position, position)
-        lag = progress.lag(start, end)
+        offsets, unread = await services.fetches.unread(*place, progress.position, layout.id)
+        start = offsets.start
+        position = stored.positions.get(source, start)
+        lag = replace(progress, end=end).lag(start, unread.records)
         lag_s = 0.0
         if lag:
             with suppress(OffsetOutOfRange):
-                oldest = max(progress.oldest, start)
+                oldest = max(progress.oldest, start) if progress.pending else unread.first_offset
                 appended_ms = await self._append_time_ms(source, layout, oldest, bucket)
                 if appended_ms is not None:
                     lag_s = max(services.tables.clock.wall_ms() - appended_ms, 0) / 1000
@@ -194,7 +195,7 @@ class Group:
         return GroupPartition(
             *place,
             position,
-            end,
+            offsets.end if end is None else end,
             lag,
             lag_s,
             member,
@@ -401,6 +402,14 @@ class Group:
         end = await self._services.offset(place, layout.id, "latest")
         offsets = range(max(start, redriven), end)
         return _DeadRange(source, layout, offsets, entry.revision if entry else 0)
+
+    async def _count_dead_letters(self, table: AsyncTable[bytes], topic: str) -> int:
+        dead = await self._dead_range(table, topic)
+        if dead is None or not dead.offsets:
+            return 0
+        fetches = self._services.fetches
+        _, unread = await fetches.unread(dead.source.topic, 0, dead.offsets.start, dead.layout.id)
+        return unread.records
 
     async def _queue_table(self, topic: str) -> AsyncTable[bytes]:
         kind, table = await self._table()

@@ -37,7 +37,7 @@ class GroupPartition:
     Attributes:
         position: the next offset to read. In a queue, earlier records may be unfinished.
         end: the offset that the next record will get.
-        lag: the number of records that are not finished, including offsets that were compacted.
+        lag: the number of records that are not finished.
         lag_s: the age of the oldest of them; 0 without any. A lower bound if that record is in
             object storage, and the bucket does not respond in time.
         member: in a consumer group, the id of the member that reads the partition, or None.

@@ -40,6 +40,8 @@ _QUESTIONS_PER_CALL: Final = 100
 TIMEOUT_S: Final = 3.0
 """For the groups and checkpoints, and again for the offsets."""
 
+_NOT_BEGUN: Final = PartitionProgress()
+
 _Kind = Literal["consumer", "queue", "checkpoint"]
 _Progress = Mapping[int, PartitionProgress]
 
@@ -75,7 +77,7 @@ async def consumers_of(client: "AsyncClient", topic: str, topic_id: str) -> Topi
     """Return what is found in time. A partition without a leader holds up no other one."""
     number = first_group_of(parse_topic_id(topic_id or None))
     search = _Search(client, Source(topic, number, 0))
-    ranges = None
+    counts = None
     with suppress(TimeoutError):
         async with asyncio.timeout(TIMEOUT_S):
             await asyncio.gather(search.find_groups(), search.find_checkpoints())
@@ -83,17 +85,20 @@ async def consumers_of(client: "AsyncClient", topic: str, topic_id: str) -> Topi
         # After the positions, so that none is beyond the end.
         with suppress(QuorumlogError, TimeoutError):
             async with asyncio.timeout(TIMEOUT_S):
-                ranges = await client.offsets(topic)
+                counts = await client._fetch_calls.unread_counts(topic, search.positions_in)
     consumers = (
-        TopicConsumer(name, kind, members, None if ranges is None else _lag(progress, ranges))
+        TopicConsumer(name, kind, members, None if counts is None else _lag(progress, counts))
         for (name, kind), (members, progress) in sorted(search.found.items())
     )
     return TopicConsumers(tuple(consumers), not search.missing)
 
 
-def _lag(progress: _Progress, ranges: Mapping[int, OffsetRange]) -> int:
-    unread = PartitionProgress()
-    return sum(progress.get(at, unread).lag(each.start, each.end) for at, each in ranges.items())
+def _lag(progress: _Progress, counts: Mapping[int, tuple[OffsetRange, Mapping[int, int]]]) -> int:
+    lag = 0
+    for partition, (offsets, unread) in counts.items():
+        each = progress.get(partition, _NOT_BEGUN)
+        lag += each.lag(offsets.start, unread[each.position])
+    return lag
 
 
 class _Search:
@@ -110,6 +115,9 @@ class _Search:
         self._client = client
         self._first = first
         self._slots = asyncio.Semaphore(PARALLEL_CALLS)
+
+    def positions_in(self, partition: int) -> set[int]:
+        return {progress.get(partition, _NOT_BEGUN).position for _, progress in self.found.values()}
 
     async def find_checkpoints(self) -> None:
         with suppress(QuorumlogError):

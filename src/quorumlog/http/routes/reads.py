@@ -65,13 +65,14 @@ _AFTER_MATCH_BYTES: Final = 96
 """How much of a record a search shows before and after the text."""
 
 _WHERE: Final = (
-    "`earliest`, `latest`, an offset, `-N` for N offsets before the end, or an ISO 8601 time "
+    "`earliest`, `latest`, an offset, `-N` for N records before the end, or an ISO 8601 time "
     "(UTC if it has no zone)"
 )
 _PARTITIONS: Final = repeated("partition", PARTITION_NUMBER, "Only these. Default: all.")
 _FROM: Final = with_default("from", PLACE, "earliest", f"Begin each partition here: {_WHERE}.")
 _FROM_LATEST: Final = with_default("from", PLACE, "latest", _FROM.description)
 _AT: Final = with_default("at", PLACE, "latest", f"Find this place: {_WHERE}.")
+_BACK: Final = with_default("back", integer(0), 0, "Go back from `at` by this number of records.")
 _UNTIL: Final = optional("until", PLACE, "Stop each partition before this place, as in `from`.")
 _CURSOR: Final = optional(
     "cursor", READ_CURSOR, "Continue after an earlier response. It replaces `from` and `partition`."
@@ -351,15 +352,16 @@ async def get_record(call: Call) -> object:
 @route(
     "GET",
     "/v1/topics/{topic}/offsets",
-    *(TOPIC, _PARTITIONS, _AT),
+    *(TOPIC, _PARTITIONS, _AT, _BACK),
     needs=["Log/ListOffsets"],
     returns=_OFFSETS,
 )
 async def find_offsets(call: Call) -> object:
     """Return the offset of a time or another place, and the start and end of each partition."""
     reading = await Reading.begin(call, call[_PARTITIONS], call[_AT])
+    places = await reading.found_before(call[_BACK])
     return {
         "topic": call[TOPIC],
         "topic_id": text_of(reading.cursor.topic_id),
-        "partitions": [{"partition": at} | found._asdict() for at, found in reading.found.items()],
+        "partitions": [{"partition": at} | found._asdict() for at, found in places.items()],
     }

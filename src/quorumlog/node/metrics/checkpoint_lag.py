@@ -93,8 +93,7 @@ class CheckpointLagMetrics:
         for name, offset in offsets.items():
             backlog = backlogs.get((group, offset))
             if backlog is not None:
-                # Records that retention has deleted are no lag.
-                records = max(backlog.end - max(offset, backlog.start), 0)
+                records = backlog.records_from(offset)
                 lags.append(_Lag(backlog.age_ms / 1000, records, (name, topic)))
         return lags
 

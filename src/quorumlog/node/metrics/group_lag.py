@@ -5,8 +5,8 @@ internal table. Its *lag* is what follows these positions. The table does not kn
 measurement has three steps:
 
 1. Read the positions from the table, which this node leads.
-2. Ask the leaders of the partitions for the *backlog* at each position: where the partition ends,
-   and how old its next record is.
+2. Ask the leaders of the partitions for the *backlog* at each position: how many records follow,
+   and how old the next one is.
 3. Sum the answers for each consumer group and topic.
 
 For example, a consumer group is at position 70 in a partition that ends at 100. Its lag is 30
@@ -31,7 +31,7 @@ from quorumlog.broker.groups.control import scopes_of
 from quorumlog.broker.groups.progress import GroupProgress, read_progress
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.status.backlogs import END, MAX_POSITIONS, Backlog, Position, backlogs_here
+from quorumlog.broker.status.backlogs import MAX_POSITIONS, Backlog, Position, backlogs_here
 from quorumlog.broker.tables import NodeTables
 from quorumlog.errors import QuorumlogError
 from quorumlog.node.metrics import families as f
@@ -76,8 +76,8 @@ class _Lag:
     dead_letters: int = 0
     unmeasured: int = 0
 
-    def add_partition(self, progress: PartitionProgress, backlog: Backlog) -> None:
-        records = progress.lag(backlog.start, backlog.end)
+    def add_partition(self, progress: PartitionProgress, backlog: Backlog, unread: int) -> None:
+        records = progress.lag(backlog.start, unread)
         self.records += records
         self.max_records = max(self.max_records, records)
         if records:
@@ -87,19 +87,20 @@ class _Lag:
         # A queue at its limit blocks a partition only if that has further records.
         self.blocked += progress.is_blocked and records > progress.pending
 
-    def add_dead_letters(self, progress: PartitionProgress, backlog: Backlog) -> None:
+    def add_dead_letters(self, progress: PartitionProgress, backlog: Backlog, unread: int) -> None:
         """Count the dead letters that are neither deleted nor redriven."""
-        self.dead_letters = max(backlog.end - max(backlog.start, progress.end or 0), 0)
+        self.dead_letters = unread
 
 
 class _Question(NamedTuple):
-    """One question to a partition's leader. ``add`` completes ``lag`` with the answer, the backlog
-    at ``position``."""
+    """One question to a partition's leader. ``add`` completes ``lag`` with the answer: the backlog
+    at ``position``, and the number of records from ``counted_from`` on."""
 
     position: Position
+    counted_from: Position
     progress: PartitionProgress
     lag: _Lag
-    add: Callable[[_Lag, PartitionProgress, Backlog], None]
+    add: Callable[[_Lag, PartitionProgress, Backlog, int], None]
 
 
 class _Place(NamedTuple):
@@ -208,10 +209,12 @@ class GroupLagMetrics:
                     questions.append(question)
                     await slices.pause_if_due()
         backlogs = await self._backlogs(questions, slices)
-        for position, partition_progress, lag, add in questions:
+        for position, counted_from, partition_progress, lag, add in questions:
             await slices.pause_if_due()
-            if position in backlogs:
-                add(lag, partition_progress, backlogs[position])
+            if position in backlogs and counted_from in backlogs:
+                _, offset = counted_from
+                unread = backlogs[counted_from].records_from(offset)
+                add(lag, partition_progress, backlogs[position], unread)
             else:
                 lag.unmeasured += 1
         return measured
@@ -233,6 +236,7 @@ class GroupLagMetrics:
             partition_progress = _progress_in(progress, topic, partition.partition)
             yield _Question(
                 (partition.group, partition_progress.oldest),
+                (partition.group, partition_progress.position),
                 partition_progress,
                 lag,
                 _Lag.add_partition,
@@ -241,9 +245,8 @@ class GroupLagMetrics:
         if lag.is_queue and not is_redriven and self._metadata.has_topic(name):
             dead = self._metadata.topic(name)
             partition_progress = _progress_in(progress, dead, 0)
-            yield _Question(
-                (dead.partitions[0].group, END), partition_progress, lag, _Lag.add_dead_letters
-            )
+            position = dead.partitions[0].group, partition_progress.end or 0
+            yield _Question(position, position, partition_progress, lag, _Lag.add_dead_letters)
 
     async def _backlogs(
         self, questions: Sequence[_Question], slices: TimeSlices
@@ -254,7 +257,8 @@ class GroupLagMetrics:
             await slices.pause_if_due()
             raft_group, _offset = question.position
             for node in self._possible_leaders(raft_group):
-                by_node.setdefault(node, {})[question.position] = None
+                positions = by_node.setdefault(node, {})
+                positions[question.position] = positions[question.counted_from] = None
         backlogs: dict[Position, Backlog] = {}
 
         async def ask(node: NodeId, positions: Sequence[Position]) -> None:

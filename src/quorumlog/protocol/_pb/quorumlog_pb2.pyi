@@ -476,21 +476,32 @@ class ConsumeSelectedResponse(_message.Message):
     def __init__(self, batches: _Optional[bytes] = ..., next_offset: _Optional[int] = ..., number: _Optional[int] = ...) -> None: ...
 
 class ListOffsetsRequest(_message.Message):
-    __slots__ = ("topic", "partition", "start", "topic_id", "more_partitions")
+    __slots__ = ("topic", "partition", "start", "topic_id", "more_partitions", "records_before", "count_from")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     MORE_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_BEFORE_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FROM_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     start: Start
     topic_id: int
     more_partitions: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., start: _Optional[_Union[Start, _Mapping]] = ..., topic_id: _Optional[int] = ..., more_partitions: _Optional[_Iterable[int]] = ...) -> None: ...
+    records_before: int
+    count_from: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., start: _Optional[_Union[Start, _Mapping]] = ..., topic_id: _Optional[int] = ..., more_partitions: _Optional[_Iterable[int]] = ..., records_before: _Optional[int] = ..., count_from: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ListOffsetsResponse(_message.Message):
-    __slots__ = ("offset", "log_start_offset", "high_watermark", "appended_by_ms", "more")
+    __slots__ = ("offset", "log_start_offset", "high_watermark", "appended_by_ms", "more", "is_counted", "may_have_holes", "unread")
+    class Unread(_message.Message):
+        __slots__ = ("records", "first_offset")
+        RECORDS_FIELD_NUMBER: _ClassVar[int]
+        FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
+        records: int
+        first_offset: int
+        def __init__(self, records: _Optional[int] = ..., first_offset: _Optional[int] = ...) -> None: ...
     class MoreEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -498,17 +509,30 @@ class ListOffsetsResponse(_message.Message):
         key: int
         value: ListOffsetsResponse
         def __init__(self, key: _Optional[int] = ..., value: _Optional[_Union[ListOffsetsResponse, _Mapping]] = ...) -> None: ...
+    class UnreadEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: ListOffsetsResponse.Unread
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[_Union[ListOffsetsResponse.Unread, _Mapping]] = ...) -> None: ...
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     LOG_START_OFFSET_FIELD_NUMBER: _ClassVar[int]
     HIGH_WATERMARK_FIELD_NUMBER: _ClassVar[int]
     APPENDED_BY_MS_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
+    IS_COUNTED_FIELD_NUMBER: _ClassVar[int]
+    MAY_HAVE_HOLES_FIELD_NUMBER: _ClassVar[int]
+    UNREAD_FIELD_NUMBER: _ClassVar[int]
     offset: int
     log_start_offset: int
     high_watermark: int
     appended_by_ms: int
     more: _containers.MessageMap[int, ListOffsetsResponse]
-    def __init__(self, offset: _Optional[int] = ..., log_start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., appended_by_ms: _Optional[int] = ..., more: _Optional[_Mapping[int, ListOffsetsResponse]] = ...) -> None: ...
+    is_counted: bool
+    may_have_holes: bool
+    unread: _containers.MessageMap[int, ListOffsetsResponse.Unread]
+    def __init__(self, offset: _Optional[int] = ..., log_start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., appended_by_ms: _Optional[int] = ..., more: _Optional[_Mapping[int, ListOffsetsResponse]] = ..., is_counted: bool = ..., may_have_holes: bool = ..., unread: _Optional[_Mapping[int, ListOffsetsResponse.Unread]] = ...) -> None: ...
 
 class InitProducerRequest(_message.Message):
     __slots__ = ()

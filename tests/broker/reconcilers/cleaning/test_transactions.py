@@ -249,7 +249,10 @@ async def test_retention_waits_for_a_transaction_whose_rest_keeps_its_outcome(ou
         assert cluster.replica().log.start_offset == 0
         await one.end(outcome)
         await cluster.wait(1)
-        assert 0 < cluster.replica().log.start_offset <= 12
+        if outcome is COMMIT:
+            assert 0 < cluster.replica().log.start_offset <= 12
+        else:
+            assert cluster.stored() == []
         assert await cluster.broker.delete_before("t", 0, 17) == 17
         await cluster.power_off("a")
         await cluster.power_on("a")

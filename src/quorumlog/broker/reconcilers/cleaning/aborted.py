@@ -3,7 +3,8 @@
 A partition has to know an aborted transaction for as long as any replica has one of its batches,
 and it can know only ``MAX_ABORTED``. So a partition of any cleanup is *purged* in rounds:
 
-1. When enough transactions were aborted, the leader commits ``purge_to``.
+1. When enough transactions were aborted, or retention keeps too many of their bytes, the leader
+   commits ``purge_to``.
 2. Each replica replaces the aborted batches before it by gaps (:mod:`.local_compaction`).
 3. When every member has reported that, the leader commits ``purged_to``. That command forgets the
    transactions that end up to there.
@@ -80,7 +81,7 @@ class Purges:
         purge = transactions.purge
         if purge.purged_to >= purge.purge_to:
             self._rounds.pop(replica, None)
-            offset = _due_offset(replica, transactions.aborted)
+            offset = _due_offset(replica, transactions.aborted, partition.machine.needs_purge)
             return None if offset is None else Purge(purge_to=offset)
         present = self._rounds.get(replica)
         if present is None or present.offset != purge.purge_to:
@@ -105,13 +106,14 @@ class Purges:
         return None
 
 
-def _due_offset(replica: Replica, aborted: "AbortedRanges | None") -> int | None:
+def _due_offset(replica: Replica, aborted: "AbortedRanges | None", is_needed: bool) -> int | None:
     """The offset up to which a new round purges. None: no round is due."""
-    if aborted is None or len(aborted) < PURGE_AT:
+    purge_at = 1 if is_needed else PURGE_AT
+    if aborted is None or len(aborted) < purge_at:
         return None
     stable_offset = stable_offset_of(replica)
     sealed_to = min(stable_offset, replica.log.active_base_offset)
-    for offset, least_count in ((sealed_to, PURGE_AT), (stable_offset, SEAL_AT)):
+    for offset, least_count in ((sealed_to, purge_at), (stable_offset, SEAL_AT)):
         if sum(each.end_offset <= offset for each in aborted) >= least_count:
             return offset
     return None

@@ -17,21 +17,21 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.uploaded import stable_offset_of
+from quorumlog.broker.partition.uploaded import is_full, stable_offset_of, start_of
 from quorumlog.broker.reconcilers.cleaning.partition_ages import PartitionAges
 from quorumlog.broker.reconcilers.open_partitions import Deletion, OpenPartition, OpenPartitions
 from quorumlog.broker.tiering.objects import Extent
-from quorumlog.errors import (
-    ConfigError,
-)
+from quorumlog.broker.tiering.reader import BucketReader
+from quorumlog.errors import ConfigError, Corrupt, OffsetOutOfRange, StorageError, Unavailable
 from quorumlog.log.cleaning.record_ages import IsOlder, RecordAges
 from quorumlog.log.cleaning.retention import (
     ROLLS_PER_LIMIT,
     Deletable,
+    Reason,
     SegmentExtent,
     find_deletable,
 )
@@ -44,6 +44,9 @@ from quorumlog.replication.replica import Replica
 from quorumlog.replication.state_machine import LogStart
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId, Offset, RaftGroupId
+
+if TYPE_CHECKING:
+    from quorumlog.broker.partition.record_counts import RecordCounts
 
 _log = get_logger(__name__)
 
@@ -58,6 +61,18 @@ _LOW_SPACE_INTERVAL_S: Final = 0.2
 SEGMENTS_PER_TURN: Final = 64
 """Segments that one call removes from a partition at most, so that all partitions have their turn.
 """
+
+_COUNT_S: Final = 1.0
+"""One call counts the records of a partition for this time. The next call continues."""
+
+
+class _Expiry(NamedTuple):
+    """What the limits allow to delete of ``parts``, the objects and segments of a partition."""
+
+    parts: Sequence[SegmentExtent]
+    deletable: Deletable
+    is_complete: bool = True
+    """False: more may be due when the rest of the records is counted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +118,7 @@ class RetentionReconciler:
         config: RetentionConfig,
         confirm: Callable[[], Awaitable[bool]],
         oldest_objects: Callable[[RaftGroupId], Sequence[Extent]] = lambda group: (),
+        bucket: BucketReader | None = None,
     ) -> None:
         """``clock`` must be the clock that timestamps the batches: ``host.clock``. ``confirm``
         waits until ``metadata`` is up to date, and returns whether it is. ``oldest_objects``
@@ -115,6 +131,9 @@ class RetentionReconciler:
         self._clock = clock
         self._config = config
         self._oldest_objects = oldest_objects
+        self._bucket = bucket
+        self._has_bucket_failed = False
+        """In this call. The other partitions then do not wait for it."""
         self._proposed: dict[RaftGroupId, asyncio.Future[object]] = {}
         """The commands that have no outcome yet, at most one for each Raft group."""
 
@@ -137,6 +156,7 @@ class RetentionReconciler:
         """
         is_busy = False
         deletions: list[Deletion] = []
+        self._has_bucket_failed = False
         self.ages.update()
         async for partition in self.partitions:
             with self.partitions.isolated(partition.replica, "retention_failed"):
@@ -152,6 +172,8 @@ class RetentionReconciler:
         """Seal, decide and remove in one partition. Returns whether there was a step."""
         name, config, replica, machine = partition
         limits = config.retention
+        if not limits.is_limited:
+            machine.needs_purge = False
         if not limits.is_limited and machine.log_start.offset == 0:
             return False
         segments, damage = await replica.trimmer.segments_before_damage()
@@ -161,7 +183,11 @@ class RetentionReconciler:
         is_busy = self._roll(replica, self.ages.of(replica, _RETENTION), limits)
         is_older = self.ages.is_older(replica, _RETENTION, limits.age_s)
         if replica.serving and replica.group not in self._proposed:
-            is_busy |= self._decide(partition, segments, is_older, deletions)
+            term = replica.core.term
+            expiry = await self._expiry(partition, segments, is_older)
+            if replica.serving and replica.core.term == term:
+                is_busy |= self._decide(partition, segments, expiry, deletions)
+                is_busy |= not expiry.is_complete
         if not _is_deletable(segments[0], machine.log_start):
             return is_busy
         next_index = segments[min(len(segments), SEGMENTS_PER_TURN) - 1].next_index
@@ -203,28 +229,87 @@ class RetentionReconciler:
         replica.trimmer.roll()
         return True
 
+    async def _expiry(
+        self, partition: OpenPartition, segments: Sequence[SegmentInfo], is_older: IsOlder
+    ) -> _Expiry:
+        """At the leader. Only the records that readers get count for the limits."""
+        _, config, replica, machine = partition
+        limits, first = config.retention, machine.first_offset
+        if not limits.is_limited:
+            return _Expiry(segments, Deletable(first, ()))
+        stable_offset = stable_offset_of(replica)
+        parts = self._parts(partition, segments)
+        # No count can allow more than this, so most calls need none.
+        at_most = find_deletable(parts, limits, is_older, stable_offset)
+        counts_bytes = Reason.BYTES in at_most.reasons and machine.transactions.is_used
+        if at_most.offset <= first or not (counts_bytes or Reason.RECORDS in at_most.reasons):
+            machine.needs_purge = False
+            return _Expiry(parts, at_most)
+
+        # Imported here, because most nodes count nothing.
+        from quorumlog.broker.partition.record_counts import RecordCounts
+
+        bucket = None if self._has_bucket_failed else self._bucket
+        until_s = asyncio.get_running_loop().time() + _COUNT_S
+        counts = RecordCounts(replica, self._host.executor, bucket, until_s)
+        if counts_bytes and limits.bytes is not None:
+            try:
+                segments = await counts.with_committed_sizes(segments, limits.bytes)
+            except Corrupt as damage:
+                self.partitions.report_damage(replica, damage)
+                limits = replace(limits, bytes=None)
+        newest_from = await self._start_of_newest(replica, counts, limits)
+        counted = self._parts(partition, segments)
+        deletable = find_deletable(counted, limits, is_older, stable_offset, newest_from)
+        # Aborted records must not make the log much larger than the limits would otherwise allow.
+        kept_bytes = _size_from(deletable.offset, parts)
+        machine.needs_purge = 2 * kept_bytes > 3 * _size_from(at_most.offset, parts)
+        return _Expiry(parts, deletable, not counts.is_late)
+
+    async def _start_of_newest(
+        self, replica: Replica, counts: "RecordCounts", limits: Retention
+    ) -> int:
+        """Where the records begin that ``limits.records`` keeps. -1: it allows no deletion."""
+        try:
+            if limits.records is not None:
+                return await counts.start_of_newest(limits.records) or -1
+        except Corrupt as damage:
+            self.partitions.report_damage(replica, damage)
+            # The disk may be full, so retention continues if the partition knows of no holes.
+            offsets = range(start_of(replica), stable_offset_of(replica))
+            if limits.records is not None and is_full(replica, offsets):
+                return offsets.stop - limits.records
+        except (Unavailable, StorageError, ConfigError, OffsetOutOfRange) as error:
+            # The other limits still apply. The status reports a bucket that fails.
+            self._has_bucket_failed |= isinstance(error, Unavailable)
+            _log.info("records_not_counted", group=replica.group, error=str(error))
+        return -1
+
+    def _parts(
+        self, partition: OpenPartition, segments: Sequence[SegmentInfo]
+    ) -> Sequence[SegmentExtent]:
+        """The objects of the partition, and then its segments."""
+        machine = partition.machine
+        if machine.catalog is None or not machine.catalog.has_records:
+            return segments
+        objects = machine.catalog.outline(self._oldest_objects(partition.replica.group))
+        return [*objects, *_from(machine.log_start.offset, segments)]
+
     def _decide(
         self,
         partition: OpenPartition,
         segments: Sequence[SegmentInfo],
-        is_older: IsOlder,
+        expiry: _Expiry,
         deletions: list[Deletion],
     ) -> bool:
         """At the leader: add a later start of the log to ``deletions``, or propose the removal of
         more files, if due. Returns whether it has done either."""
         replica = partition.replica
         machine = partition.machine
-        limits = partition.config.retention
+        parts, expired, _ = expiry
         # `start` is that of the log on disk. `first` is lower if older records are in the bucket.
         start = machine.log_start
         first = machine.first_offset
-        expired = Deletable(first, ())
-        parts: Sequence[SegmentExtent] = segments
-        if limits.is_limited:
-            if machine.catalog is not None and machine.catalog.has_records:
-                objects = machine.catalog.outline(self._oldest_objects(replica.group))
-                parts = [*objects, *_from(start.offset, segments)]
-            expired = find_deletable(parts, limits, is_older, stable_offset_of(replica))
         offset = max(first, expired.offset)
         free_index = free_index_of(replica, self._clock.monotonic_s(), self._config.max_lag_s)
         after = LogStart(max(offset, start.offset), free_index)
@@ -295,6 +380,10 @@ def _from(start: Offset, segments: Sequence[SegmentInfo]) -> list[SegmentInfo]:
         for each in segments
         if each.next_offset > start or each is segments[-1]
     ]
+
+
+def _size_from(offset: int, parts: Sequence[SegmentExtent]) -> int:
+    return sum(each.size_bytes for each in parts if each.base_offset >= offset)
 
 
 def _is_deletable(segment: SegmentInfo, start: LogStart) -> bool:

@@ -54,6 +54,13 @@ export async function records(signal, topic, parameters) {
 
 /**
  * @type {(signal: AbortSignal, topic: string, parameters: Parameters) =>
+ *   Promise<{partitions: {offset: number, start: number, end: number}[]}>}
+ */
+export const offsets = (signal, topic, parameters) =>
+  request(signal, ["topics", topic, "offsets"], parameters);
+
+/**
+ * @type {(signal: AbortSignal, topic: string, parameters: Parameters) =>
  *   Promise<api.RecordPage & {scanned: number}>}
  */
 export async function search(signal, topic, parameters) {

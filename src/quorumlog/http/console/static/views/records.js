@@ -57,7 +57,11 @@ async function backwards(page, partitions) {
       partitions: [{ start = 0, end = 0 } = {}],
     } = await read(page, { partition: partitions, from: "latest" }, 1);
     const until = Math.max(start, Math.min(Number(page.query.before), end));
-    range = { from: Math.max(start, until - share), until };
+    const place = { partition: partitions, at: until, back: share };
+    const {
+      partitions: [{ offset = start } = {}],
+    } = await api.offsets(page.signal, page.name, place);
+    range = { from: offset, until };
   }
   const found = await read(page, { partition: partitions, ...range }, share * partitions.length);
   found.records.sort(
@@ -94,10 +98,14 @@ async function read({ signal, name }, { from, cursor, ...parameters }, count) {
 function ofOne(page, { records, partitions }) {
   const { start = 0, next = 0, end = 0 } = partitions[0] ?? {};
   if (start === end) return [];
-  const first = page.query.from ? (records[0]?.offset ?? next) : next - PAGE_RECORDS;
-  const [older, newer] = page.query.from
-    ? [{ from: Math.max(start, first - PAGE_RECORDS) }, { from: next }]
-    : [{ before: first }, { before: next + PAGE_RECORDS }];
+  const { from } = page.query;
+  const first = records.at(from ? 0 : -1)?.offset ?? (from ? next : start);
+  // A link that counts offsets would get stuck among those without a record.
+  const followsHole = Number(from) < first || records.length === 0;
+  const older =
+    from && !followsHole ? { from: Math.max(start, first - PAGE_RECORDS) } : { before: first };
+  const endsInHole = records[0]?.offset !== next - 1;
+  const newer = from || endsInHole ? { from: next } : { before: next + PAGE_RECORDS };
   return [
     h("span", { class: "muted" }, `Offsets ${number(start)} to ${number(end - 1)}`),
     pageLink("Older", first > start && page.link({ ...FIRST_PAGE, ...older })),
@@ -129,5 +137,5 @@ function nothing(page, { partitions }) {
     const command = `echo hello | quorumlog produce ${page.name}`;
     return empty("No records", "Append one, or choose another partition.", command);
   }
-  return empty("No records here", "This is the end, or compaction has removed these offsets.");
+  return empty("No records here", "This is the end, or these records were compacted or aborted.");
 }
