@@ -119,8 +119,8 @@ class RecordCounts:
             while offset < block.offsets.start:
                 oldest = block if block.records else oldest
                 later_records += block.records
-                rest = Block.full(range(start, block.offsets.start))
-                block = await anext(blocks, None) or rest
+                earlier = await anext(blocks, None)
+                block = earlier or Block.full(range(start, block.offsets.start))
             runs = await self._runs(block, offset)
             first = runs or (await self._runs(oldest, 0) if oldest else ())
             records = later_records + sum(map(len, runs))
