@@ -38,6 +38,7 @@ from quorumlog.errors import (
     OutcomeUnknown,
     ProtocolError,
     QuorumlogError,
+    StorageError,
     Unavailable,
     UnsafeChange,
 )
@@ -220,16 +221,24 @@ class TopicGuard:
         """Whether an event store has written one of the oldest or the newest records. None: the
         topic has no records.
 
-        The records decide, because stores of all releases use ordinary keyed topics.
+        The records decide, because stores of all releases use ordinary keyed topics. Raises
+        UnsafeChange if the answer depends on records that cannot be read, as in a lost object.
         """
         relay, name = self._relay, topic.name
         with self._asking_the_leader(topic):
             start = await relay.find_offset(name, 0, Earliest(), topic_id)
             end = await relay.find_offset(name, 0, Latest(), topic_id)
             for offset in sorted({start, max(start, end - _NEWEST_RECORDS)}):
-                with suppress(OffsetOutOfRange):  # retention has just deleted these records
+                try:
                     if await self._has_events_from(name, topic_id, offset, end):
                         return True
+                except OffsetOutOfRange:
+                    continue  # retention has just deleted these records
+                except StorageError as error:
+                    raise UnsafeChange(
+                        f"topic {name!r} may hold an event store, whose streams would lose their "
+                        f"first events. Its records cannot be read to tell: {error}. {HOW_TO_FORCE}"
+                    ) from error
         return None if start == end else False
 
     async def _has_events_from(self, name: str, topic_id: TopicId, offset: int, end: int) -> bool:
