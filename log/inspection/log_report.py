@@ -65,3 +65,5 @@ class Verified:
     """Segments that cannot be opened or are not files, each with the reason."""
     redundant: set[str] = field(default_factory=set)
     """Damaged compacted files whose original segments are intact."""
+    newer_index: str = ""
+    """The index file that shows that the last segment is an older copy."""

@@ -12,9 +12,10 @@ from quorumlog.log.inspection.inventory import Inventory, SegmentFile, take_inve
 from quorumlog.log.inspection.log_ends import LogEnds
 from quorumlog.log.inspection.log_report import LogReport, Verified
 from quorumlog.log.inspection.owner_files import check_hard_state, check_snapshot
+from quorumlog.log.opening.interrupted_operations import indexed_end
 from quorumlog.log.ownership import HARD_STATE_NAME
 from quorumlog.log.segments.key_ring import KeyRing
-from quorumlog.log.segments.paths import first_index_of
+from quorumlog.log.segments.paths import first_index_of, index_path_of
 from quorumlog.ports import Disk
 from quorumlog.types import Index, Offset
 
@@ -209,6 +210,7 @@ class LogWalk:
         if not verified.inventory.lost_end:
             report.add(self._ends.check_end(report.next_index))
         if not self._is_open:
+            self._check_last_index(verified)
             self._check_compacted(verified)
         counts = report.counts
         if counts.unchecked:
@@ -234,6 +236,30 @@ class LogWalk:
             # The process that has the log open removes old snapshots.
             if not self._is_open or self._disk.exists(path):
                 report.add(findings)
+
+    def _check_last_index(self, verified: Verified) -> None:
+        """Report an intact last segment with fewer batches than its index, as an open does."""
+        report = self._report
+        if not verified.segments or any(it.severity == Severity.DAMAGE for it in report.findings):
+            return
+        last = verified.segments[-1].source
+        indexed = indexed_end(self._disk, last.target, last.first_index) or 0
+        if last.path != last.target or indexed < report.next_index:
+            return
+        verified.newer_index = index_path_of(last.target)
+        # The index differs from the segment, but to rebuild it would hide the loss.
+        verified.segments[-1].is_index_wrong = False
+        report.findings[:] = [it for it in report.findings if it.file != verified.newer_index]
+        finding = Finding(
+            Severity.DAMAGE,
+            Flaw.MISSING_END,
+            last.target,
+            0,
+            f"batches up to {indexed}, according to its index",
+            f"an older copy, which ends with batch {report.next_index - 1}",
+            Span(report.next_index, indexed + 1),
+        )
+        report.add([finding])
 
     def _check_compacted(self, verified: Verified) -> None:
         """Compare the end of the log with the marks of compacted segments."""

@@ -187,7 +187,7 @@ def _refusals_of_files(verified: Verified, copies: Copies) -> list[str]:
             "to continue without it and reuse its offsets, move that index away"
         )
     elif is_end_lost:
-        path = f"{verified.report.directory}/{LIST_NAME}"
+        path = verified.newer_index or f"{verified.report.directory}/{LIST_NAME}"
         refusals.append(
             "the end of the log is missing: restore it from a backup, or, to continue without "
             f"it and reuse its offsets, move {path} away"

@@ -30,7 +30,7 @@ from quorumlog.log.state_snapshot import StateSnapshot, save_snapshot
 from quorumlog.replication.catch_up.resync import ResyncMarker, check_not_lost, write_marker
 from quorumlog.types import Index, NodeId, Offset, RecordData, Term
 from sim.disk import SimDisk, SimFile
-from sim.storage.batches import DIRECTORY, append, open_log
+from sim.storage.batches import DIRECTORY, append, open_complete, open_log
 from sim.storage.shapes import RING, SHAPES, Drafter, Shape, encrypted, plain_log, store
 from support.thorough import times
 
@@ -731,3 +731,18 @@ def test_a_hard_state_that_is_being_written_is_read_again(
     monkeypatch.setattr(SimFile, "read_at", written)
     assert verify_log(disk, DIRECTORY).report.is_clean
     lock.release()
+
+
+def test_an_older_copy_of_the_last_segment_is_reported_if_its_index_shows_more() -> None:
+    disk, copies = SimDisk(Random(1)), []
+    for _ in range(2):
+        log = open_log(disk)
+        append(log)
+        log.flush()
+        log.close()
+        copies.append(disk.content(FIRST))
+    disk.inode(FIRST).data[:] = copies[0]
+    with pytest.raises(Corrupt, match="an older copy"):
+        open_complete(disk)
+    finding = only(report_of(disk))
+    assert (finding.flaw, finding.indexes) == (Flaw.MISSING_END, Span(2, 3))
