@@ -30,7 +30,10 @@ from quorumlog.types import NodeId
 _FORMAT = 1
 _WITH_LEVEL = 2
 _IN_RECOVERY = 3
-_WAY_OUT = "Restore the file, or start with an empty directory as a new node"
+WAY_OUT = (
+    "Restore the file, or start with an empty directory as a new node. If the node has no peers, "
+    "restore a backup instead"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +119,7 @@ class IdentityFile:
             if self._disk.exists(f"{self._directory}/groups"):
                 raise UnusableDirectory(
                     f"{self._directory} has data but no {IDENTITY_NAME}, so the node that owns "
-                    f"the data is unknown. {_WAY_OUT}"
+                    f"the data is unknown. {WAY_OUT}"
                 )
             identity = Identity(NodeId(f"{self._prefix}{self._new_id()}"))
             self.save(identity)
@@ -150,7 +153,7 @@ class IdentityFile:
             RecursionError,
         ) as error:
             expected = f"a node identity of format {_FORMAT} or {_WITH_LEVEL}"
-            raise Corrupt(self._path, 0, expected, repr(error), _WAY_OUT) from error
+            raise Corrupt(self._path, 0, expected, repr(error), WAY_OUT) from error
         # The process that wrote it may have died before this sync. Other nodes will know the
         # identity, so it must be durable.
         self._disk.sync_directory(self._directory)

@@ -94,7 +94,8 @@ class DataDirectory:
             raise UnusableDirectory(
                 f"{path} holds the identity of node {self.identity.node_id} and no logs: a node "
                 "that lost its data must not rejoin with its old id. Start it with an empty "
-                "directory as a new node, and remove the old node from the cluster"
+                "directory as a new node, and remove the old node from the cluster. If it has no "
+                "peers, restore a backup instead"
             )
         disk.make_directory(self.groups)
         self._ensure_group_list(disk)

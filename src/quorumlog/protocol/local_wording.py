@@ -23,7 +23,7 @@ REPLACEMENTS: Final = (
     (r"choose another one with --data-dir", "connect to another directory"),
     (r"the disk of this node", "the disk"),
     (r"make space, then start the node again", "make space, then try again"),
-    (r", or start with an empty directory as a new node", " from a backup"),
+    (r", or start with an empty directory as a new node.*", " from a backup"),
     (r", so the node that owns the data is unknown", ""),
     (r"a node identity", "an identity"),
     (

@@ -28,7 +28,7 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.discovery.seeds import MAX_SEEDS
 from quorumlog.errors import QuorumlogError, UnusableDirectory
 from quorumlog.node.config import NodeConfig
-from quorumlog.node.identity import IdentityFile
+from quorumlog.node.identity import WAY_OUT, IdentityFile
 from quorumlog.node.main import (
     FAILED,
     NOT_A_MEMBER,
@@ -107,8 +107,7 @@ class Supervisor:
         present = further_workers_in(self._disk, config.data_dir)
         if present and not self._disk.exists(f"{config.data_dir}/{IDENTITY_NAME}"):
             raise UnusableDirectory(
-                f"{config.data_dir} has {WORKERS}/ but no {IDENTITY_NAME}: restore the file, or "
-                "start with an empty directory as a new node"
+                f"{config.data_dir} has {WORKERS}/ but no {IDENTITY_NAME}. {WAY_OUT}"
             )
         self._count = config.workers or max(present, default=0) + 1
         """How many workers the node is to have. Without the setting, it keeps those that it has."""
