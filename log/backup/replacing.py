@@ -67,6 +67,10 @@ def find_loss(
             f"it ends with batch {copied.last_index} at offset {copied.end_offset}, and the backup "
             f"with batch {described['last_index']} at offset {described['end_offset']}"
         )
+    # Retention moves the start in the mark before it removes a segment.
+    start_offset = max(described["start_offset"], _start_offset(disk, source, copied))
+    if start_offset < copied.start_offset:
+        return f"the segments with the offsets [{start_offset}, {copied.start_offset}) are missing"
     old, new = _header_at(disk, earlier, index), _header_at(disk, copy, index)
     if old is not None and new is not None and not _is_same(old, new):
         return f"it has other records than the backup before offset {old.next_offset}"
@@ -104,6 +108,14 @@ def _commit_floor(disk: Disk, directory: str) -> int:
         stored = stored_end(disk, directory)
         return 0 if stored is None else stored.mark.commit_floor
     return 0
+
+
+def _start_offset(disk: Disk, source: str, copied: CopiedLog) -> int:
+    """Where the log starts according to its last mark."""
+    with suppress(Corrupt, FileNotFoundError):
+        if (stored := stored_end(disk, source)) is not None:
+            return stored.mark.start_offset
+    return copied.start_offset
 
 
 def _header_at(disk: Disk, directory: str, index: int) -> BatchHeader | None:

@@ -354,6 +354,18 @@ def test_the_backup_of_an_embedded_log_keeps_records_that_the_log_has_lost(tmp_p
     quorumlog.backup(live, new)
 
 
+def test_a_backup_keeps_a_first_segment_that_is_lost_with_the_files_that_name_it(tmp_path):
+    """A power cut can take the list and the index, which are never synced."""
+    live, copy = tmp_path / "live", tmp_path / "copy"
+    fill(live, 20)
+    quorumlog.backup(live, copy)
+    first = min(live.glob("*.log"))
+    for path in (first, first.with_suffix(".index"), live / "segments.list"):
+        remove(path)
+    with pytest.raises(UnusableDirectory, match=r"the offsets \[0, \d+\) are missing"):
+        quorumlog.backup(live, copy)
+
+
 @pytest.mark.parametrize("which", [0, -1], ids=["first", "last"])
 @pytest.mark.parametrize("is_open", [False, True], ids=["closed", "open"])
 def test_no_tool_passes_over_a_missing_segment_at_either_end(tmp_path, which, is_open):
