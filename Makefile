@@ -174,6 +174,12 @@ year: setup ## A year of operation with every feature on: WORLD=simulated or pro
 	PYTHONPATH=src:tests:. $(BIN)/python -m year --seeds $(SEEDS) --start $(START) \
 		$(if $(WORLD),--world $(WORLD)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(COMMANDS),--commands $(COMMANDS)) $(if $(LOG),--log)
 
+.PHONY: accidents
+accidents: SEEDS = 1
+accidents: setup ## Lose, empty or put back each kind of file, and follow the advice: ONLY=3of3:node, SAMPLE=100, SEEDS=1 START=0, WORLD=processes
+	PYTHONPATH=src:tests:. $(BIN)/python -m year.accidents --seeds $(SEEDS) --start $(START) \
+		$(if $(WORLD),--world $(WORLD)) $(if $(ONLY),--only '$(ONLY)') $(if $(SAMPLE),--sample $(SAMPLE)) $(if $(LOG),--log)
+
 .PHONY: scale
 scale: setup ## Simulate a large cluster, and measure what its metadata costs: NODES=30 PARTITIONS=20000
 	PYTHONPATH=src:tests $(BIN)/python -m sim.scale --nodes $(NODES) --partitions $(PARTITIONS)

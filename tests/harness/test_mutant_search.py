@@ -11,6 +11,7 @@ from sim.forming.mutants import MUTANTS as FORMING_MUTANTS
 from sim.mutant import Mutant, find_failing_seed
 from sim.mutants import MUTANTS
 from sim.streams.mutants import MUTANTS as STREAM_MUTANTS
+from year.accidents.mutants import MUTANTS as ACCIDENT_MUTANTS
 from year.mutants import MUTANTS as YEAR_MUTANTS
 
 BUG = Mutant("bug", SimpleNamespace(function=None), "function", lambda right: right, within=5)
@@ -61,5 +62,6 @@ def test_recording_replaces_only_the_seed_of_this_mutant(seeds_file, monkeypatch
 
 
 def test_no_two_mutants_share_a_name_and_so_a_recorded_seed():
-    names = [mutant.name for mutant in (*MUTANTS, *FORMING_MUTANTS, *STREAM_MUTANTS, *YEAR_MUTANTS)]
+    mutants = *MUTANTS, *FORMING_MUTANTS, *STREAM_MUTANTS, *YEAR_MUTANTS, *ACCIDENT_MUTANTS
+    names = [mutant.name for mutant in mutants]
     assert len(set(names)) == len(names)

@@ -39,12 +39,14 @@ class Entry:
     Attributes:
         sent_ms, acknowledged_ms: the record was appended between these times.
         may_be_cut: a restore or a recovery may have ended its partition before it.
+        may_be_lost: a command has named it as lost.
     """
 
     content: Content
     sent_ms: int
     acknowledged_ms: int
     may_be_cut: bool = False
+    may_be_lost: bool = False
 
 
 @dataclass(slots=True)
@@ -55,6 +57,7 @@ class TopicLedger:
         retention_ms: None if the topic keeps its records for ever.
         trimmed: by partition, the offset before which the operator has deleted the records.
         erased: the streams that were deleted.
+        in_doubt: the records whose append has failed, so that they may exist.
         kept_until_ms: a deleted topic can be brought back at least until then. None: it exists.
     """
 
@@ -66,6 +69,7 @@ class TopicLedger:
     trimmed: dict[int, int] = field(default_factory=dict)
     erased: set[bytes] = field(default_factory=set)
     kept_until_ms: int | None = None
+    in_doubt: set[Content] = field(default_factory=set)
 
     def copy(self) -> "TopicLedger":
         return replace(
@@ -73,6 +77,7 @@ class TopicLedger:
             partitions=[dict(each) for each in self.partitions],
             trimmed=dict(self.trimmed),
             erased=set(self.erased),
+            in_doubt=set(self.in_doubt),
         )
 
     def acknowledge(self, partition: int, offset: int, entry: Entry) -> None:
@@ -86,6 +91,13 @@ class TopicLedger:
         for at, entry in entries.items():
             if at >= offset and entry.acknowledged_ms >= time_ms:
                 entries[at] = replace(entry, may_be_cut=True)
+
+    def allow_loss(self, partition: int, start: int, end: int | None) -> None:
+        """The present records from ``start`` to before ``end`` may be gone. None: to the last."""
+        entries = self.partitions[partition]
+        for at, entry in entries.items():
+            if start <= at and (end is None or at < end):
+                entries[at] = replace(entry, may_be_cut=True, may_be_lost=True)
 
     def settle(self, partition: int, end_offset: int) -> int:
         """Learn where a partition ends. Returns the number of records that were cut off."""
@@ -113,7 +125,7 @@ class TopicLedger:
         entries, name = self.partitions[partition], f"{self.name}/{partition}"
         for offset, content in found.items():
             expected = entries[offset].content if offset in entries else "no record"
-            if content != expected:
+            if content != expected and (offset in entries or content not in self.in_doubt):
                 raise Violation(f"{name} has {content} at offset {offset}, instead of {expected}")
         newest = {entries[offset].content.key: offset for offset in sorted(entries)}
         missing = {
@@ -128,7 +140,8 @@ class TopicLedger:
             )
         if self.kind is Kind.COMPACTED:
             for offset, content in found.items():
-                if newest[content.key] not in found:
+                last = newest[content.key]
+                if last not in found and not entries[last].may_be_lost:
                     raise Violation(f"{name} has a deleted key again at offset {offset}")
         return Counter(missing.values())
 
@@ -140,6 +153,8 @@ class TopicLedger:
         age_ms = now_ms - entry.sent_ms
         if offset < self.trimmed.get(partition, 0):
             return "a trim"
+        if entry.may_be_lost:
+            return "an accident"
         if self.retention_ms is not None and age_ms >= self.retention_ms:
             return "retention"
         if key in self.erased:

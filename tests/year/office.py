@@ -149,16 +149,11 @@ class Office:
         self.read_logs()
         began_ms = self.world.now_ms()
         problems, objects = await self.problems(), await self.check_objects()
-        try:
-            async with self.site.new_client() as client, asyncio.TaskGroup() as tasks:
-                await self._audit_names(client)
-                for topic in self.ledger.existing:
-                    tasks.create_task(self._audit_topic(client, topic))
-        except* (Violation, QuorumlogError) as errors:
+        if flaw := await self.read_everything():
             raise Violation(
-                f"{errors.exceptions[0]}. `cluster status` reports "
-                f"{sorted(problems) or 'no problem'}, and `cluster check-objects` {objects}"
-            ) from errors
+                f"{flaw}. `cluster status` reports {sorted(problems) or 'no problem'}, and "
+                f"`cluster check-objects` {objects}"
+            ) from flaw
         if objects.code != 0:
             raise Violation(f"all can be read, but `cluster check-objects` has {objects}")
         if alarms := problems & _FALSE_ALARMS:
@@ -168,6 +163,18 @@ class Office:
         # Nothing is appended near the middle of the audit, whatever the clocks differ by.
         middle_ms = (began_ms + self.world.now_ms()) // 2
         self.moments.append(Snapshot(middle_ms, self.ledger.copy()))
+
+    async def read_everything(self, timeout_s: float | None = None) -> Exception | None:
+        """Returns the first failure of a call, or the first difference from the ledger."""
+        flaw = None
+        try:
+            async with self.site.new_client(timeout_s) as client, asyncio.TaskGroup() as tasks:
+                await self._audit_names(client)
+                for topic in self.ledger.existing:
+                    tasks.create_task(self._audit_topic(client, topic))
+        except* (Violation, QuorumlogError) as errors:
+            flaw = errors.exceptions[0]
+        return flaw
 
     def read_logs(self) -> None:
         for event in self.world.new_log_events():

@@ -7,7 +7,7 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
@@ -20,13 +20,13 @@ from examples.local_cluster import free_address
 from quorumlog.client.client import AsyncClient
 from quorumlog.net.buckets.locations import open_bucket
 from quorumlog.ports import Bucket
-from quorumlog.runtime.system import SystemClock
+from quorumlog.runtime.system import SystemClock, SystemDisk
 from sim.history import Violation
 from support.command_line import COMMAND, environment_for
 from support.forked_command import popen, run_forked
 from support.s3_server import running_s3
 from support.small_disks import filled, mounted
-from year.world import MOST_WORKERS, Ended
+from year.world import EXITED, MOST_WORKERS, Ended
 
 _PATIENCE_S: Final = 180.0
 _DISK_MIB: Final = 64
@@ -40,12 +40,17 @@ class ProcessHost:
     def __init__(self, name: str, directory: Path) -> None:
         self.name = name
         self.listen, self.gossip, self.kafka = (free_address(MOST_WORKERS) for _ in range(3))
-        self.disk = directory / name
-        self.data_dir = str(self.disk / "data")
+        self.mount = directory / name
+        self.disk = SystemDisk()
+        self.data_dir = str(self.mount / "data")
         self.config_file = directory / f"{name}.toml"
         self._output = directory / f"{name}.log"
         self._read_bytes = 0
         self._process: Any = None
+
+    @property
+    def is_running(self) -> bool:
+        return self._process is not None and self._process.poll() is None
 
     def start(self) -> None:
         with self._output.open("ab") as output:
@@ -73,11 +78,11 @@ class ProcessHost:
         shutil.rmtree(self.data_dir, ignore_errors=True)
 
     def full_disk(self) -> AbstractContextManager[None]:
-        return filled(self.disk)
+        return filled(self.mount)
 
     def end(self) -> None:
         """Kill the node with its workers, which are in its process group."""
-        if self._process is not None and self._process.poll() is None:
+        if self.is_running:
             os.killpg(self._process.pid, signal.SIGKILL)
             self._process.wait()
         self._process = None
@@ -89,8 +94,11 @@ class ProcessHost:
                 if not line.endswith(b"\n"):
                     return
                 self._read_bytes += len(line)
-                with suppress(ValueError):  # the last words of a process, or a line that was cut
-                    yield {**json.loads(line), "process": self.name}
+                if line.startswith(b"quorumlog: "):
+                    error = line.decode().strip()
+                    yield {"event": EXITED, "level": "error", "error": error, "host": self.name}
+                with suppress(ValueError):  # such a line, or one that was cut
+                    yield {**json.loads(line), "host": self.name}
 
 
 class ProcessWorld:
@@ -120,9 +128,9 @@ class ProcessWorld:
     def new_host(self, name: str) -> ProcessHost:
         host = ProcessHost(name, self.directory)
         if self.can_fill_disks:
-            self._stack.enter_context(mounted(host.disk, _DISK_MIB))
+            self._stack.enter_context(mounted(host.mount, _DISK_MIB))
         else:
-            host.disk.mkdir()
+            host.mount.mkdir()
         self._stack.callback(host.end)
         self._hosts.append(host)
         return host
@@ -133,9 +141,11 @@ class ProcessWorld:
             *servers, request_timeout_s=timeout_s, connect_timeout_s=timeout_s, clock=SystemClock()
         )
 
-    async def run(self, arguments: Sequence[str], host: object = None) -> Ended:
+    async def run(
+        self, arguments: Sequence[str], host: object = None, variables: Mapping[str, str] = {}
+    ) -> Ended:
         ended = await asyncio.to_thread(
-            run_forked, arguments, environment_for([]), timeout_s=3 * _PATIENCE_S
+            run_forked, arguments, environment_for([]) | variables, timeout_s=3 * _PATIENCE_S
         )
         return Ended(ended.returncode, ended.stdout, ended.stderr)
 

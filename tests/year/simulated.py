@@ -13,7 +13,7 @@ import sys
 import threading
 import time
 import uuid
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
 from contextvars import ContextVar
 from dataclasses import replace
@@ -25,7 +25,7 @@ from unittest.mock import patch
 
 import structlog
 
-from quorumlog.backups.lost_nodes import check_lost
+from quorumlog.backups import lost_nodes
 from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.cli import connect
 from quorumlog.cli import main as command_line
@@ -65,8 +65,16 @@ class SimulatedWorld:
     patience_s = 90.0
     can_fill_disks = True
 
-    def __init__(self, seed: int, directory: Path, echo: Callable[[str], None] | None) -> None:
-        """``echo`` is called with each line that a node logs."""
+    def __init__(
+        self,
+        seed: int,
+        directory: Path,
+        echo: Callable[[str], None] | None,
+        *,
+        nodes_may_fail: bool = False,
+    ) -> None:
+        """``echo`` is called with each line that a node logs. Without ``nodes_may_fail``, a node
+        that exits with an error ends the run."""
         self.directory = directory
         self.loop = SimLoop(end_s=float("inf"), max_turns=sys.maxsize)
         self.trace = Trace(self.loop.time)
@@ -80,6 +88,7 @@ class SimulatedWorld:
         self._share = SimDisk(rng_for(seed, "share"))
         """The network mount with the buckets."""
         self._skipped_s = 0.0
+        self._nodes_may_fail = nodes_may_fail
         self._hosts = 0
         self._own_host = self.new_host("operator")
         self._events: list[dict[str, Any]] = []
@@ -108,12 +117,19 @@ class SimulatedWorld:
     def new_host(self, name: str) -> SimHost:
         self._hosts += 1
         rng = rng_for(self._seed, name)
-        return SimHost(name, self._hosts, self.directory, self._fabric, self._gossip, rng)
+        host = SimHost(name, self._hosts, self.directory, self._fabric, self._gossip, rng)
+        host.may_fail = self._nodes_may_fail
+        return host
 
     def new_client(self, servers: Sequence[str], timeout_s: float) -> AsyncClient:
         return self._fabric.new_client(servers, present_process(), self._rng, timeout_s)
 
-    async def run(self, arguments: Sequence[str], host: SimHost | None = None) -> Ended:
+    async def run(
+        self,
+        arguments: Sequence[str],
+        host: SimHost | None = None,
+        variables: Mapping[str, str] = {},
+    ) -> Ended:
         process = (host or self._own_host).new_process("command")
         settings = connect.CliContext(connector=self._fabric.client(process), environment={})
         call, context = BlockingCall[int](), process.context()
@@ -122,6 +138,7 @@ class SimulatedWorld:
             redirect_stdout(io.StringIO()) as stdout,
             redirect_stderr(io.StringIO()) as stderr,
             patch.object(sys, "stdin", io.StringIO()),
+            patch.dict(os.environ, variables),
         ):
             code = await call.run(lambda: context.run(command_line.run, arguments, settings))
         process.kill()
@@ -165,7 +182,7 @@ class SimulatedWorld:
     def _installed(self) -> Iterator[None]:
         _import_product()
         chance = rng_for(self._seed, "system")
-        seed = random.Random.seed
+        seed, run = random.Random.seed, self._run_for_command
 
         def seed_from_chance(rng: random.Random, value: Any = None, version: int = 2) -> None:
             seed(rng, chance.getrandbits(64) if value is None else value, version)
@@ -182,6 +199,8 @@ class SimulatedWorld:
                 (time_slices, "perf_counter", lambda: 0.0),
                 (joining, "socket", SimpleNamespace(gethostname=lambda: "host")),
                 (joining, "os", SimpleNamespace(getpid=lambda: 1)),
+                (lost_nodes, "asyncio", SimpleNamespace(run=run, gather=asyncio.gather)),
+                (lost_nodes, "_accepts", _no_other_program_listens),
                 (self.loop, "run_in_executor", self._run_in_executor),
             ):
                 stack.enter_context(patch.object(target, name, value))
@@ -198,9 +217,7 @@ class SimulatedWorld:
                     (ThreadExecutor, self._new_executor),
                     (TieringConfig, _with_small_parts),
                     (open_bucket, self._open_bucket),
-                    (connect.run_async, self._run_for_command),
-                    # The scenario recovers a node only after it has destroyed the others.
-                    (check_lost, lambda *_: None),
+                    (connect.run_async, run),
                 )
             )
             yield
@@ -224,7 +241,8 @@ class SimulatedWorld:
 
     def _note_event(self, target: object, level: str, event: dict[str, Any]) -> None:
         if level != "debug":
-            event = {**event, "level": level, "process": present_process().name}
+            process = present_process()
+            event = {**event, "level": level, "process": process.name, "host": process.host.name}
             self._events.append(event)
             if self._echo is not None:
                 self._echo(f"{self.loop.time():.3f} {event}")
@@ -238,6 +256,10 @@ def _import_product() -> None:
         package = import_module(f"quorumlog.{name}")
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             import_module(module.name)
+
+
+async def _no_other_program_listens(address: str) -> bool:
+    return False
 
 
 def _with_small_parts(*arguments: Any, **named: Any) -> TieringConfig:

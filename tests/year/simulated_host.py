@@ -8,7 +8,7 @@ import asyncio
 import json
 import random
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import AsyncExitStack, closing, contextmanager, nullcontext
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,24 +18,26 @@ from quorumlog.api.peers.calls import GrpcPeerCalls
 from quorumlog.api.peers.streams import GrpcPeers
 from quorumlog.broker.peer_calls import introduction_of
 from quorumlog.discovery.config import GossipConfig
-from quorumlog.errors import NodeRemoved, NotLeader, OutcomeUnknown, Unavailable
+from quorumlog.errors import NodeRemoved, NotLeader, OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.kafka import listener
 from quorumlog.net.addresses import parse_address
 from quorumlog.node import node as node_module
 from quorumlog.node.config import NodeConfig, load_config
-from quorumlog.node.main import NOT_A_MEMBER
+from quorumlog.node.main import exit_code_of
 from quorumlog.node.ports import kafka_port, server
 from quorumlog.node.workers.messages import Assignment, Others
 from quorumlog.node.workers.supervisor import Supervisor
 from quorumlog.node.workers.worker import FirstWorker, FurtherWorker
 from quorumlog.ports import Member, MemberState
 from quorumlog.protocol._pb import peer_pb2
+from quorumlog.runtime.logger import get_logger
 from sim.disk import SimDisk
 from sim.forming.simulated_gossip import SimGossip, SimGossipMembership
 from sim.kafka.ports import METHOD, Sessions
 from sim.key_stores import SimKeyStores
 from sim.process import PROCESS, Process
 from sim.rpc import REFUSED, RpcFabric, RpcServer
+from year.world import EXITED
 
 _FILLER_BYTES = 4 << 20
 _CALL_S = 2.0
@@ -58,7 +60,11 @@ def present_process() -> HostProcess:
 
 
 class SimHost:
-    """Implements :class:`year.world.Host`."""
+    """Implements :class:`year.world.Host`.
+
+    Attributes:
+        may_fail: if false, a node that exits with an error ends the run, unless it was removed.
+    """
 
     def __init__(
         self,
@@ -74,6 +80,7 @@ class SimHost:
         self.listen, self.gossip, self.kafka = (f"{address}:{it}" for it in (7400, 7946, 9092))
         self.data_dir = f"/machines/{name}/data"
         self.config_file = directory / f"{name}.toml"
+        self.may_fail = False
         self.fabric = fabric
         self.gossip_network = gossip
         self.rng = rng
@@ -91,15 +98,32 @@ class SimHost:
         self._processes.append(process := HostProcess(name, self))
         return process
 
+    @property
+    def is_running(self) -> bool:
+        return self._serving is not None and not self._serving.done()
+
     def start(self) -> None:
         async def serve() -> int:
             config = load_config({}, {}, str(self.config_file))
             return await _Supervisor(config, {}, self._stop).run()
 
+        if self._serving is not None:  # the node has exited
+            self._end_processes()
+            self.disk.kill()
         self._stop = asyncio.Event()
         self._serving = self.fabric.network.loop.spawn(
-            self.new_process(self.name), serve(), "serve"
+            self.new_process(self.name), self.exit_code_of(serve()), "serve"
         )
+
+    async def exit_code_of(self, main: Coroutine[Any, Any, int]) -> int:
+        """Run the ``main`` of a process of the node, and log the error that it would print."""
+        try:
+            return await main
+        except QuorumlogError as error:
+            if not self.may_fail and not isinstance(error, NodeRemoved):
+                raise
+            get_logger(__name__).error(EXITED, error=str(error))
+            return exit_code_of(error)
 
     async def stop(self) -> None:
         self._stop.set()
@@ -132,13 +156,14 @@ class SimHost:
         disk.capacity_bytes = None
 
     def _end_processes(self) -> None:
+        self._serving = None
         while self._processes:
             self._processes.pop().kill()
 
 
 class _Supervisor(Supervisor):
     async def _run_process(self, worker: Any, assignment: Assignment) -> int:
-        """Run the worker in a simulated process. A failure of its node ends the run."""
+        """Run the worker in a simulated process."""
         host, loop = present_process().host, asyncio.get_running_loop()
         process = host.new_process(f"{host.name}+{assignment.number}")
         kind = _FurtherWorker if assignment.number else _FirstWorker
@@ -151,14 +176,12 @@ class _Supervisor(Supervisor):
             waits = [asyncio.create_task(each.wait()) for each in (stop, node.failed)]
             await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
             await node.close()
-            reports.feed_eof()
-            if isinstance(node.failure, NodeRemoved):
-                return NOT_A_MEMBER
             if node.failure is not None:
                 raise node.failure
             return 0
 
-        serving = loop.spawn(process, serve(), "worker")
+        serving = loop.spawn(process, host.exit_code_of(serve()), "worker")
+        serving.add_done_callback(lambda _: reports.feed_eof())
         worker.writer = SimpleNamespace(write=channel.tell)
         if worker is self._first:
             self._told = None

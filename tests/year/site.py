@@ -32,12 +32,14 @@ class Site:
         bucket: the location of the object storage.
         keys: the key file of all nodes.
         workers: the number of workers that each host is to have, by its name.
+        settings: what differs from the usual settings at each start of a host, by its name.
     """
 
     def __init__(self, world: World, name: str) -> None:
         self.name = name
         self.hosts: list[Host] = []
         self.workers: dict[str, int] = {}
+        self.settings: dict[str, dict[str, Any]] = {}
         self.bucket = world.new_location(f"{name}-objects")
         self.keys = str(world.directory / f"{name}-keys.toml")
         self._world = world
@@ -61,7 +63,8 @@ class Site:
             "keys": self.keys,
             "object_storage": self.bucket,
         }
-        lines = (f"{name} = {json.dumps(value)}\n" for name, value in (settings | changed).items())
+        settings |= self.settings.get(host.name, {}) | changed
+        lines = (f"{name} = {json.dumps(value)}\n" for name, value in settings.items())
         host.config_file.write_text("".join(lines))
         host.start()
 
@@ -100,8 +103,9 @@ class Site:
         async with self.new_client() as client:
             await until(self._world, obstacle)
 
-    def new_client(self) -> AsyncClient:
-        return self._world.new_client([each.listen for each in self.hosts], self._world.patience_s)
+    def new_client(self, timeout_s: float | None = None) -> AsyncClient:
+        servers = [each.listen for each in self.hosts]
+        return self._world.new_client(servers, timeout_s or self._world.patience_s)
 
     @property
     def kafka_servers(self) -> list[str]:

@@ -69,3 +69,21 @@ def test_metadata_that_goes_back_undoes_changes_of_topics_and_keeps_later_record
     ledger = Ledger({"t": later, "new": topic_with(C)})
     ledger.take_topics_of(Ledger({"t": topic_with(A)}))
     assert ledger == Ledger({"t": topic_with(A, B)})
+
+
+def test_a_named_loss_covers_its_offsets_and_no_later_record():
+    topic = topic_with(A, B, C)
+    topic.allow_loss(0, 1, None)
+    assert topic.check(0, {0: A}, now_ms=0) == {"an accident": 2}
+    topic.settle(0, end_offset=1)
+    topic.acknowledge(0, 1, Entry(C, 0, 0))
+    for found in ({0: A}, {1: C}):
+        with pytest.raises(Violation, match="has lost 1 of 2"):
+            topic.check(0, found, now_ms=0)
+
+
+def test_a_record_in_doubt_may_appear_but_replaces_no_other():
+    topic = topic_with(A, in_doubt={B})
+    assert topic.check(0, {0: A, 1: B}, now_ms=0) == {}
+    with pytest.raises(Violation, match="instead of"):
+        topic.check(0, {0: B}, now_ms=0)

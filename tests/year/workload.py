@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.errors import TimedOut
+from quorumlog.errors import QuorumlogError, TimedOut
 from quorumlog.eventstore import NewEvent
 from sim.history import Violation
 from year.ledger import Content, Entry, Kind, Ledger, TopicLedger
@@ -63,6 +63,24 @@ class Workload:
         async with site.new_client() as client, client.producer(PRICES) as producer:
             sent = await producer.send(content.value, key=content.key)
         self._enter(ledger.topics[PRICES], 0, sent.offset, content, sent_ms)
+
+    async def write_to_each_partition(
+        self, client: AsyncClient, topic: TopicLedger, size_bytes: int = 0
+    ) -> None:
+        """Append a record to all partitions at once. Unlike the other calls, these may fail."""
+
+        async def append(partition: int) -> None:
+            content = Content(None, self._new_values()[0].ljust(size_bytes))
+            sent_ms = self._world.now_ms()
+            try:
+                async with client.producer(topic.name) as producer:
+                    sent = await producer.send(content.value, partition=partition)
+            except QuorumlogError:
+                topic.in_doubt.add(content)
+            else:
+                self._enter(topic, partition, sent.offset, content, sent_ms)
+
+        await asyncio.gather(*map(append, range(len(topic.partitions))))
 
     def close_stream(self, stream: bytes) -> None:
         """Append no further event to a stream."""
@@ -124,8 +142,10 @@ class Workload:
 
     async def check_stream(self, client: AsyncClient, topic: TopicLedger) -> None:
         """Load one stream, which the store finds by its key index."""
-        contents = [entry.content for _, entry in sorted(topic.partitions[0].items())]
-        streams = sorted({each.key for each in contents} - topic.erased)
+        entries = [entry for _, entry in sorted(topic.partitions[0].items())]
+        contents = [entry.content for entry in entries]
+        incomplete = {entry.content.key for entry in entries if entry.may_be_lost}
+        streams = sorted({each.key for each in contents} - topic.erased - incomplete)
         if not streams:
             return
         stream = self._rng.choice(streams)
@@ -140,7 +160,8 @@ class Workload:
         """Run the group and the queue until they have handed out every record at least once."""
         async with site.new_client() as client, asyncio.TaskGroup() as tasks:
             tasks.create_task(self._bill(client, ledger.topics[ORDERS]))
-            tasks.create_task(self._work(client, ledger.topics[JOBS]))
+            if JOBS in ledger.topics:
+                tasks.create_task(self._work(client, ledger.topics[JOBS]))
 
     async def _bill(self, client: AsyncClient, topic: TopicLedger) -> None:
         async def take() -> list[bytes]:
@@ -166,7 +187,7 @@ class Workload:
         self, topic: TopicLedger, reader: str, take: Callable[[], Awaitable[list[bytes]]]
     ) -> None:
         processed = self._processed[topic.name]
-        due = set(_untrimmed_values(topic))
+        due = set(_owed_values(topic))
 
         async def obstacle() -> str | None:
             while not due <= processed:
@@ -186,7 +207,9 @@ async def read_events(client: AsyncClient, topic: str) -> dict[int, Content]:
     return {it.position: Content(it.stream.encode(), it.data.encode()) async for it in events}
 
 
-def _untrimmed_values(topic: TopicLedger) -> Iterable[bytes]:
+def _owed_values(topic: TopicLedger) -> Iterable[bytes]:
     for partition, entries in enumerate(topic.partitions):
         start = topic.trimmed.get(partition, 0)
-        yield from (entry.content.value for offset, entry in entries.items() if offset >= start)
+        for offset, entry in entries.items():
+            if offset >= start and not entry.may_be_lost:
+                yield entry.content.value

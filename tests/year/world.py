@@ -1,16 +1,19 @@
 """What the scenario needs of its surroundings. `simulated.py` and `processes.py` provide it."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Protocol
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.ports import Bucket
+from quorumlog.ports import Bucket, Disk
 
 MOST_WORKERS: Final = 3
+
+EXITED: Final = "exited"
+"""The log event for the ``error`` that a process of a node has printed before its exit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,8 +29,12 @@ class Ended:
         """What the command has printed for ``--json``."""
         return json.loads(self.stdout)
 
+    @property
+    def text(self) -> str:
+        return (self.stdout + self.stderr).strip()
+
     def __str__(self) -> str:
-        return f"exit code {self.code}: {(self.stdout + self.stderr).strip()[:2000]}"
+        return f"exit code {self.code}: {self.text[:2000]}"
 
 
 class Host(Protocol):
@@ -39,6 +46,11 @@ class Host(Protocol):
     kafka: str
     data_dir: str
     config_file: Path
+    disk: Disk
+
+    @property
+    def is_running(self) -> bool:
+        """False before the start of the node, and after it was stopped or has exited."""
 
     def start(self) -> None:
         """Run ``quorumlog serve --config``, and do not wait for it."""
@@ -83,8 +95,13 @@ class World(Protocol):
 
     def new_client(self, servers: Sequence[str], timeout_s: float) -> AsyncClient: ...
 
-    async def run(self, arguments: Sequence[str], host: Host | None = None) -> Ended:
-        """Run ``quorumlog`` on ``host``, or on the machine of the operator."""
+    async def run(
+        self, arguments: Sequence[str], host: Host | None = None, variables: Mapping[str, str] = {}
+    ) -> Ended:
+        """Run ``quorumlog`` on ``host``, or on the machine of the operator.
+
+        ``variables`` are added to its environment.
+        """
 
     def new_location(self, name: str) -> str:
         """Create an empty bucket, and return it as ``object_storage`` and the commands take it."""
@@ -104,4 +121,4 @@ class World(Protocol):
         """Read a whole partition with a client of Kafka. Returns the values by their offsets."""
 
     def new_log_events(self) -> list[dict[str, Any]]:
-        """What the nodes have logged since the last call."""
+        """What the nodes have logged since the last call. ``host`` is the name of the machine."""

@@ -39,6 +39,13 @@ async def back_up(office: Office) -> None:
         raise Violation(f"--keep has dropped {taken['dropped']}, which a point in time needs")
 
 
+async def back_up_now(office: Office) -> None:
+    """Take a backup, and nothing else."""
+    began_ms = office.world.now_ms()
+    taken = succeeded(("cluster", "backup"), await _run_backup(office)).document
+    _enter_backup(office, taken["backup"], began_ms)
+
+
 async def back_up_if_possible(office: Office, timeout_s: float) -> None:
     """A backup may fail. If it does not, it owes everything, and a later restore may use it."""
     began_ms = office.world.now_ms()
@@ -101,12 +108,12 @@ async def restore_cluster(office: Office) -> None:
     if not office.backups or office.rng.random() < 0.5:
         await back_up(office)
     backup = office.rng.choice(list(office.backups)[-2:])
-    await _replace_cluster(office, office.backups[backup].ledger, f"--backup={backup}")
+    await replace_cluster(office, office.backups[backup].ledger, f"--backup={backup}")
 
 
 async def restore_point_in_time(office: Office) -> None:
     moment = await _choose_moment(office)
-    await _replace_cluster(office, moment.ledger, _at(moment), _backup_before(office, moment))
+    await replace_cluster(office, moment.ledger, _at(moment), _backup_before(office, moment))
 
 
 async def _choose_moment(office: Office) -> Snapshot:
@@ -128,7 +135,7 @@ def _at(moment: Snapshot) -> str:
     return f"--at={datetime.fromtimestamp(moment.time_ms / 1000, UTC).isoformat()}"
 
 
-async def _replace_cluster(
+async def replace_cluster(
     office: Office, owed: Ledger, choice: str, earlier: Ledger | None = None
 ) -> None:
     """``earlier`` is the backup to which the metadata of a point in time may go back."""

@@ -21,15 +21,20 @@ _TOMBSTONE_DAYS: Final = 10
 
 
 async def create_shop(office: Office) -> None:
-    await _create(office, ORDERS, Kind.PLAIN, partitions=2)
-    await _create(office, CLICKS, Kind.KAFKA, retention_ms=office.days_ms(_RETENTION_DAYS))
-    await _create(office, PRICES, Kind.COMPACTED)
-    await _create(office, ACCOUNTS, Kind.EVENTS)
-    await _create(office, JOBS, Kind.PLAIN)
+    await create(office, ORDERS, Kind.PLAIN, partitions=2)
+    await create(office, CLICKS, Kind.KAFKA, retention_ms=office.days_ms(_RETENTION_DAYS))
+    await create(office, PRICES, Kind.COMPACTED)
+    await create(office, ACCOUNTS, Kind.EVENTS)
+    await create(office, JOBS, Kind.PLAIN)
 
 
-async def _create(
-    office: Office, name: str, kind: Kind, partitions: int = 1, retention_ms: int | None = None
+async def create(
+    office: Office,
+    name: str,
+    kind: Kind,
+    *more_flags: str,
+    partitions: int = 1,
+    retention_ms: int | None = None,
 ) -> TopicLedger:
     """All but the compacted topics move their old records to the bucket."""
     topic = TopicLedger(name, kind, [{} for _ in range(partitions)], retention_ms)
@@ -46,7 +51,7 @@ async def _create(
         flags.append(f"--local-retention-ms={office.days_ms(_LOCAL_DAYS)}")
     if kind is Kind.EVENTS:
         flags += ["--key-index=on", "--cleanup=scavenge", *lags]
-    await office.site.succeed("topic", "create", name, *flags)
+    await office.site.succeed("topic", "create", name, *flags, *more_flags)
     office.ledger.topics[name] = topic
     return topic
 
@@ -64,7 +69,7 @@ async def make_room_for_a_topic(office: Office) -> None:
 
 async def create_topic(office: Office) -> None:
     await make_room_for_a_topic(office)
-    await _create(office, office.new_name(f"{PREFIX}notes"), Kind.PLAIN)
+    await create(office, office.new_name(f"{PREFIX}notes"), Kind.PLAIN)
     await office.write()
 
 
