@@ -18,7 +18,7 @@ from quorumlog.types import Offset
 
 if TYPE_CHECKING:
     from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
-    from quorumlog.log.reading.counting import BlockCache
+    from quorumlog.log.cleaning.counting import BlockCache
 
 _FIRST_PAUSE_S: Final = 60.0
 _LONGEST_PAUSE_S: Final = 600.0
@@ -152,13 +152,13 @@ class MaintenanceTask:
 
     @cached_property
     def _counted(self) -> "BlockCache":
-        from quorumlog.log.reading.counting import BlockCache
+        from quorumlog.log.cleaning.counting import BlockCache
 
         return BlockCache()
 
     def _start_of_newest(self, segments: list[SegmentInfo]) -> Offset:
         """Where the records begin that the limit keeps. Offsets without a record do not count."""
-        from quorumlog.log.reading.counting import newest_blocks, start_of_newest
+        from quorumlog.log.cleaning.counting import newest_blocks, start_of_newest
 
         blocks = newest_blocks(self._log, segments, segments[-1].next_offset, self._counted)
         return start_of_newest(blocks, self._retention.records or 0)

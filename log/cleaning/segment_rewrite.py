@@ -13,12 +13,12 @@ from quorumlog.log.cleaning.compaction_plan import (
     joined_state,
     runs_to_join,
 )
+from quorumlog.log.cleaning.counting import read_offsets
 from quorumlog.log.cleaning.record_filter import with_gaps
 from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT
 from quorumlog.log.format.batch import Batch, BatchHeader, Kind
 from quorumlog.log.log import Log
 from quorumlog.log.pacer import Pacer
-from quorumlog.log.reading.counting import read_offsets
 from quorumlog.log.reading.reader import Range, read_batches
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.mark import Mark

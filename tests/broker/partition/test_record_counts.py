@@ -8,8 +8,8 @@ import pytest
 from quorumlog.broker.partition.record_counts import RecordCounts
 from quorumlog.broker.reconcilers.cleaning import aborted
 from quorumlog.broker.status.backlogs import backlogs_here
+from quorumlog.log.cleaning import counting
 from quorumlog.log.format.transaction_end import Outcome
-from quorumlog.log.reading import counting
 from support.cleaned_transactions import COMPACTED, Cleaned, values_of
 from support.kafka_batches import Sent
 from support.virtual_time import simulated

@@ -1,7 +1,7 @@
 """Counts the records that readers get from a partition: for retention, lags and "the last N".
 
 Aborted records, compaction, a repair and a recovery leave holes in the offsets, and open
-transactions follow the stable offset. None of these count. ``log/reading/counting.py`` counts the
+transactions follow the stable offset. None of these count. ``log/cleaning/counting.py`` counts the
 local log in *blocks*, and the objects in the bucket are downloaded for it. The leader remembers the
 blocks, so it reads each batch about once.
 
@@ -31,9 +31,7 @@ from quorumlog.broker.partition.uploaded import (
 )
 from quorumlog.broker.tiering.reader import BucketReader
 from quorumlog.errors import IndexOutOfRange, OffsetOutOfRange
-from quorumlog.log.format.batch import iterate_batches
-from quorumlog.log.log import SegmentInfo
-from quorumlog.log.reading.counting import (
+from quorumlog.log.cleaning.counting import (
     Block,
     BlockCache,
     IsAborted,
@@ -42,6 +40,8 @@ from quorumlog.log.reading.counting import (
     read_block,
     read_offsets,
 )
+from quorumlog.log.format.batch import iterate_batches
+from quorumlog.log.log import SegmentInfo
 from quorumlog.ports import Executor
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.time_slices import TimeSlices
