@@ -1,5 +1,6 @@
 """Damage of a log, as values that verify, repair and the scrubber share."""
 
+from dataclasses import field
 from enum import StrEnum
 from typing import Final, NamedTuple
 
@@ -106,7 +107,7 @@ class Finding:
     found: str
     indexes: Span | None = None
     offsets: Span | None = None
-    advice: str = ""
+    advice: str = field(default="", kw_only=True)
 
     def __str__(self) -> str:
         reach = "" if self.offsets is None else f"; offsets {self.offsets}"

@@ -17,6 +17,7 @@ from quorumlog.errors import DiskFull, InvalidArgument, KeyMissing, NotFound, Un
 from quorumlog.log.segments.key_ring import write_new_key
 from quorumlog.node.identity import Identity, IdentityFile
 from quorumlog.node.node import Node
+from quorumlog.replicated.replicated import GROUP
 from quorumlog.runtime.system import SystemDisk
 from quorumlog.types import NodeId
 from support.local_nodes import config_in, produce, read_all
@@ -200,7 +201,8 @@ async def test_a_node_without_metadata_cannot_be_backed_up(
 ) -> None:
     with pytest.raises(UnusableDirectory, match="not the data directory"):
         back_up_node(tmp_path, tmp_path / "backup")
-    for node_id, cluster_id, reason in (("a", "", "no cluster"), ("billing.1", "c", "Replicated")):
+    of_machine = f"Replicated.*`quorumlog backup {tmp_path}/billing.1/groups/{GROUP} "
+    for node_id, cluster_id, reason in (("a", "", "no cluster"), ("billing.1", "c", of_machine)):
         identity = Identity(NodeId(node_id), cluster_id)
         (tmp_path / node_id).mkdir()
         IdentityFile(SystemDisk(), str(tmp_path / node_id)).save(identity)

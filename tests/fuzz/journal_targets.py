@@ -1,5 +1,6 @@
-"""Fuzz targets for the journal of a node."""
+"""Fuzz targets for the journal and the commit file of a node."""
 
+from random import Random
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -9,7 +10,9 @@ from quorumlog.errors import ProtocolError, StorageError
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.journal.anchor import Anchor
 from quorumlog.log.journal.entries import RoundBuilder, entries_of
+from quorumlog.log.replica.commit_file import CommitEntry, KnownCommit, commit_path_of, load_commits
 from quorumlog.types import Index, RaftGroupId, Term
+from sim.disk import SimDisk
 
 _CRC_AT: Final = 4
 _CHECKED_AT: Final = 8
@@ -44,7 +47,24 @@ def _repair_anchor(data: bytes) -> bytes:
     return data[:_CRC_AT] + crc32c(checked).to_bytes(4, "little") + checked
 
 
+def _commit_files() -> list[bytes]:
+    commits = [KnownCommit(RaftGroupId(n), Index(9 * n), Term(2), n == 1) for n in range(3)]
+    return [b"".join(each.encode() for each in commits)]
+
+
+def _check_commit_file(data: bytes) -> None:
+    disk = SimDisk(Random(0))
+    disk.make_directory("data")
+    disk.open(commit_path_of("data/groups"), create=True).write_at(0, [data])
+    commits = load_commits(disk, "data/groups")
+    expect(all(each.encode() in data for each in commits), "only whole entries count")
+    first = next((each for each in commits if each.group == 1), None)
+    found = CommitEntry(disk, "data/groups", RaftGroupId(1)).load()
+    expect(found == first, "the reader of one entry agrees with the reader of all")
+
+
 JOURNAL_TARGETS: Final = (
     Target("journal-round", _check_round, (ProtocolError, StorageError), _rounds),
     Target("journal-anchor", _check_anchor, (ProtocolError,), _anchors, _repair_anchor),
+    Target("commit-file", _check_commit_file, (), _commit_files),
 )

@@ -1,5 +1,6 @@
 """Fuzz targets for the settings and the identity of a node, and for requests of clients."""
 
+from contextlib import suppress
 from dataclasses import asdict
 from random import Random
 from typing import Final
@@ -19,6 +20,7 @@ from quorumlog.errors import (
     ProtocolError,
     RecordTooLarge,
     UnusableDirectory,
+    WrongCluster,
 )
 from quorumlog.local.node.last_run import LastRun
 from quorumlog.log.format.batch import Draft
@@ -26,11 +28,13 @@ from quorumlog.log.format.records import encode_body
 from quorumlog.net.addresses import parse_address
 from quorumlog.node.config import NodeConfig, load_config
 from quorumlog.node.identity import Identity, IdentityFile, Proposal, Seat
+from quorumlog.node.joining.claims import CLAIM_NAME, Claim, check_not_claimed, save_claim
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.types import NodeId, RecordData
 from sim.disk import SimDisk
 
 _IDENTITY_PATH: Final = "data/node.json"
+_CLAIM_PATH: Final = f"data/{CLAIM_NAME}"
 _LIMITS: Final = Limits(max_record_bytes=1000, max_batch_bytes=4000)
 
 
@@ -66,6 +70,22 @@ def _check_identity(data: bytes) -> None:
     expect(all(isinstance(text, str) for text in texts), "names and addresses are strings")
     file.save(identity)
     expect(file.load_or_create() == identity, "a saved identity is loaded unchanged")
+
+
+def _claims() -> list[bytes]:
+    disk = SimDisk(Random(0))
+    disk.make_directory("data")
+    save_claim(disk, "data", NodeId("a"), Claim("cluster", "b:7400", "b:7401", "old", True))
+    return [disk.content(_CLAIM_PATH)]
+
+
+def _check_claim(data: bytes) -> None:
+    """The file stops its own node, or is ignored."""
+    disk = SimDisk(Random(0))
+    disk.make_directory("data")
+    disk.open(_CLAIM_PATH, create=True).write_at(0, [data])
+    with suppress(WrongCluster):
+        check_not_claimed(disk, "data", NodeId("a"))
 
 
 def _configs() -> list[bytes]:
@@ -177,6 +197,7 @@ def _check_last_run(data: bytes) -> None:
 NODE_TARGETS: Final = (
     Target("last-run", _check_last_run, (ProtocolError,), _last_runs),
     Target("identity", _check_identity, (Corrupt, UnusableDirectory), _identities),
+    Target("claim", _check_claim, (), _claims),
     Target("config-file", _check_config, (ConfigError,), _configs),
     Target("address", _check_address, (ConfigError,), lambda: [b"127.0.0.1:7400", b"[::1]:1"]),
     Target(

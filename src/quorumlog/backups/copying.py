@@ -340,7 +340,7 @@ def identity_in(disk: Disk, source: str) -> Identity:
         raise UnusableDirectory(
             f"{source} belongs to a node of a quorumlog.Replicated state machine, which cannot be "
             "restored from a backup: copy only its log, with "
-            f"`quorumlog backup {source}/groups/0 BACKUP`"
+            f"`quorumlog backup {shlex.quote(f'{source}/{GROUPS}/1')} BACKUP`"
         )
     if not identity.cluster_id:
         raise UnusableDirectory(f"the node of {source} is in no cluster yet: it has no data")

@@ -111,10 +111,10 @@ def check_not_claimed(disk: Disk, directory: str, node: NodeId) -> None:
             tree = json.loads(file.read_at(0, file.size_bytes()))
         finally:
             file.close()
-        claim = Claim(**tree["claim"])
+        error = refusal(Claim(**tree["claim"]), directory)
         # The member's own disk gets the file if it is mounted while the new node runs.
         is_own = tree["node_id"] == node
     except (OSError, ValueError, LookupError, TypeError):
         return  # if the other cluster still runs, it claims the address again
     if is_own:
-        raise refusal(claim, directory)
+        raise error
