@@ -370,7 +370,20 @@ async def test_a_bug_of_the_handler_is_a_status_and_is_logged_once(port):
     assert [each["event"] for each in lines] == ["http_request_failed"]
 
 
-async def test_close_ends_all_connections(port):
+async def test_close_waits_for_the_response_to_a_request_in_progress(port):
+    port.start()
+    reader, _ = await port.call(GET.replace(b"/a", b"/held") + GET)
+    await until(lambda: port.held)
+    closing = asyncio.create_task(port.server.close())
+    await until(lambda: all(each._is_stopping for each in port.server._connections))
+    port.release.set()
+    assert await response(reader) == (200, b"GET /held\n")
+    assert await reader.read() == b""
+    await closing
+
+
+async def test_close_ends_all_connections(port, monkeypatch):
+    monkeypatch.setattr("quorumlog.net.http_server.server.STOP_S", 0.01)
     port.start()
     sent = (b"", GET[:5], GET.replace(b"/a", b"/held"))
     readers = [(await port.call(each))[0] for each in sent]

@@ -94,6 +94,8 @@ class Connection:
         self._reader = asyncio.StreamReader(self._limits.head_bytes)
         self._unparsed = b""
         self._has_ended = False
+        self._is_stopping = False
+        self._owes_response = False
         self._handling: asyncio.Timeout | None = None
         """A time limit around the running handler, which is set only to cancel it when the caller
         leaves."""
@@ -138,6 +140,12 @@ class Connection:
     async def _closed(self) -> None:
         with suppress(OSError):
             await self._writer.wait_closed()
+
+    def stop(self) -> bool:
+        """Start no further request. Returns whether a response is owed, for which the server should
+        wait. A long poll or a stream changes nothing, and can be cut off."""
+        self._is_stopping = True
+        return self._owes_response and not self._ends_with_caller
 
     def evict(self) -> None:
         """End the connection, whatever it waits for. :meth:`run` returns soon."""
@@ -196,18 +204,21 @@ class Connection:
     async def _serve(self) -> None:
         while True:
             try:
-                if (request := await self._receive()) is None:
+                request = await self._receive()
+                if request is None or self._is_stopping:
                     return
+                self._owes_response = True
                 response = await self._handle(request)
             except Refusal as refusal:
                 response = text_response(refusal.status, str(refusal))
                 response = response._replace(headers=refusal.headers)
             self.waiting_since_s = self._loop.time()
             await self._send(response)
-            if self._parser.their_state not in (h11.DONE, h11.MUST_CLOSE):
+            if self._is_stopping or self._parser.their_state not in (h11.DONE, h11.MUST_CLOSE):
                 return await self._linger()
             if self._parser.our_state is not h11.DONE:
                 return
+            self._owes_response = False
             self._unparsed = self._parser.trailing_data[0]
             self._begin_request()
             del request, response  # they may be large, and the connection idle for long
@@ -319,7 +330,7 @@ class Connection:
             if self._parser.their_state is h11.SEND_BODY and self._body_bytes == 0:
                 self._parser.next_event()
             more = [("Content-Length", str(len(response.body)))]
-            if self._parser.their_state is not h11.DONE:
+            if self._is_stopping or self._parser.their_state is not h11.DONE:
                 more.append(("Connection", "close"))
             events.append(self._head(response, *more))
         self._memory.set(self, 0)

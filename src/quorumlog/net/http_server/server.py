@@ -23,6 +23,9 @@ from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.runtime.tasks import Tasks, Wakeup
 from quorumlog.runtime.time_slices import SharedTimeSlices
 
+STOP_S: Final = 2.0
+"""When the server closes, the requests in progress have this time for their responses."""
+
 _RETRY_S: Final = 0.5
 """After an error of ``accept``, usually because the process has no free file descriptor."""
 _LOG_INTERVAL_S: Final = 60.0
@@ -72,9 +75,15 @@ class HttpServer:
         return len(self._connections)
 
     async def close(self) -> None:
-        """End all connections, also those with a request in progress. Can be called again."""
+        """End all connections, after the responses that they owe. Can be called again."""
         # First, so that the task of each connection has begun, and closes its socket.
         await self._accepting.close()
+        # A caller without a response cannot tell whether its write was carried out.
+        busy = {connection for connection in self._connections if connection.stop()}
+        with suppress(TimeoutError):
+            async with asyncio.timeout(STOP_S):
+                while any(connection.stop() for connection in busy & self._connections):
+                    await self._changed.wait()
         await self._serving.close()
 
     async def _accept(self) -> None:
