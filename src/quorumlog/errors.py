@@ -118,6 +118,11 @@ class QuorumlogError(Exception):
     _prevents_connection: bool = False
     """Whether the node of a directory cannot start. The request was not sent."""
 
+    @property
+    def _is_lost_login(self) -> bool:
+        """Whether the credentials are refused. That says nothing about the caller's permissions."""
+        return False
+
     def details(self) -> dict[str, str]:
         """Return the values that a program needs to handle this error. They are sent in
         ``ErrorInfo.metadata``."""
@@ -335,6 +340,10 @@ class Unauthenticated(PermissionDenied):
     neither and needs one."""
 
     reason = "UNAUTHENTICATED"
+
+    @property
+    def _is_lost_login(self) -> bool:
+        return not self.operation  # with one, the rules for callers without credentials refuse it
 
 
 class UnsafeChange(QuorumlogError):

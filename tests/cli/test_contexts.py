@@ -14,6 +14,7 @@ from quorumlog.cli.context_file import Access, changing_contexts, contexts_path,
 from quorumlog.cli.main import run
 from quorumlog.client import client as client_module
 from quorumlog.errors import Unavailable
+from quorumlog.permissions.tokens import chosen_token
 from quorumlog.runtime.system import environment_without_settings
 from quorumlog.testing import Cluster
 from support.certificates import Issuer, flags_of, settings_of
@@ -50,7 +51,7 @@ def clients(monkeypatch):
     made = []
 
     def record(*servers, token, tls, **settings):
-        token = os.environ.get("QUORUMLOG_TOKEN", "") if token is None else token
+        token = chosen_token(token)
         made.append((",".join(servers), token, *([Path(tls.ca).name] if tls else [])))
         raise Unavailable("not connected")
 

@@ -18,6 +18,7 @@ import math
 import os
 from collections.abc import Callable, Coroutine
 from dataclasses import field, replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
@@ -38,7 +39,6 @@ SERVER_VARIABLE: Final = "QUORUMLOG_SERVER"
 CONTEXT_VARIABLE: Final = "QUORUMLOG_CONTEXT"
 DEFAULT_SERVER: Final = "127.0.0.1:7400"
 
-_MAX_TOKEN_FILE_CHARACTERS: Final = 4096
 
 TLS_OPTIONS: Final = {
     "ca": "Use TLS, and trust the authorities in FILE.",
@@ -227,7 +227,9 @@ def _client_arguments(context: CliContext) -> tuple[list[str], dict[str, Any]]:
     return servers, {"connector": context.connector} | settings
 
 
-def destination(context: CliContext) -> "tuple[list[str] | Connector, Tls | None, str | None]":
+def destination(
+    context: CliContext,
+) -> "tuple[list[str] | Connector, Tls | None, str | Path | None]":
     """Return the servers or a transport, the TLS files, and the token as a client takes it.
 
     The token None lets the client read ``QUORUMLOG_TOKEN``. With an empty one, it sends no token.
@@ -252,7 +254,7 @@ def destination(context: CliContext) -> "tuple[list[str] | Connector, Tls | None
         # With None, the client would send the token of the environment.
         return place, tls_in(access), "" if name else None
     hint = "--token-file" if context.token_file is not None else f"the token of context {name}"
-    return place, tls_in(access), token_in(access.token_file, hint)
+    return place, tls_in(access), checked_token_file(access.token_file, hint)
 
 
 def chosen_directories(context: CliContext) -> list[str]:
@@ -312,19 +314,17 @@ def tls_in(access: Access) -> "Tls | None":
     return tls_of({f"--tls-{name}": getattr(access, f"tls_{name}") for name in TLS_OPTIONS})
 
 
-def token_in(path: str, hint: str) -> str:
-    """Return the token in the file at ``path``. ``hint`` says in an error where the path comes
-    from."""
+def checked_token_file(path: str, hint: str) -> str | Path:
+    """Return ``path`` if its file has a token, or the token if it can be read only once. ``hint``
+    says in an error where the path comes from."""
+    from quorumlog.errors import ConfigError
+    from quorumlog.permissions.tokens import can_read_again, read_token
+
     try:
-        with open(path, encoding="ascii", errors="replace") as file:
-            token = file.read(_MAX_TOKEN_FILE_CHARACTERS).strip()
-    except OSError as error:
-        # Without the path, which may be a token by mistake.
-        message = f"the file cannot be read: {error.strerror}"
-        raise click.BadParameter(message, param_hint=hint) from None
-    if not token:
-        raise click.BadParameter(f"{path} is empty", param_hint=hint)
-    return token
+        token = read_token(path)
+    except ConfigError as error:
+        raise click.BadParameter(str(error), param_hint=hint) from None
+    return Path(path) if can_read_again(path) else token
 
 
 def with_client(context: CliContext, work: "Callable[[AsyncClient], Coroutine[Any, Any, T]]") -> T:

@@ -15,11 +15,11 @@ from quorumlog.cli.connect import (
     SERVER_VARIABLE,
     TLS_OPTIONS,
     CliContext,
+    checked_token_file,
     credential_variables,
     json_option,
     pass_context,
     tls_in,
-    token_in,
     variable,
 )
 from quorumlog.cli.context_file import Access, changing_contexts, check_context_name, load_contexts
@@ -92,7 +92,7 @@ def _check_files(access: Access) -> None:
     """
     tls_in(access)
     if access.token_file is not None:
-        token_in(access.token_file, "--token-file")
+        checked_token_file(access.token_file, "--token-file")
     for name in TLS_OPTIONS:
         if (path := getattr(access, f"tls_{name}")) and not os.path.isfile(path):
             raise click.BadParameter("the file does not exist", param_hint=f"--tls-{name}")

@@ -7,6 +7,7 @@ The calls for operators come from ``admin/``, and those for tables and locks fro
 """
 
 import asyncio
+import os
 import random
 import sys
 from collections.abc import AsyncGenerator, Generator, Iterable, Mapping, Sequence
@@ -91,7 +92,8 @@ class AsyncClient(ClientParts, AsyncCoordinator):
     Args:
         servers: ``host:port`` of one or more nodes. The client finds the other nodes by itself.
         tls: the files for TLS. Default: clear text.
-        token: the secret of a token. Default: ``QUORUMLOG_TOKEN``, if that is set. ``""``: none.
+        token: the secret of a token, or the ``Path`` of a file with it, which can be replaced while
+            the client runs. Default: ``QUORUMLOG_TOKEN``, if that is set. ``""``: none.
         connector: the transport. Default: gRPC.
         request_timeout_s: time limit of every call, with retries. Producers and consumers have
             their own.
@@ -105,7 +107,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         self,
         *servers: str,
         tls: "Tls | None" = None,
-        token: str | None = None,
+        token: str | os.PathLike[str] | None = None,
         connector: Connector | None = None,
         request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
         connect_timeout_s: float = DEFAULT_CONNECT_TIMEOUT_S,
@@ -132,12 +134,20 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         if isinstance(connector, AddressedConnector) and connector.reopen is not None:
             store = connector.store
         has_renewer = (connector is None or store is not None) and clock is None
+        secret: str | dict[str, str] = ""
         if connector is None:
             from quorumlog.client.grpc_transport import GrpcConnector
-            from quorumlog.permissions.tokens import bearer, chosen_token
+            from quorumlog.permissions.tokens import bearer, can_read_again, chosen_token
 
-            token = chosen_token(token)
-            connector = GrpcConnector(tls, partial(bearer, token))
+            if isinstance(token, os.PathLike) and can_read_again(token):
+                from quorumlog.client.token_file import RenewingConnector, TokenFile
+
+                file = TokenFile(token)
+                secret = {"file": file.path}
+                connector = RenewingConnector(GrpcConnector(tls, file.metadata), file)
+            else:
+                secret = chosen_token(token)
+                connector = GrpcConnector(tls, partial(bearer, secret))
         elif tls is not None or token:
             name = "token" if tls is None else "tls"
             raise InvalidArgument(f"{name} has no effect on a connector: pass only one of them")
@@ -149,7 +159,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         if has_renewer:
             from quorumlog.client.renewer import Renewer
 
-            renewer = Renewer(nodes, tls, token or "", store)
+            renewer = Renewer(nodes, tls, secret, store)
         super().__init__(nodes, rng, clock or SystemClock(), recorder, renewer, request_timeout_s)
         self._connector = connector
         self._consumers: dict[Consumer[Any] | MultiTopicConsumer[Any], None] = {}

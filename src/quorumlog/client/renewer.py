@@ -107,8 +107,13 @@ class Renewer:
     """
 
     def __init__(
-        self, nodes: Nodes, tls: "Tls | None", token: str, store: "KnownStore | None" = None
+        self,
+        nodes: Nodes,
+        tls: "Tls | None",
+        token: str | dict[str, str],
+        store: "KnownStore | None" = None,
     ) -> None:
+        """``token`` is the secret, or ``{"file": path}``."""
         self.process: _Process | None = None
         self._store = store
         self._nodes = nodes
@@ -194,7 +199,7 @@ class _Process:
     next process has it."""
 
     @classmethod
-    def join(cls, client: Renewer, servers: object, tls: object, token: str) -> "_Process":
+    def join(cls, client: Renewer, servers: object, tls: object, token: object) -> "_Process":
         """Return the shared process, which is started if none runs. Raises OSError."""
         with cls._lock:
             if cls._shared is None or not cls._shared._is_running():

@@ -21,6 +21,7 @@ import os
 import sys
 import time
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final
 
 from quorumlog._dataclasses import dataclass
@@ -98,10 +99,14 @@ async def main(parent: int) -> None:
         os._exit(0)
 
 
-def _new_client(servers: list[str] | dict[str, Any], tls: Tls | None, token: str) -> AsyncClient:
+def _new_client(
+    servers: list[str] | dict[str, Any], tls: Tls | None, token: str | dict[str, str]
+) -> AsyncClient:
     if isinstance(servers, dict):
         return AsyncClient(connector=connector_of(KnownStore.from_json(servers)))
-    return AsyncClient(*servers, tls=tls, token=token)
+    return AsyncClient(
+        *servers, tls=tls, token=Path(token["file"]) if isinstance(token, dict) else token
+    )
 
 
 async def _renew(

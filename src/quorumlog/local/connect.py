@@ -35,7 +35,7 @@ def connect(
     mode: Mode | None = None,
     exclusive: bool | None = None,
     tls: "Tls | None" = None,
-    token: str | None = None,
+    token: PathArgument | None = None,
     request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
     connect_timeout_s: float = DEFAULT_CONNECT_TIMEOUT_S,
     metrics: "ClientMetrics | None" = None,
@@ -74,7 +74,7 @@ def connect_async(
     mode: Mode | None = None,
     exclusive: bool | None = None,
     tls: "Tls | None" = None,
-    token: str | None = None,
+    token: PathArgument | None = None,
     request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
     connect_timeout_s: float = DEFAULT_CONNECT_TIMEOUT_S,
     metrics: "ClientMetrics | None" = None,
@@ -90,7 +90,7 @@ def connect_async(
 def client_arguments(
     place: "list[str] | Connector",
     tls: "Tls | None",
-    token: str | None,
+    token: PathArgument | None,
     request_timeout_s: float,
     connect_timeout_s: float,
 ) -> tuple[list[str], dict[str, Any]]:

@@ -101,7 +101,7 @@ class Waiting:
         outcomes = await asyncio.gather(*map(self._check, topics))
         errors = {topic: error for topic, error in zip(topics, outcomes, strict=True) if error}
         for error in errors.values():
-            if not isinstance(error, REJECTIONS):
+            if not isinstance(error, REJECTIONS) or error._is_lost_login:
                 raise error
         # If even a transaction without a topic fails, the topics are not to blame.
         of_table = await self._check(None)

@@ -25,6 +25,7 @@ MAX_TTL_S: Final = 100 * 366 * 86_400
 
 _PREFIX: Final = "qlt_"
 _MAX_NAME_CHARACTERS: Final = 128
+_MAX_FILE_CHARACTERS: Final = 4096
 _SECRET: Final = re.compile(r"[!-~]{1,256}")
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 
@@ -74,21 +75,49 @@ def node_token(gossip_key: bytes) -> str:
     return NODE_PREFIX + hmac.digest(gossip_key, b"quorumlog node token", "sha256").hex()
 
 
-def chosen_token(token: str | None, environment: Mapping[str, str] = os.environ) -> str:
-    """Return ``token``, or that of the environment if it is None. ``""``: there is none.
+def chosen_token(
+    token: str | os.PathLike[str] | None, environment: Mapping[str, str] = os.environ
+) -> str:
+    """Return ``token``, the one in the file at that path, or the one of the environment if it is
+    None. ``""``: there is none.
 
     Raises:
         ConfigError: it cannot be a token. The message does not contain it.
     """
+    if isinstance(token, os.PathLike):
+        try:
+            return read_token(token)
+        except ConfigError as error:
+            raise ConfigError(f"token: {error}") from None
     chosen = environment.get(VARIABLE, "") if token is None else token
     if not isinstance(chosen, str):
-        raise ConfigError(f"token must be a str or None, not {type(chosen).__name__}")
+        raise ConfigError(f"token must be a str, a Path or None, not {type(chosen).__name__}")
     if (chosen := chosen.strip()) and not _SECRET.fullmatch(chosen):
         raise ConfigError(
             f"{VARIABLE if token is None else 'the token'} must be the one line that `quorumlog "
             "token create` has printed"
         )
     return chosen
+
+
+def read_token(path: str | os.PathLike[str]) -> str:
+    """Return the token in a file. Raises ConfigError if there is none."""
+    try:
+        with open(path, encoding="ascii", errors="replace") as file:
+            token = chosen_token(file.read(_MAX_FILE_CHARACTERS))
+    except OSError as error:
+        # Without the path, which may be a token by mistake.
+        raise ConfigError(f"the file cannot be read: {error.strerror}") from None
+    if not token:
+        raise ConfigError(f"{os.fspath(path)} is empty")
+    return token
+
+
+def can_read_again(path: str | os.PathLike[str]) -> bool:
+    """False for a pipe, and for a descriptor such as ``/dev/stdin``."""
+    return os.path.isfile(path) and not os.fspath(path).startswith(
+        ("/dev/fd/", "/dev/std", "/proc/")
+    )
 
 
 def bearer(token: str) -> tuple[tuple[str, str], ...]:

@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Iterable, Sequence
 from datetime import datetime
+from os import PathLike
 from types import TracebackType
 from typing import Any, cast
 
@@ -50,7 +51,7 @@ class QuorumlogBroker(QuorumlogRegistrator, BrokerUsecase[Delivery, AsyncClient,
         self,
         *servers: str,
         tls: Tls | None = None,
-        token: str | None = None,
+        token: str | PathLike[str] | None = None,
         request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
         graceful_timeout: float | None = 15.0,
         ack_policy: AckPolicy = EMPTY,

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from os import PathLike
 
 from faststream._internal.configs import BrokerConfig
 from faststream.exceptions import IncorrectState
@@ -33,7 +34,7 @@ class Connection:
 
     servers: Sequence[str] = ()
     tls: Tls | None = None
-    token: str | None = field(default=None, repr=False)
+    token: str | PathLike[str] | None = field(default=None, repr=False)
     hooks: Hooks = field(default_factory=Hooks)
     opened: AsyncClient | None = None
 

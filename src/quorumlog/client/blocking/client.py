@@ -5,6 +5,7 @@ thread, and waits for it. On a shared directory, the most frequent calls run in 
 instead (decision 0079).
 """
 
+import os
 import sys
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -52,7 +53,7 @@ from quorumlog.log.format.compression import DEFAULT_LEVEL
 from quorumlog.runtime.affinity import at_fork, check_running
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.runtime.checks import many_records
-from quorumlog.runtime.system import PathArgument
+from quorumlog.runtime.system import PathArgument, absolute_path
 from quorumlog.types import (
     Appended,
     CheckpointMove,
@@ -90,12 +91,16 @@ class Client(Coordinator):
         self,
         *servers: str,
         tls: "Tls | None" = None,
-        token: str | None = None,
+        token: PathArgument | None = None,
         connector: Connector | None = None,
         request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
         connect_timeout_s: float = DEFAULT_CONNECT_TIMEOUT_S,
         metrics: ClientMetrics | None = None,
     ) -> None:
+        if isinstance(token, os.PathLike):
+            from pathlib import Path
+
+            token = Path(absolute_path("token", token))  # the child of a fork needs it again
         self._make_client = partial(
             AsyncClient,
             *servers,

@@ -154,7 +154,8 @@ class TopicFinder:
         topic is dropped here, and a later search can find it again. Otherwise the caller has to
         handle the error."""
         is_gone = isinstance(error, UnknownTopic | TopicRecreated | PermissionDenied)
-        if not is_gone or isinstance(error, ClusterRestored) or not self.matches(topic):
+        is_about_cluster = isinstance(error, ClusterRestored) or error._is_lost_login
+        if not is_gone or is_about_cluster or not self.matches(topic):
             return False
         if isinstance(error, PermissionDenied):
             self._denied_until_s[topic] = asyncio.get_running_loop().time() + _DENIED_S
