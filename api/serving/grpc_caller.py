@@ -20,6 +20,7 @@ import grpc
 from quorumlog.broker.access.callers import (
     FORWARDED,
     ON_BEHALF,
+    PASSWORD_NAME,
     Caller,
     Certificate,
     Credentials,
@@ -60,9 +61,11 @@ class GrpcCaller(Caller):
         is_node = (certificate is not None and certificate.is_node) or node_tokens.accepts(token)
         if on_behalf:
             forwarded = _forwarded(on_behalf)
-            # Only a node is trusted to report the certificate of a client. A token proves itself,
-            # so it counts from any sender.
-            return forwarded if is_node else Credentials(forwarded.token)
+            # Only a node is trusted to report the certificate or the login of a client. A token
+            # proves itself, so it counts from any sender.
+            if not is_node:
+                return Credentials(forwarded.token)
+            return forwarded._replace(password_name=unquote(metadata.get(PASSWORD_NAME, "")))
         if is_node:
             return Credentials(is_node=True)
         subject = certificate.subject if certificate else ""

@@ -33,6 +33,16 @@ def secured(kafka_broker, tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
+def authorizing(tmp_path_factory):
+    """One broker each, at which the user ``app`` may do everything."""
+    with (
+        real_kafka.one_broker_with_acls(tmp_path_factory.mktemp("kafka")) as kafka,
+        own_nodes.one_node_with_sasl(tmp_path_factory.mktemp("node")) as ours,
+    ):
+        yield Pair(kafka, ours)
+
+
+@pytest.fixture(scope="module")
 def clusters(tmp_path_factory):
     """Three brokers each, whose disks and networks can fail."""
     if not shutil.which("cc"):

@@ -57,6 +57,7 @@ class Difference(Enum):
         "recovers. Kafka 4.4.0 answers `INVALID_TXN_STATE`."
     )
     ACLS_HAVE_NO_HOST = "An ACL with a host other than `*` is refused."
+    DELETION_CLOSES = "Deleting a password closes its connections. Kafka keeps them open."
     CUT_OFF_NODE_IS_SILENT = (
         "A node that is cut off from the majority ends the connection when a client asks for "
         "metadata, so the client asks another one. Kafka answers with what it knew last."

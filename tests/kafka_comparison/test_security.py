@@ -1,11 +1,7 @@
 """ACLs, authorized operations and SCRAM, beside a Kafka with and without an authorizer."""
 
-import pytest
-
 from kafka_comparison.differences import Difference
-from support.comparison import own_nodes, real_kafka
 from support.comparison.markers import SCENARIOS
-from support.comparison.pair import Pair
 from support.comparison.requests import OK, code
 from support.comparison.system import eventually
 from support.kafka_security import (
@@ -25,16 +21,6 @@ from support.kafka_wire import batch_of, connected
 pytestmark = SCENARIOS
 
 FAILED = "SASL_AUTHENTICATION_FAILED"
-
-
-@pytest.fixture(scope="module")
-def authorizing(tmp_path_factory):
-    """One broker each, at which the user ``app`` may do everything."""
-    with (
-        real_kafka.one_broker_with_acls(tmp_path_factory.mktemp("kafka")) as kafka,
-        own_nodes.one_node_with_sasl(tmp_path_factory.mktemp("node")) as ours,
-    ):
-        yield Pair(kafka, ours)
 
 
 async def until(look, expected):

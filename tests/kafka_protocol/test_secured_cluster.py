@@ -14,6 +14,7 @@ from confluent_kafka import admin
 from quorumlog import Rule
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.testing import Cluster
+from support.kafka_groups import commit
 from support.kafka_java import needs_java, output_of, tool
 from support.kafka_security import (
     SHA_256,
@@ -27,6 +28,7 @@ from support.kafka_security import (
     log_in,
     set_password,
 )
+from support.kafka_steady import LIBRARIES, replace_token, steady_client
 from support.kafka_wire import connected, schema
 from support.permissions import token_settings
 from support.waiting import until, wait_for
@@ -171,6 +173,39 @@ async def test_a_password_works_at_each_node_until_it_is_revoked_natively(secure
             await wire.metadata()
     async with connected(secured.addresses[0]) as wire:
         assert (await log_in(wire, "ann", "first")).error_code == Code.SASL_AUTHENTICATION_FAILED
+
+
+async def test_after_a_change_of_its_password_a_connection_still_reaches_other_nodes(secured):
+    secured.permissions.add(Rule("bob", "all", "*"))
+    for number, address in enumerate(secured.addresses):
+        async with secured.wire() as operator, connected(address) as wire:
+            await alter_passwords(operator, set_password("bob", "old"))
+            await log_in(wire, "bob", "old")
+            await alter_passwords(operator, set_password("bob", "new"))
+            # Each group gets a table, which the node opens at its leader with the caller's login.
+            for group in range(3):
+                name = f"bob-{number}-{group}"
+                await create_by_asking(wire, name)
+                assert await commit(wire, 0, 0, topic=name, group=name) == Code.NONE
+
+
+@pytest.mark.slow
+@needs_java
+@pytest.mark.parametrize("library", LIBRARIES)
+async def test_a_program_runs_on_when_its_replaced_token_is_revoked(secured, library, tmp_path):
+    name, path, permissions = f"steady-{library}", tmp_path / "token", secured.permissions
+    secured.client.create_topic(name)
+    permissions.add(Rule(name, "all", "*"))
+    replace_token(path, permissions.create_token(f"{name}-0", name))
+    servers = secured.cluster.kafka_servers
+    async with steady_client(library, servers, name, "OAUTHBEARER", name, path) as report:
+        for number in range(2):
+            replace_token(path, permissions.create_token(f"{name}-{number + 1}", name))
+            await asyncio.sleep(5)  # for the program to read the file
+            permissions.revoke_token(f"{name}-{number}")
+        await asyncio.sleep(2)
+    assert (report["errors"], report["has_reconnected"]) == ([], True)
+    assert secured.client.offset(name, 0, "latest") == report["sent"]
 
 
 async def test_the_audit_log_has_changes_and_failed_logins_without_secrets(secured):

@@ -55,13 +55,17 @@ async def log_in(wire, user, password, mechanism=SHA_256):
     return response
 
 
-def set_password(user, password, mechanism=SHA_256, iterations=4096):
+async def bearer_login(wire, token):
+    return await wire.authenticate(f"n,,\1auth=Bearer {token}\1\1", "OAUTHBEARER")
+
+
+def set_password(user, password, mechanism=SHA_256, iterations=4096, salt=b"some salt"):
     return schema("alter_user_scram_credentials", 0).ScramCredentialUpsertion(
         name=user,
         mechanism=_NUMBERS[mechanism],
         iterations=iterations,
-        salt=b"some salt",
-        salted_password=salted(mechanism, password, iterations=iterations),
+        salt=salt,
+        salted_password=salted(mechanism, password, salt, iterations),
     )
 
 

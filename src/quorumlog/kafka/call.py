@@ -28,10 +28,11 @@ from quorumlog.broker.partition.leader import LedPartition
 from quorumlog.broker.quotas.tenants import Tenants
 from quorumlog.broker.transactions.node import NodeTransactions
 from quorumlog.client.client import AsyncClient
-from quorumlog.errors import QuorumlogError, UnknownTopic
+from quorumlog.errors import QuorumlogError, Unauthenticated, UnknownTopic
 from quorumlog.kafka.appending import Appender
+from quorumlog.kafka.closing import Closing
 from quorumlog.kafka.cluster import Cluster
-from quorumlog.kafka.errors import Refusal, code_of
+from quorumlog.kafka.errors import Refusal, code_of, lost_login_in
 from quorumlog.kafka.fetch_session import FetchSession, FetchSessions
 from quorumlog.kafka.groups.coordinator import Coordinator
 from quorumlog.kafka.largest_time import LargestTimes
@@ -113,6 +114,25 @@ class KafkaNode:
                 return result
 
 
+@dataclass(frozen=True, slots=True)
+class SignIn:
+    """A completed SASL login.
+
+    Attributes:
+        principal: empty if permissions were off.
+        expires_ms: when its token expires, or None.
+        password_id: that of ``Policy.password_ids``, after a login with SCRAM.
+    """
+
+    mechanism: str
+    principal: str
+    expires_ms: int | None
+    password_id: str | None
+
+    def is_expired(self, now_ms: int) -> bool:
+        return self.expires_ms is not None and now_ms >= self.expires_ms
+
+
 @dataclass(slots=True)
 class Peer:
     """The other end of a connection.
@@ -120,7 +140,9 @@ class Peer:
     Attributes:
         appender: appends its batches.
         fetches: the partitions that it reads.
-        mechanism: the SASL mechanism that it has chosen. Empty before its handshake.
+        closing: whether the connection has to close.
+        mechanism: the SASL mechanism that it has chosen, from the handshake to the login.
+        sign_in: its last login.
         login: its SCRAM login, between the two messages.
         sends_bare_token: its next frame is a SASL message without a header.
         is_refused: the connection ends after the present response.
@@ -131,7 +153,9 @@ class Peer:
     credentials: Credentials
     appender: Appender
     fetches: FetchSession
+    closing: Closing
     mechanism: str = ""
+    sign_in: SignIn | None = None
     login: Login | None = None
     sends_bare_token: bool = False
     is_refused: bool = False
@@ -148,6 +172,7 @@ class Call:
         version: the version of the request, which the response has too.
         client_id: the ``client.id`` of the caller, which proves nothing.
         checked: the principal of the caller, and what it may do.
+        has_lost_login: the credentials were refused during the request.
     """
 
     node: KafkaNode
@@ -156,6 +181,7 @@ class Call:
     version: int
     client_id: str
     checked: CheckedCall
+    has_lost_login: bool = False
 
     @property
     def client(self) -> AsyncClient:
@@ -167,7 +193,11 @@ class Call:
 
     def check(self, *needs: Need) -> None:
         """Raise PermissionDenied, and write that to the audit log, unless the rules allow this."""
-        self.checked.check(needs)
+        try:
+            self.checked.check(needs)
+        except Unauthenticated as error:
+            self._note_lost_login(error)
+            raise
 
     def topic(self, operation: str, name: str) -> Topic:
         """Return a topic on which the caller may do ``operation``. Tables count as unknown."""
@@ -198,7 +228,15 @@ class Call:
     def failed(self, error: QuorumlogError) -> Code:
         """Count the error of a part of the request, and return its code for a topic."""
         self.node.requests.errors[self.path, error.reason].value += 1
+        self._note_lost_login(error)
         return code_of(error)
+
+    def _note_lost_login(self, error: QuorumlogError) -> None:
+        """Another node may refuse a forwarded call before this one knows of the revocation."""
+        refusal = lost_login_in(error)
+        if refusal is not None:
+            self.has_lost_login = True
+            self.peer.closing.begin(refusal)
 
 
 @dataclass(slots=True)

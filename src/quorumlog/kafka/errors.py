@@ -52,8 +52,19 @@ _CODES: Final[dict[type, Code]] = {
 }
 
 
+def lost_login_in(error: QuorumlogError) -> QuorumlogError | None:
+    """Return the refusal of the caller's credentials, if ``error`` is one or was caused by one."""
+    cause: BaseException | None = error
+    while isinstance(cause, Refusal):
+        cause = cause.__cause__
+    return cause if isinstance(cause, QuorumlogError) and cause._is_lost_login else None
+
+
 def code_of(error: QuorumlogError) -> Code:
     """The code of an error that concerns a topic or a partition."""
+    if lost_login_in(error):
+        # Clients give up after an authorization error. After this one they connect again.
+        return Code.NOT_LEADER_OR_FOLLOWER
     if isinstance(error, Refusal):
         return error.code
     # The nearest base class with a code decides.

@@ -22,6 +22,9 @@ from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.runtime.tasks import Tasks
 
+STOP_S: Final = 3.0
+"""When the node stops, its connections have this time to send the responses that they owe."""
+
 _RETRY_S: Final = 0.5
 """After an error of ``accept``, usually because the process has no free file descriptor."""
 _LOG_INTERVAL_S: Final = 10.0
@@ -59,12 +62,18 @@ class Listener:
         self._loop = asyncio.get_running_loop()
         self._warnings = RateLimit(_LOG_INTERVAL_S)
         self._accepting, self._serving = Tasks(), Tasks()
+        self._sessions: dict[Session, asyncio.Future[None]] = {}
+        """Each with a future that is done when its connection is closed."""
         listening.setblocking(False)
         self._accepting.start(self._accept(), "kafka-accept")
 
     async def close(self) -> None:
         # First, so that the task of each connection has begun, and closes its socket.
         await self._accepting.close()
+        for session in self._sessions:
+            session.stop()
+        if self._sessions:
+            await asyncio.wait(self._sessions.values(), timeout=STOP_S)
         await self._serving.close()
         await self._node.groups.close()
 
@@ -117,15 +126,24 @@ class Listener:
         # are checked only while permissions are on.
         needs_permissions = requires_tls and not (certificate or self._uses_tokens)
         credentials = credentials_of_http("", certificate, origin)
+        session = Session(self._node, credentials, stream, needs_permissions, port)
+        self._sessions[session] = self._loop.create_future()
+        if self._accepting.was_closed:  # during the handshake of TLS
+            session.stop()
         try:
-            await Session(self._node, credentials, stream, needs_permissions, port).run()
-        # This node may know less about the cluster than others. It ends the connection, so that the
-        # client asks another node.
-        except* CannotVouch:
-            if not stream.has_written:  # a reset may discard answers that the client has not read
+            await session.run()
+        except Exception as error:
+            # With CannotVouch, this node may know less about the cluster than others. It ends the
+            # connection, so that the client asks another node. A reset may discard responses that
+            # the client has not read.
+            if isinstance(error, CannotVouch) and not stream.has_written:
                 _reset_at_close(transport)
+            await stream.shut_down()
             raise
+        else:
+            await stream.shut_down()
         finally:
+            self._sessions.pop(session).set_result(None)
             # The transport may send the last response only at the end of this turn.
             self._loop.call_soon(transport.abort)
 

@@ -15,6 +15,7 @@ from quorumlog.broker.access.call_rules import charged
 from quorumlog.broker.access.costs import HOLD_S, Cost
 from quorumlog.broker.quotas.rates import Rates, Turn
 from quorumlog.kafka.call import Call
+from quorumlog.kafka.closing import Closing
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.fetch_session import TopicKey, is_full, topic_key
 from quorumlog.kafka.topic_ids import topic_with_uuid
@@ -29,8 +30,9 @@ _MAX_THROTTLE_MS: Final = (1 << 31) - 1
 class Pacing:
     """The pause that one connection owes for its last request."""
 
-    def __init__(self, rates: Rates) -> None:
+    def __init__(self, rates: Rates, closing: Closing) -> None:
         self._rates = rates
+        self._closing = closing
         self._kinds: set[type] = set()
         """The types of the requests that the connection has sent so far."""
         self._pause: Turn | None = None
@@ -42,13 +44,15 @@ class Pacing:
         Raises:
             Overloaded: it is the first of its kind, would wait longer than ``HOLD_S``, and
                 ``is_large``, so that other connections would wait for its memory.
+            Unavailable: the connection had to close during the wait.
         """
         principal = call.checked.principal
         cost = _cost_of(call, request, size_bytes)
         turn = self._rates.book(principal, cost)
         if type(request) not in self._kinds:
             self._kinds.add(type(request))
-            await turn.wait_or_refuse(HOLD_S if is_large else math.inf)
+            async with self._closing.interrupts():
+                await turn.wait_or_refuse(HOLD_S if is_large else math.inf)
         # A turn waits only for earlier requests. The next turn also waits for this one's cost.
         self._pause = turn.next()
         # A Fetch gets at most the bytes of one second, so that the pause after it is short.
@@ -73,11 +77,14 @@ class Pacing:
         return min(math.ceil(1000 * self._pause.wait_s), _MAX_THROTTLE_MS)
 
     async def pause(self) -> None:
-        """Wait until the last request is paid for. Call this before the next request is read."""
+        """Wait until the last request is paid for. Call this before the next request is read.
+        Raises Unavailable if the connection has to close."""
         pause = self._pause
         if pause is not None:
             self._pause = None
-            await pause.wait()
+            if pause.wait_s:
+                async with self._closing.interrupts():
+                    await pause.wait()
 
 
 def _name_of(call: Call, topic: TopicKey) -> str:

@@ -74,7 +74,7 @@ def failure(call: Call, error: QuorumlogError) -> Outcome:
 
 def as_refusal(error: QuorumlogError) -> QuorumlogError:
     """Give ``error`` the code that it has in these requests, if that differs from a topic's."""
-    if isinstance(error, PermissionDenied):
+    if isinstance(error, PermissionDenied) and not error._is_lost_login:
         return Refusal(Code.CLUSTER_AUTHORIZATION_FAILED, str(error))
     if isinstance(error, NotFound):
         return Refusal(Code.RESOURCE_NOT_FOUND, str(error))

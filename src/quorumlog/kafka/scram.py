@@ -38,6 +38,7 @@ class Login:
 
     Attributes:
         challenge: the node's answer to the first message.
+        password_name, password_id: of the password that the client has to prove.
     """
 
     def __init__(self, policy: Policy, mechanism: str, message: bytes, own_nonce: str) -> None:
@@ -52,7 +53,9 @@ class Login:
         self._nonce = first["nonce"] + own_nonce
         # Also for a known user, so that both take the same time.
         decoy = policy.decoy_verifier(mechanism, self._user)
-        known = policy.verifiers.get(passwords.token_name(mechanism, self._user))
+        self.password_name = passwords.token_name(mechanism, self._user)
+        self.password_id = policy.password_ids.get(self.password_name)
+        known = policy.verifiers.get(self.password_name)
         self._is_known = known is not None
         self._verifier = known or decoy
         salt = b64encode(self._verifier.salt).decode()

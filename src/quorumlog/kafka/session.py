@@ -14,6 +14,11 @@ A caller is *admitted* once a request has shown that its credentials are accepte
 credentials, a connection gets only small requests and a few seconds until then, so that strangers
 cannot use up the node's memory or connections.
 
+For whatever reason the connection has to close, it first sends the responses that it owes
+(:mod:`.closing`). It closes as soon as its credentials are revoked, or expire during a request.
+That is no missing permission, after which a client would give up: it connects again, with its
+present ones. As in Kafka, a connection that is idle at the expiry can still re-authenticate.
+
 :mod:`.listener` creates one :class:`Session` for each connection. The node's *gate* checks
 credentials, and ``is_open`` while permissions are known to be off. The requests before
 authentication have the rule ``OPEN``, and admit no caller.
@@ -32,11 +37,12 @@ from quorumlog.errors import ProtocolError, QuorumlogError, Unauthenticated
 from quorumlog.kafka.alarm import Alarm
 from quorumlog.kafka.apis import APIS
 from quorumlog.kafka.appending import Appender
-from quorumlog.kafka.call import CHECKED, OPEN, Call, KafkaNode, Later, Peer
+from quorumlog.kafka.call import CHECKED, OPEN, Call, KafkaNode, Later, Peer, SignIn
+from quorumlog.kafka.closing import Closing
 from quorumlog.kafka.cluster import CannotVouch
 from quorumlog.kafka.fetch_session import FetchSession
 from quorumlog.kafka.pacing import Pacing
-from quorumlog.kafka.requests import sasl_authenticate
+from quorumlog.kafka.requests import sasl_authenticate, sasl_handshake
 from quorumlog.kafka.requests.api_versions import unsupported_version
 from quorumlog.kafka.stream import TRANSFER_S, Stream
 from quorumlog.kafka.unanswered import Unanswered
@@ -55,8 +61,8 @@ ADMISSION_S: Final = 10.0
 """The time in which a new connection has to authenticate."""
 IDLE_S: Final = 600.0
 LINGER_S: Final = 0.5
-"""Before a node that cannot answer ends the connection. kafka-python 2.0 discards an answer that it
-reads together with the end. Without that of ApiVersions, it assumes Kafka 0.9 for good."""
+"""Between the last response and the end of a connection. kafka-python 2.0 discards a response that
+it reads together with the end. Without the one to ApiVersions, it assumes Kafka 0.9 for good."""
 
 _USE_SASL: Final = (
     "set security.protocol=SASL_SSL, or SASL_PLAINTEXT without TLS, and sasl.mechanism=PLAIN, with "
@@ -64,6 +70,7 @@ _USE_SASL: Final = (
 )
 
 _SIZE_BYTES: Final = 4
+_SASL_KEYS: Final = (sasl_handshake.API.request.KEY, sasl_authenticate.API.request.KEY)
 
 
 class Session:
@@ -83,19 +90,24 @@ class Session:
             port: that of the caller.
         """
         self._node = node
-        self._peer = Peer(credentials, Appender(node.broker), FetchSession(node.fetch_sessions))
+        self._closing = closing = Closing(self._stop_waiting)
+        fetches = FetchSession(node.fetch_sessions)
+        self._peer = Peer(credentials, Appender(node.broker), fetches, closing)
         self._stream = stream
         self._needs_permissions = needs_permissions
         self._is_admitted = False
+        self._is_in_request = False
+        self._expired: SignIn | None = None
+        """The login that has expired while the connection was idle."""
         self._port = port
         self._counted: connections.Peer | None = None
         """The entry under which the connection counts for the quota of its principal."""
-        self._pacing = Pacing(node.tenants.rates)
-        self._unanswered = Unanswered(stream)
+        self._pacing = Pacing(node.tenants.rates, closing)
+        self._unanswered = Unanswered(stream, closing)
         self._loop = asyncio.get_running_loop()
         self._admit_by_s = self._loop.time() + ADMISSION_S
         self._idle_limit = Alarm(self._idle_for_too_long)
-        self._transfer_limit = Alarm(lambda: stream.fail(TimeoutError()))
+        self._transfer_limit = Alarm(lambda: closing.begin(TimeoutError()))
         stream.on_end = self._note_hangup
 
     async def run(self) -> None:
@@ -105,17 +117,24 @@ class Session:
             EOFError, OSError, TimeoutError: from the connection.
             QuorumlogError: no response can carry it.
         """
+        closing = self._closing
+        stop_observing = self._node.gate.on_change(self._check_login)
         try:
-            await self._serve()
-            await self._send_the_rest()
-        except CannotVouch:
-            # This node may know less about the cluster than others. It ends the connection, so that
-            # the client asks another node. It sends the queued responses first, because a producer
-            # would repeat the batches that have none.
-            await self._send_the_rest()
-            await asyncio.sleep(LINGER_S)
-            raise
+            try:
+                await self._serve()
+            except Exception as error:
+                closing.begin(error)
+            closing.begin()
+            try:
+                await self._send_the_rest()
+            except OSError:
+                if closing.cause is None:
+                    raise
+            if closing.cause is not None:
+                raise closing.cause
         finally:
+            stop_observing()
+            closing.cause = None  # its traceback has the last request
             self._unanswered.close()
             self._peer.fetches.close()
             self._idle_limit.close()
@@ -125,12 +144,33 @@ class Session:
             if self._peer.client is not None:
                 await self._peer.client.close()
 
+    def stop(self) -> None:
+        """Make :meth:`run` return when the responses are sent that the connection owes."""
+        self._closing.begin()
+
+    def _stop_waiting(self) -> None:
+        self._stream.discard_input()
+        self._peer.fetches.wake()
+
+    def _check_login(self) -> None:
+        gate, sign_in = self._node.gate, self._peer.sign_in
+        # Before that, a certificate without a principal may still be replaced by a token.
+        if not (self._is_admitted or sign_in) or self._closing.has_begun:
+            return
+        if sign_in and sign_in.is_expired(gate.clock.wall_ms()) and not self._is_in_request:
+            self._expired = sign_in
+            return
+        try:
+            sasl_authenticate.check_still_valid(gate, self._peer, "/kafka")
+        except Unauthenticated as error:
+            self._closing.begin(error)
+
     def _note_hangup(self) -> None:
         self._peer.has_left = True
 
     async def _serve(self) -> None:
         stream = self._stream
-        while not self._peer.is_refused:
+        while not (self._peer.is_refused or self._closing.has_begun):
             # A stranger whose requests keep arriving never waits, and so meets no alarm.
             if not self._may_stay() and self._loop.time() >= self._admit_by_s:
                 self._admit_at_last()
@@ -153,8 +193,13 @@ class Session:
             await self._pacing.pause()
 
     async def _send_the_rest(self) -> None:
+        stream = self._stream
+        stream.check()
         await self._unanswered.wait_until_empty()
-        await self._stream.drain()
+        await stream.drain()
+        # A client that a node sends away to ask another one may come back. The pause slows it down.
+        is_sent_away = isinstance(self._closing.cause, CannotVouch)
+        await stream.linger((self._loop.time() if is_sent_away else stream.written_s) + LINGER_S)
 
     async def _receive(self, size_bytes: int, limit: Alarm, limit_s: float) -> None:
         """Wait for bytes. A stranger has only the rest of its time to authenticate."""
@@ -164,12 +209,12 @@ class Session:
 
     def _idle_for_too_long(self) -> None:
         if self._may_stay():
-            self._stream.fail(TimeoutError())
+            self._closing.begin(TimeoutError())
             return
         try:
             self._admit_at_last()
         except (QuorumlogError, TimeoutError) as error:
-            self._stream.fail(error)
+            self._closing.begin(error)
         else:
             self._idle_limit.set(self._loop.time() + IDLE_S)
 
@@ -202,10 +247,14 @@ class Session:
             await self._receive(size_bytes, self._transfer_limit, TRANSFER_S)
         frame = self._stream.take(size_bytes)
         await self._node.slices.pause_if_due()
+        if self._closing.has_begun:
+            return
         if self._peer.sends_bare_token:
             response: list[Buffer] | None = [self._take_bare_token(frame)]
         else:
+            self._is_in_request = True
             response = await self._begin(frame)
+            self._is_in_request = False
         if response is not None:
             await self._unanswered.wait_until_empty()
             self._stream.write(response)
@@ -225,13 +274,15 @@ class Session:
 
     async def _begin(self, frame: bytes) -> list[Buffer] | None:
         """Decode a request and run its handler. Returns the parts of the response's frame, or None
-        if the response is queued.
+        if the response is queued, or there is none.
 
         Raises:
             QuorumlogError: no response can carry the error, so the connection has to end.
         """
         arrived_s = perf_counter()
         header, reader = read_header(frame)
+        if self._expired and self._expired is self._peer.sign_in and header.key not in _SASL_KEYS:
+            self._admit("/kafka", CHECKED)  # also for a request that needs no credentials
         api = APIS.get(header.key)
         if api is None or not api.request.MIN_VERSION <= header.version <= api.request.MAX_VERSION:
             return _refuse_version(header)
@@ -269,7 +320,8 @@ class Session:
 
         # `Later` is a response that is not ready yet, and for which the next request need not wait.
         if not isinstance(outcome, Later):
-            return encoded(outcome)
+            # Clients take most errors of a part for final, but repeat a request without a response.
+            return None if call.has_lost_login else encoded(outcome)
         self._unanswered.add(outcome, len(frame), encoded)
         return None
 

@@ -6,8 +6,10 @@ there without a wait, and copies each once.
 """
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final, cast
 
 from quorumlog.kafka.alarm import Alarm
@@ -15,6 +17,8 @@ from quorumlog.types import Buffer
 
 TRANSFER_S: Final = 60.0
 """The time for sending the rest of a request, and for taking a response."""
+DELIVERY_S: Final = 2.0
+"""After its last response, a connection that closes waits this long for the client to close too."""
 
 _BUFFER_BYTES: Final = 512 * 1024
 """With this much unread, the socket is read only as far as the session waits for it."""
@@ -28,14 +32,15 @@ class Stream(asyncio.Protocol):
 
     Attributes:
         unread_bytes: what :meth:`take` can return now.
-        has_written: whether anything was sent.
+        written_s: when the transport last took a response, by the clock of the event loop.
         on_end: called as soon as the client has closed the connection, also with bytes unread.
     """
 
     def __init__(self) -> None:
         self.unread_bytes = 0
-        self.has_written = False
+        self.written_s = -math.inf
         self.on_end: Callable[[], None] = lambda: None
+        self._now = asyncio.get_running_loop().time
         self._transport: asyncio.Transport
         self._chunks: deque[bytes] = deque()
         self._position = 0
@@ -46,9 +51,17 @@ class Stream(asyncio.Protocol):
         self._is_blocked = False
         """Whether the transport has more to send than it wants to keep."""
         self._has_ended = False
+        """Whether the client has closed its side."""
+        self._is_discarding = False
+        self._has_shut_down = False
+        self._is_lost = False
         self._failure: BaseException | None = None
         self._waiter: asyncio.Future[None] | None = None
         self._send_limit = Alarm(lambda: self.fail(TimeoutError()))
+
+    @property
+    def has_written(self) -> bool:
+        return self.written_s > -math.inf
 
     async def fill(self, size_bytes: int) -> None:
         """Wait until ``size_bytes`` are unread. Raises EOFError, or the error of the connection."""
@@ -58,11 +71,9 @@ class Stream(asyncio.Protocol):
                 self.check()
                 if self.unread_bytes >= size_bytes:
                     return
-                if self._has_ended:
+                if self._has_ended or self._is_discarding:
                     raise EOFError
-                if self._is_paused:
-                    self._is_paused = False
-                    self._transport.resume_reading()
+                self._resume_reading()
                 await self._changed()
         finally:
             self._wanted_bytes = 0
@@ -87,7 +98,7 @@ class Stream(asyncio.Protocol):
 
     def write(self, parts: Sequence[Buffer]) -> None:
         """Send ``parts`` with one write, without a wait. Raises ConnectionResetError."""
-        self.has_written = True
+        self.written_s = self._now()
         if self._transport.is_closing():
             raise ConnectionResetError  # uvloop would raise RuntimeError
         if sum(map(len, parts)) < len(parts) * _LARGE_PART_BYTES:
@@ -117,12 +128,51 @@ class Stream(asyncio.Protocol):
             self._failure = error
         self._wake()
 
+    def discard_input(self) -> None:
+        """Drop what is unread, and all that arrives from now on. :meth:`fill` raises EOFError."""
+        self._is_discarding = True
+        self._chunks.clear()
+        self.unread_bytes = self._position = 0
+        self._resume_reading()
+        self._wake()
+
+    async def linger(self, until_s: float) -> None:
+        """Wait until this time of the event loop, or until the client has closed its side."""
+        await self._wait_until(lambda: self._has_ended, until_s)
+
+    async def shut_down(self) -> None:
+        """Tell the client that no response follows, and give it time to read the last ones.
+
+        A socket that is closed while requests arrive resets the connection. The client may then
+        lose the responses that it has not read yet."""
+        until_s = self.written_s + DELIVERY_S
+        if self._now() >= until_s or self._transport.is_closing():
+            return
+        self._has_shut_down = True
+        with suppress(OSError):  # the client has reset the connection
+            if self._has_ended or not self._transport.can_write_eof():
+                self._transport.close()
+            else:
+                self._transport.write_eof()
+            await self._wait_until(lambda: self._is_lost, until_s)
+
     def close(self) -> None:
         """Drop what is unread, and the error, whose traceback has the last request. The stream is
         part of reference cycles, so it would keep both until a full garbage collection."""
-        self._chunks.clear()
-        self.unread_bytes = self._position = 0
+        self.discard_input()
         self._failure = None
+
+    def _resume_reading(self) -> None:
+        if self._is_paused and not self._transport.is_closing():
+            self._is_paused = False
+            self._transport.resume_reading()
+
+    async def _wait_until(self, is_done: Callable[[], bool], until_s: float) -> None:
+        if self._now() < until_s:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(until_s):
+                    while not is_done():
+                        await self._changed()
 
     async def _changed(self) -> None:
         self._waiter = asyncio.get_running_loop().create_future()
@@ -138,6 +188,8 @@ class Stream(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
+        if self._is_discarding:
+            return
         chunks = self._chunks
         # A chunk of a few bytes would take many times its size, and the limits count only bytes.
         if chunks and len(chunks[-1]) + len(data) < _LARGE_PART_BYTES:
@@ -155,21 +207,22 @@ class Stream(asyncio.Protocol):
     def eof_received(self) -> bool:
         """Returns whether responses can still be sent, which TLS does not allow."""
         self._end()
-        return self._transport.get_extra_info("sslcontext") is None
+        return not self._has_shut_down and self._transport.get_extra_info("sslcontext") is None
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._send_limit.close()
-        self._is_blocked = False
+        self._is_blocked, self._is_lost = False, True
         if exc is not None:
             self.fail(exc)
         self._end()
 
     def pause_writing(self) -> None:
         self._is_blocked = True
-        self._send_limit.set(asyncio.get_running_loop().time() + TRANSFER_S)
+        self._send_limit.set(self._now() + TRANSFER_S)
 
     def resume_writing(self) -> None:
         self._is_blocked = False
+        self.written_s = self._now()
         self._send_limit.clear()
         self._wake()
 

@@ -11,8 +11,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
+from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.alarm import Alarm
 from quorumlog.kafka.call import Later
+from quorumlog.kafka.closing import Closing
 from quorumlog.kafka.stream import Stream
 from quorumlog.kafka.wire.primitives import Response
 from quorumlog.types import Buffer
@@ -34,11 +36,12 @@ class _Request:
 class Unanswered:
     """The queue of these requests, which sends their responses.
 
-    An error that no response can carry goes to :meth:`Stream.fail`, and so ends the connection.
+    An error that no response can carry closes the connection, after the other responses.
     """
 
-    def __init__(self, stream: Stream) -> None:
+    def __init__(self, stream: Stream, closing: Closing) -> None:
         self._stream = stream
+        self._closing = closing
         self._requests: deque[_Request] = deque()
         self._batches = 0
         self._size_bytes = 0
@@ -115,7 +118,11 @@ class Unanswered:
             requests.popleft()
             self._batches -= request.later.batches
             self._size_bytes -= request.size_bytes
-            response = request.later.response()
+            try:
+                response = request.later.response()
+            except QuorumlogError as error:
+                self._closing.begin(error)
+                continue
             if response is not None:
                 parts += request.encode(response)
         self._watch(None)

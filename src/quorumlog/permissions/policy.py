@@ -46,6 +46,8 @@ class Policy:
         tokens: by the digest of their secret.
         verifiers: of the tokens that are passwords, by the name of the token.
         decoy_key: the secret for the salts of unknown users. Empty until the first password.
+        password_ids: by the name of the token. An id stays when its password is replaced, and ends
+            when that is deleted. It is not stored, so a snapshot of the metadata can change it.
     """
 
     is_on: bool = False
@@ -54,6 +56,7 @@ class Policy:
     subject_rules: tuple[SubjectRule, ...] = ()
     verifiers: "Mapping[str, Verifier]" = field(default_factory=dict)
     decoy_key: str = field(default="", repr=False)
+    password_ids: Mapping[str, str] = field(default_factory=dict, repr=False, compare=False)
 
     def allows(self, principal: str, operation: str, resource: str) -> bool:
         rule = self.deciding_rule(principal, operation, resource)
@@ -96,6 +99,11 @@ class Policy:
     def native_tokens(self) -> list[Token]:
         """The tokens that are not passwords, and so work with every client."""
         return [token for token in self.tokens.values() if token.name not in self.verifiers]
+
+    @cached_property
+    def passwords(self) -> Mapping[str, Token]:
+        """The tokens that are passwords, by their names."""
+        return {token.name: token for token in self.tokens.values() if token.name in self.verifiers}
 
     def decoy_verifier(self, mechanism: str, principal: str) -> "Verifier":
         """The verifier that a login shows if ``principal`` has no password."""

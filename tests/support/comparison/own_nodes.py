@@ -1,6 +1,7 @@
 """Nodes of quorumlog as a system under test."""
 
 import json
+import secrets
 import threading
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -50,6 +51,12 @@ class OwnNodes(System):
             yield
         finally:
             answers.set()
+
+    async def new_token(self, user, lifetime_s):
+        async with AsyncClient(*self._cluster.servers, token=self.password) as client:
+            return await client.permissions.create_token(
+                secrets.token_hex(8), principal=user, ttl_s=lifetime_s
+            )
 
     async def start_leader_move(self, topic, partition, leader):
         async with AsyncClient(*self._cluster.servers) as client:

@@ -1,5 +1,8 @@
 """A real Kafka as a system under test."""
 
+import json
+import time
+from base64 import urlsafe_b64encode
 from contextlib import contextmanager
 
 from bench.slow_disk import SlowDisk
@@ -50,6 +53,12 @@ class RealKafka(System):
         finally:
             switch.unlink()
 
+    async def new_token(self, user, lifetime_s):
+        """By default, Kafka takes a JSON Web Token without a signature."""
+        parts = {"alg": "none"}, {"sub": user, "exp": time.time() + lifetime_s}
+        encoded = (urlsafe_b64encode(json.dumps(each).encode()).rstrip(b"=") for each in parts)
+        return b".".join(encoded).decode() + "."
+
     async def start_leader_move(self, topic, partition, leader):
         """Put the leader last among the replicas, and elect the first."""
         leader_id = self.addresses.index(leader) + 1
@@ -92,7 +101,11 @@ def one_broker_with_acls(directory):
     place, sasl_address = BrokerPlace(), free_address()
     scram = "org.apache.kafka.common.security.scram.ScramLoginModule required;"
     settings = _sasl_settings(place, sasl_address) | {
-        "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512",
+        "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512,OAUTHBEARER",
+        "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config": (
+            "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required "
+            'unsecuredLoginStringClaim_sub="broker";'
+        ),
         "listener.name.sasl_plaintext.scram-sha-256.sasl.jaas.config": scram,
         "listener.name.sasl_plaintext.scram-sha-512.sasl.jaas.config": scram,
         "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",

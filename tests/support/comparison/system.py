@@ -71,6 +71,10 @@ class System(ABC):
     async def start_leader_move(self, topic, partition, leader):
         """Ask, as an operator does, that the broker at ``leader`` hands the partition over."""
 
+    @abstractmethod
+    async def new_token(self, user, lifetime_s):
+        """Return a token for OAUTHBEARER, if the brokers have that."""
+
     # -- connections -------------------------------------------------------------------------------
 
     @asynccontextmanager

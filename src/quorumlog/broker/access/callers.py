@@ -9,6 +9,7 @@ import hmac
 import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar, Final, NamedTuple
+from urllib.parse import quote
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.net.tls.settings import NODE_NAME
@@ -17,6 +18,10 @@ from quorumlog.permissions.tokens import bearer, node_token, token_in
 
 ON_BEHALF: Final = "quorumlog-on-behalf"
 """Metadata with the credentials of the caller for which a node makes a call."""
+
+PASSWORD_NAME: Final = "quorumlog-password-name"
+"""Metadata with that field of the credentials in ``ON_BEHALF``. Release 0.4 refuses a further field
+there, but ignores this."""
 
 FORWARDED: Final = "quorumlog-forwarded"
 """Metadata of the other calls of a node. It keeps a forwarded call from counting as a connection
@@ -44,12 +49,15 @@ class Credentials(NamedTuple):
         subject: that of its verified certificate, or None without one.
         is_node: the caller has proved that it is a node, and so may do everything.
         origin: the address of a caller of the HTTP port.
+        password_name: that of the password which the caller has proved to a node, when it opened
+            its connection. It keeps the principal after that password is replaced.
     """
 
     token: str = ""
     subject: str | None = None
     is_node: bool = False
     origin: str = ""
+    password_name: str = ""
 
     def __repr__(self) -> str:
         # Without the token, which is a secret.
@@ -72,8 +80,10 @@ class NodeTokens:
 
     def on_behalf_of(self, credentials: Credentials) -> tuple[tuple[str, str], ...]:
         """Return the metadata of a call that has only the permissions of ``credentials``."""
-        forwarded = credentials._replace(token=credentials.token[:_MAX_FORWARDED_CHARACTERS])
-        return (*self.metadata(), (ON_BEHALF, json.dumps(forwarded)))
+        token, subject, is_node, origin, password_name = credentials
+        forwarded = [token[:_MAX_FORWARDED_CHARACTERS], subject, is_node, origin]
+        metadata = (*self.metadata(), (ON_BEHALF, json.dumps(forwarded)))
+        return (*metadata, (PASSWORD_NAME, quote(password_name))) if password_name else metadata
 
     def accepts(self, token: str) -> bool:
         return token.isascii() and any(hmac.compare_digest(token, own) for own in self._current())

@@ -198,6 +198,8 @@ class Gate:
             return _NODE
         if credentials.token:
             token = self._policy.tokens.get(digest_of(credentials.token))
+            if token is None and credentials.password_name:
+                token = self._policy.passwords.get(credentials.password_name)
             if token is None:
                 raise Unauthenticated(
                     "the token is not one of this cluster, or was revoked: ask an operator for a "

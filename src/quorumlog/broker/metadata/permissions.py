@@ -64,6 +64,7 @@ def changed(policy: Policy, change: metadata_pb2.ChangePermissions) -> Policy:
         tokens=_tokens_after(policy, change),
         verifiers=_verifiers_after(policy, change),
         decoy_key=policy.decoy_key or change.decoy_key,
+        password_ids=_password_ids_after(policy, change),
         is_on=change.enabled if change.HasField("enabled") else policy.is_on,
     )
     if change.HasField("subject_rules"):
@@ -123,6 +124,15 @@ def _verifiers_after(
     return verifiers
 
 
+def _password_ids_after(policy: Policy, change: metadata_pb2.ChangePermissions) -> dict[str, str]:
+    """The id of a password is the digest that it had first."""
+    ids = dict(policy.password_ids)
+    ids.pop(change.revoke_token, None)
+    if change.add_token.verifier:
+        ids.setdefault(change.add_token.name, change.add_token.digest)
+    return ids
+
+
 def _verifier(text: str) -> "Verifier":
     # A node without passwords does not load this module.
     from quorumlog.permissions.passwords import parse_verifier
@@ -174,7 +184,7 @@ def encode_policy(policy: Policy) -> dict[str, Any]:
 
 def decode_policy(tree: dict[str, Any]) -> Policy:
     """Raises ValueError, KeyError, TypeError or OverflowError if ``tree`` is invalid."""
-    return Policy(
+    policy = Policy(
         bool(tree["on"]),
         frozenset(Rule(*each) for each in tree["rules"]),
         {
@@ -185,3 +195,5 @@ def decode_policy(tree: dict[str, Any]) -> Policy:
         {str(name): _verifier(text) for name, text in dict(tree.get("verifiers", {})).items()},
         str(tree.get("decoy_key", "")),
     )
+    digests = {token.name: digest for digest, token in policy.tokens.items()}
+    return replace(policy, password_ids={name: digests[name] for name in policy.passwords})

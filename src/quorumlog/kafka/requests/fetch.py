@@ -243,12 +243,15 @@ class _Passes:
         pause_s = self._pause_s(began_s)
         if pause_s >= _SHORTEST_WAIT_S:
             await asyncio.sleep(pause_s)
+        closing = self._call.peer.closing
         while self._session.partitions:
             await self._pass()
             remaining_s = began_s + self._longest_wait_s() - now()
-            if remaining_s <= 0:
+            if remaining_s <= 0 or closing.has_begun:
                 break
             await self._session.wait(max(remaining_s, _SHORTEST_WAIT_S))
+            if closing.has_begun:
+                break
         has_caught_up = self._size_bytes and not self._must_answer
         self._session.caught_up_s = now() if has_caught_up else -math.inf
         self._read_ahead()

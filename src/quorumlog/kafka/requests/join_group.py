@@ -68,9 +68,9 @@ async def _handle(call: Call, request: JoinGroupRequest) -> JoinGroupResponse:
     groups.check_room(member.subscription_bytes)
     try:
         with groups.using(led):
-            joined = await led.join(
-                member, request.protocol_type, call.version >= _REQUIRES_ID_FROM
-            )
+            async with call.peer.closing.interrupts():
+                needs_id = call.version >= _REQUIRES_ID_FROM
+                joined = await led.join(member, request.protocol_type, needs_id)
     except MemberIdRequired as required:
         return JoinGroupResponse(
             error_code=required.code, protocol_name=None, member_id=required.member

@@ -122,11 +122,12 @@ def _patience(call: Call, acks: int) -> Callable[[], bool]:
     """The function that tells whether the request may still wait for room."""
     now = asyncio.get_running_loop().time
     arrived_s = now()
+    peer = call.peer
     if acks == _NO_ACKS:
         # This client may close the connection as soon as it has sent its records.
-        return lambda: now() < arrived_s + ROOM_WAIT_WITHOUT_ACKS_S
+        return lambda: now() < arrived_s + ROOM_WAIT_WITHOUT_ACKS_S and not peer.closing.has_begun
     # A client that has left sends the batch again on another connection.
-    return lambda: now() < arrived_s + ROOM_WAIT_S and not call.peer.has_left
+    return lambda: now() < arrived_s + ROOM_WAIT_S and not (peer.has_left or peer.closing.has_begun)
 
 
 async def _append(

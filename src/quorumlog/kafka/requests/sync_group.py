@@ -27,7 +27,8 @@ async def _handle(call: Call, request: SyncGroupRequest) -> SyncGroupResponse:
     def sync(group: Group, reply: Reply, now_s: float) -> None:
         group.sync(who, request.generation_id, protocol, assignments, reply, now_s)
 
-    synced = await led.ask(Synced, sync)
+    async with call.peer.closing.interrupts():
+        synced = await led.ask(Synced, sync)
     return SyncGroupResponse(
         protocol_type=synced.protocol_type,
         protocol_name=synced.protocol,
