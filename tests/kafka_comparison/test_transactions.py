@@ -231,6 +231,32 @@ async def test_a_commit_of_version_2_that_is_repeated_with_version_1(single, top
     await single.compare(scenario)
 
 
+@both_versions
+async def test_a_sink_with_an_id_for_each_checkpoint_recovers(single, topic, version):
+    """As Flink: repeat the commit of a checkpoint, and abort until an id is new."""
+
+    async def scenario(system, seen):
+        await system.create_topic(topic)
+        async with system.wire() as wire:
+            first, lingering, unused = (
+                Transactor(wire, topic, f"{topic}-0-{checkpoint}", version)
+                for checkpoint in (10, 11, 12)
+            )
+            for producer in (first, lingering):
+                assert await producer.init() == OK
+                await producer.send()
+            saved = first.copy()
+            assert await first.commit() == OK
+            seen("the repeated commit", await saved.commit(), OK)
+            probes = [lingering.copy(), unused]
+            for probe in probes:
+                assert await probe.init() == OK
+            seen("the ids that are new", [probe.epoch == 0 for probe in probes], [False, True])
+            seen("the commit of the old attempt", await lingering.commit(), FENCED)
+
+    await single.compare(scenario)
+
+
 # -- readers ---------------------------------------------------------------------------------------
 
 

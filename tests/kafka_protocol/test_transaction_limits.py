@@ -1,15 +1,19 @@
 """Kafka's transactions at their limits: nothing new fits, and all that is open can still end."""
 
 import asyncio
+from copy import copy
 
 import pytest
 
 from kafka_protocol.test_transactions import OK, UNSTABLE, endings_in, positions, run, visible
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.groups.control import rows_of
 from quorumlog.broker.transactions import led_table, limits
 from quorumlog.broker.transactions.coordinator import Coordinator
 from quorumlog.errors import DiskFull, OutcomeUnknown, Overloaded
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.protocol.names import KAFKA_TRANSACTIONS
+from quorumlog.protocol.transaction_keys import IDLE
 from support.kafka_transactions import WireProducer
 
 pytestmark = pytest.mark.long
@@ -127,3 +131,34 @@ def test_pending_offsets_have_limits(limit, in_another_partition, monkeypatch):
         assert await second.send_offset(0, 3) == OK
 
     run(test, size=1)
+
+
+def test_a_new_coordinator_answers_for_packed_ids(monkeypatch):
+    monkeypatch.setattr(limits, "PACK_AFTER_MS", 0)
+
+    async def test(cluster, client, _):
+        saved = []
+        for checkpoint in range(10, 20):
+            producer = await another(cluster, f"sink-0-{checkpoint}")
+            assert await producer.send("out", 0, b"%d" % checkpoint) == OK
+            saved.append(copy(producer))
+            assert await producer.end(commits=True) == OK
+        described = await producer.describe()
+        monkeypatch.setattr(limits, "PACK_ABOVE_BYTES", 0)
+        lingering = await another(cluster, "sink-0-20")
+        assert await lingering.send("out", 0, b"no") == OK
+        await asyncio.sleep(1)
+        coordinator = producer.leader_of(KAFKA_TRANSACTIONS)
+        state = coordinator.broker.tables.table(KAFKA_TRANSACTIONS, 0).replica.state
+        assert list(rows_of(state, IDLE + "sink")) == []
+        cluster.crash(coordinator)
+        await asyncio.sleep(5)
+
+        assert await producer.describe() == described
+        saved[0].version = 1  # as Flink repeats a commit
+        assert await saved[0].end(commits=True) == OK
+        epochs = [(await another(cluster, f"sink-0-{number}")).epoch for number in range(11, 22)]
+        assert epochs == [2] * 10 + [0]
+        assert await visible(client) == [b"%d" % checkpoint for checkpoint in range(10, 20)]
+
+    run(test)

@@ -58,6 +58,10 @@ def names() -> Iterator[str]:
     for name, value in vars(keys).items():
         if name.isupper() and isinstance(value, str):
             yield f"key {value}"
+    with suppress(ImportError):  # since release 0.4
+        for name, value in vars(import_module("quorumlog.protocol.transaction_keys")).items():
+            if name.isupper() and isinstance(value, str) and value.endswith("/"):
+                yield f"key {value} of transactions"
     for message in stored_pb2.DESCRIPTOR.message_types_by_name.values():
         yield from _fields_of(message)
 

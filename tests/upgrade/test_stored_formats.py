@@ -24,13 +24,14 @@ from quorumlog.broker.metadata.state import MetadataState
 from upgrade import stored_formats
 from upgrade.release import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASES, source_of
 
-IGNORED_BY_RELEASE_0_4: set[str] = set()
+IGNORED_BY_RELEASE_0_4 = {"key packed/ of transactions"}  # it takes these ids for expired ones
 """Anything else that is new needs a feature level 0.5, which does not exist yet."""
 
 NEEDS_LEVEL_0_4 = {"command QLS 5", "catalog QLG 1", "codec PACKED", "codec KAFKA", "codec BOUNDED"}
 NEEDS_LEVEL_0_4 |= {"flag 2", "command QLE 1", "command QLS 6", "state QLN 5"}  # transactions
 NEEDS_LEVEL_0_4 |= {"key unused", "key moved-in", "key id", "key kafka/pending/"}  # groups
 NEEDS_LEVEL_0_4 |= {"key metadata-index", "key moved-out"}  # the shared table of groups
+NEEDS_LEVEL_0_4 |= {f"key {prefix}/ of transactions" for prefix in ("open", "idle", "ending")}
 
 NEEDS_LEVEL_0_3 = {"seal checkpoint", "command QLS 4", "state QLN 4", "field Record.event_time_ms"}
 

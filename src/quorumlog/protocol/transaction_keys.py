@@ -1,22 +1,25 @@
-"""The keys in the table of Kafka's transactional ids (decision 0089). The values are JSON.
+"""The keys in the table of Kafka's transactional ids (decision 0089), and their values.
 
 =======================  ========================================================================
 key                      value
 =======================  ========================================================================
 ``open/`` id             :class:`Entry` of an id with an open transaction
 ``idle/`` id             :class:`Entry` of any other id. The key has a time to live
+``packed/`` stem         the entries of up to 100 idle ids (``broker/transactions/packs.py``)
 ``ending/`` revision     :class:`Ending`: a decision that may not have reached all its targets
 =======================  ========================================================================
 
-An id has one of the first two keys. So a new leader reads only the open transactions, however many
-ids there are. The *targets* of a transaction are its partitions and its consumer groups. A
-partition is named by its Raft group, which a later topic with the same name does not have.
+Entries and endings are JSON. An id has at most one of the first two keys. So a new leader reads
+only the open transactions, however many ids there are. The *targets* of a transaction are its
+partitions and its consumer groups. A partition is named by its Raft group, which a later topic with
+the same name does not have.
 """
 
 from typing import Final, NamedTuple
 
 OPEN: Final = "open/"
 IDLE: Final = "idle/"
+PACKED: Final = "packed/"
 ENDING: Final = "ending/"
 
 # The states of an entry, with Kafka's names.

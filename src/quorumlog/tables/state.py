@@ -58,6 +58,11 @@ class TableState:
         """The earliest time at which a row expires, and its key."""
         return self._deadlines.first()
 
+    def deadline_after(self, deadline: tuple[int, bytes]) -> tuple[int, bytes] | None:
+        """As :meth:`next_deadline`, among the rows that follow this time and key."""
+        expires_at_ms, key = deadline
+        return self._deadlines.first_from((expires_at_ms, key + b"\0"))
+
     def set(self, key: bytes, row: Row | None) -> None:
         """Make ``row`` the newest one of ``key``. None: the key never had one.
 

@@ -108,7 +108,9 @@ class Decisions:
         has_table = table_named(metadata, KAFKA_TRANSACTIONS) is not None
         self._forgotten_to = table.forgotten_to if has_table else _NO_LIMIT
         self._table_end = table.end if has_table else _NO_LIMIT
-        self._undecided = table.undecided
+        in_targets = [key for trace in targets.values() for key in trace.open]
+        in_targets += [commit.key for trace in targets.values() for commit in trace.commits]
+        self._undecided = table.undecided({key.producer_id for key in in_targets})
         self._existing = [group for group in targets if group != UNKNOWN]
         self._all_complete_ms = min(map(self._complete_ms, self._existing), default=0)
         self._used = [group for group in self._existing if targets[group].reached_revision]

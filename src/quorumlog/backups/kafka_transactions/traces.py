@@ -8,6 +8,7 @@ its producer, and the revision of that producer's previous decision.
 A restore removes no batch from before ``oldest_ms``. So a trace needs little of those.
 """
 
+from collections.abc import Set
 from typing import Final, NamedTuple
 
 from quorumlog.backups.cut import Place
@@ -15,12 +16,13 @@ from quorumlog.broker.partition.producer_snapshot import AppliedBatch
 from quorumlog.broker.partition.start_command import StartCommand, repeats_transactions
 from quorumlog.broker.partition.transaction_state import TransactionState
 from quorumlog.broker.partition.transaction_values import NO_END
+from quorumlog.broker.transactions.packs import entries_in
 from quorumlog.broker.transactions.pending_offsets import PendingCommit, TransactionKey, parse_key
 from quorumlog.log.format.batch import SPARSE, TRANSACTIONAL, Batch, BatchHeader, Kind
 from quorumlog.log.format.transaction_end import Outcome, TransactionEnd, is_transaction_end
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
-from quorumlog.protocol.transaction_keys import ENDING, IDLE, OPEN, Ending, Entry
+from quorumlog.protocol.transaction_keys import ENDING, IDLE, OPEN, PACKED, Ending, Entry
 from quorumlog.tables.rows import RESTORED, Row, decode_rows
 
 NO_KEY: Final = TransactionKey(0, 0)
@@ -254,10 +256,17 @@ class TableTrace:
         self.forgotten_to = 0
         self._next: dict[bytes, TransactionKey] = {}
         """By transactional id: its open transaction, or else its next one."""
+        self._packs: dict[bytes, bytes] = {}
+        """The rows with further ids. There can be millions, so they stay compressed."""
 
-    @property
-    def undecided(self) -> set[TransactionKey]:
-        return set(self._next.values())
+    def undecided(self, producer_ids: Set[int]) -> set[TransactionKey]:
+        """The open or next transactions of these producers."""
+        found = {key for key in self._next.values() if key.producer_id in producer_ids}
+        for key, value in self._packs.items():
+            for transactional_id, entry in entries_in(key, value, producer_ids):
+                if transactional_id not in self._next:
+                    found.add(key_of(entry))
+        return found
 
     def add(self, batch: Batch) -> None:
         """Add the next batch. Raises ProtocolError."""
@@ -271,6 +280,8 @@ class TableTrace:
             elif key.startswith(_ENTRIES) and (entry := keys.decode(Entry, row.value)):
                 _, _, transactional_id = key.partition(b"/")
                 self._next[transactional_id] = key_of(entry)
+            elif key.startswith(PACKED.encode()) and row.value is not None:
+                self._packs[key] = row.value
             elif key.startswith(ENDING.encode()) and (ending := keys.decode(Ending, row.value)):
                 self.decided.add(key_of(ending))
                 if ending.is_commit:

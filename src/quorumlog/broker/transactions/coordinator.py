@@ -6,7 +6,8 @@ only its answer waits until the same partitions have the previous end. So a prod
 for three commits in each transaction: the add, its records, and the end.
 
 :meth:`Coordinator.run` runs beside each replica. At the leader, it aborts the transactions that
-have timed out, and continues the deliveries of earlier leaders, also if no client is connected.
+have timed out, continues the deliveries of earlier leaders, and packs idle ids, also if no client
+is connected.
 """
 
 from collections.abc import Awaitable, Callable, Collection
@@ -223,6 +224,11 @@ class Coordinator:
     async def _step(self) -> float | None:
         """Do what is due, and return the seconds until the next step."""
         table = self._led_table()
+        due_s = self._finish_transactions(table)
+        return 0.0 if table.pack() else due_s
+
+    def _finish_transactions(self, table: LedTable) -> float | None:
+        """Forget delivered ends, and abort what has timed out. Returns as :meth:`_step`."""
         now_ms = self.replica.now_ms()
         if table.deliveries.finished and now_ms - table.written_ms >= _CHECK_S * 1000:
             table.forget_delivered()

@@ -11,6 +11,7 @@ from typing import Final
 from quorumlog.broker.groups.control import rows_in_pages, rows_of, value_of
 from quorumlog.broker.transactions import limits, rules
 from quorumlog.broker.transactions.deliveries import Deliveries, Send
+from quorumlog.broker.transactions.packs import Packer, packed_entry
 from quorumlog.broker.transactions.rules import Cause, Decision, TransactionRefused
 from quorumlog.protocol.group_keys import decode, encode
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
@@ -45,6 +46,7 @@ class LedTable:
         self.written_ms = 0
         self._courier = replica.courier  # each leadership has its own
         self._deadlines: SortedSet[tuple[int, bytes]] = SortedSet()
+        self._packer = Packer()
         self._warnings = RateLimit(_WARNING_INTERVAL_S)
         for key, row in rows_of(replica.state, OPEN):
             entry = decode(Entry, row.value)
@@ -69,11 +71,14 @@ class LedTable:
         if transactional_id in self.open:
             return self.open[transactional_id]
         value = value_of(self.replica.state, IDLE + transactional_id)
-        return None if value is None else decode(Entry, value)
+        if value is None:
+            return packed_entry(self.replica.state, transactional_id, self.replica.now_ms())
+        return decode(Entry, value)
 
     def entries(self) -> Iterator[tuple[str, Entry]]:
-        """All ids with their entries. The table may change between two of them, and an id whose
-        state changes meanwhile may be missing."""
+        """The ids with their entries, except the packed ones, which no response could hold. The
+        table may change between two of them, and an id whose state changes meanwhile may be
+        missing."""
         were_open = self.open.copy()
         yield from were_open.items()
         for key, row in rows_in_pages(self.replica.state, IDLE):
@@ -117,12 +122,15 @@ class LedTable:
         An end always does."""
         size_bytes = self.replica.state.size_bytes
         if before is None and size_bytes > limits.ROOM_FOR_NEW_IDS_BYTES:
-            raise self._full(Cause.LIMIT, f"{limits.ROOM_FOR_NEW_IDS_BYTES} bytes of ids")
-        if after.state != ONGOING:
-            return
-        if size_bytes > MAX_TABLE_BYTES:
+            may_pass = self._packer.is_due(self.replica.state, self.replica.now_ms())
+            limit = f"{limits.ROOM_FOR_NEW_IDS_BYTES} bytes of transactional ids"
+            raise self._full(Cause.BUSY if may_pass else Cause.LIMIT, limit)
+        is_open = transactional_id in self.open
+        has_row = is_open or (IDLE + transactional_id).encode() in self.replica.state.rows
+        # A packed id gets a row again, and a recovery of Flink can do that to millions.
+        if size_bytes > MAX_TABLE_BYTES and (after.state == ONGOING or not has_row):
             raise self._full(Cause.BUSY, f"{MAX_TABLE_BYTES} bytes")
-        if transactional_id in self.open:
+        if after.state != ONGOING or is_open:
             return
         if len(self.open) + self.deliveries.count >= limits.MAX_UNFINISHED:
             raise self._full(Cause.BUSY, f"{limits.MAX_UNFINISHED} unfinished transactions")
@@ -162,6 +170,18 @@ class LedTable:
         changes = self.replica.new_changes()
         changes.begin()
         self._append(changes, uses_reserve=True)
+
+    def pack(self) -> bool:
+        """Pack some idle ids if the table is large. Returns whether there may be more."""
+        replica = self.replica
+        if not self._packer.is_due(replica.state, replica.now_ms()):
+            return False
+        changes = replica.new_changes()
+        packer, self._packer = self._packer, Packer()  # begins again if the log refuses the batch
+        packer.pack(changes)
+        replica.append(changes)
+        self._packer = packer
+        return True
 
     def _append(self, changes: Changes, *, uses_reserve: bool) -> None:
         """Each write also deletes the delivered endings. So a busy table needs none for that."""

@@ -23,6 +23,9 @@ MAX_UNDELIVERED_PER_ID: Final = 8
 """So a producer that keeps aborting while a partition is down does not use up the room of all."""
 ROOM_FOR_NEW_IDS_BYTES: Final = MAX_TABLE_BYTES * 3 // 4
 """No id is added to a fuller table, so that the present ones can still open transactions."""
+PACK_ABOVE_BYTES: Final = ROOM_FOR_NEW_IDS_BYTES // 2
+PACK_AFTER_MS: Final = 60_000
+"""In a table above that size, the oldest ids are packed if they have been idle for this time."""
 
 MAX_PENDING_BYTES: Final = 16 * 1024 * 1024
 """Of the offsets that open transactions have in one consumer group."""

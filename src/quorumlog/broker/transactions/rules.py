@@ -46,7 +46,7 @@ class Cause(StrEnum):
     """The target is not in the open transaction."""
     LIMIT = "limit"
     BUSY = "busy"
-    """Earlier transactions have to end first. Only this refusal passes by itself."""
+    """Transactions have to end first, or ids to be packed. Only this refusal passes by itself."""
 
 
 class TransactionRefused(InvalidArgument):
