@@ -200,6 +200,11 @@ class Gossip:
         return self._core.members()
 
     @property
+    def max_members(self) -> int:
+        """Further members are ignored."""
+        return self._config.max_members
+
+    @property
     def rejected(self) -> Mapping[str, int]:
         """Rejected packets and streams, counted by kind (``Rejections``). They changed nothing."""
         return self._rejections.counts

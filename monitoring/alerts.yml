@@ -199,6 +199,14 @@ groups:
           description: "Raise the limit, and restart the node."
 
       # In the last 14 days, or in the last fifth of a shorter lifetime. Tools renew before that.
+      - alert: QuorumlogNearLimit
+        expr: max by (job, limit, name) (quorumlog_limit_used / quorumlog_limit_maximum) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "80 % or more of the limit {{ $labels.limit }} is used."
+          description: "`quorumlog cluster status` says what happens at the limit, and what to do."
+
       - alert: QuorumlogCertificateExpires
         expr: >-
           quorumlog_certificate_expiry_timestamp_seconds - time()

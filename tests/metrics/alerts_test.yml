@@ -427,6 +427,22 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'quorumlog_limit_used{job="quorumlog",instance="a",limit="table_bytes",name="t"}', values: 799 800x8 799x10}
+      - {series: 'quorumlog_limit_maximum{job="quorumlog",instance="a",limit="table_bytes",name="t"}', values: 1000x20}
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: QuorumlogNearLimit
+        exp_alerts:
+          - exp_labels: {job: quorumlog, limit: table_bytes, name: t, severity: warning}
+            exp_annotations:
+              summary: "80 % or more of the limit table_bytes is used."
+              description: "`quorumlog cluster status` says what happens at the limit, and what to do."
+      - eval_time: 11m
+        alertname: QuorumlogNearLimit
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
       - {series: 'quorumlog_other_cluster_nodes{job="quorumlog",instance="a"}', values: 0 1x8 0x10}
     alert_rule_test:
       - eval_time: 1m

@@ -279,7 +279,7 @@ async def test_requests_that_fail_because_a_table_is_full(client, monkeypatch):
     for number in range(31):
         with pytest.raises(TableFull):
             await client.table("settings").put(f"key{number}", b"value")
-    (problem,) = await expect(client, "RequestsFail")
+    problem, _ = await expect(client, "RequestsFail", "NearLimit")
     assert problem.message == "a has failed 31 requests with TABLE_FULL in the last 5 minutes"
 
 

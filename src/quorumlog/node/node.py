@@ -492,6 +492,7 @@ class Node(KeepsFormerNames):
             directory=str(config.data_dir),
             transactions=self._server.services.transactions,
         )
+        self._metrics.limits.kafka_groups = node.groups
         connections = self._capacity.kafka_connections
         listener = Listener(node, listening, connections, context, config.uses_tokens, is_open)
         stack.push_async_callback(listener.close)

@@ -146,7 +146,8 @@ class Commands:
         if self.first_token + changes.revision > limits.MAX_TOKEN:
             raise InvalidArgument(
                 f"table {self._name!r} cannot have leases, because its tokens would exceed "
-                "2^63 - 1: use a table that was created earlier"
+                f"2^63 - 1. The limit is {limits.MAX_TOKEN // TOKENS_PER_TABLE} partitions created "
+                "in a cluster: use a table that was created earlier"
             )
         lease = stored.Lease(
             ttl_ms=grant.ttl_ms,

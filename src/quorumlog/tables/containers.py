@@ -112,3 +112,13 @@ class SortedKeys(SortedSet[bytes]):
         """Up to ``limit`` keys that begin with ``prefix`` and come after ``after``."""
         keys = self.starting_at(max(prefix, after + b"\0"))
         return list(islice(takewhile(lambda key: key.startswith(prefix), keys), limit))
+
+    def count_with(self, prefix: bytes) -> int:
+        """The number of keys that begin with ``prefix``. They must be UTF-8."""
+        return self._rank(prefix + b"\xff") - self._rank(prefix)
+
+    def _rank(self, key: bytes) -> int:
+        """The number of keys that are less than ``key``."""
+        number = bisect_left(self._lasts, key)
+        in_chunk = bisect_left(self._chunks[number], key) if number < len(self._chunks) else 0
+        return sum(map(len, self._chunks[:number])) + in_chunk

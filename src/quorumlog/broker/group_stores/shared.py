@@ -56,6 +56,10 @@ _PAGE_BYTES: Final = 1024 * 1024
 _SHOWN_CHARACTERS: Final = 300
 
 
+def room_for_new_groups_bytes() -> int:
+    return int(table_limits.MAX_TABLE_BYTES * ROOM_FOR_NEW_GROUPS)
+
+
 def scope_of(group: str) -> str:
     """The beginning of all keys of a group. An id itself may be longer than a key."""
     return f"{hashlib.sha256(group.encode()).hexdigest()[:_SCOPE_DIGITS]}/"
@@ -151,7 +155,7 @@ class SharedGroups:
         await self.replica.lead()
         part.check_is_here()
         if not part.created_revision:
-            limit_bytes = int(table_limits.MAX_TABLE_BYTES * ROOM_FOR_NEW_GROUPS)
+            limit_bytes = room_for_new_groups_bytes()
             if self.replica.state.size_bytes > limit_bytes:
                 # Kafka's clients get only a code.
                 _log.warning("shared_groups_full", table=SHARED_GROUPS, limit_bytes=limit_bytes)

@@ -19,6 +19,8 @@ class MetadataMachine:
     ) -> None:
         """``directory`` is the directory of the group's log, for errors. ``applied`` is called for
         every batch of any kind, and after a snapshot was restored."""
+        self.snapshot_bytes = 0
+        """The size of the last snapshot that was made or restored."""
         self._metadata = metadata
         self._directory = directory
         self._applied = applied
@@ -51,11 +53,14 @@ class MetadataMachine:
         return LogStart(Offset(0), Index(self._metadata.free_index))
 
     def snapshot(self) -> bytes:
-        return self._metadata.snapshot()
+        snapshot = self._metadata.snapshot()
+        self.snapshot_bytes = len(snapshot)
+        return snapshot
 
     def restore(self, snapshot: bytes) -> None:
         """Raises ProtocolError: this release cannot read ``snapshot``."""
         self._metadata.restore(snapshot)
+        self.snapshot_bytes = len(snapshot)
         self._has_begun = True
         self._applied()
 

@@ -268,6 +268,15 @@ class Coordinator:
         self._size_bytes = 0
         self._tasks = Tasks()
 
+    @property
+    def count(self) -> int:
+        return len(self._groups)
+
+    @property
+    def size_bytes(self) -> int:
+        """Of the subscriptions and assignments of all groups."""
+        return self._size_bytes
+
     @cached_property
     def client(self) -> AsyncClient:
         """The node's own client. It may do everything, so a handler checks its caller's permissions

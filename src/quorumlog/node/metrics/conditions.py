@@ -29,6 +29,7 @@ from quorumlog.broker.partition.transaction_values import MANY_ABORTED, MAX_ABOR
 from quorumlog.broker.reports.usage import HANGING_FLUSH_S, MIN_FREE_BYTES
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.history import History
+from quorumlog.node.metrics.limits import LIMITS, NEAR_SHARE
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.runtime.lifetimes import Lifetime
@@ -229,6 +230,21 @@ def _open_files(node: NodeFacts) -> Iterator[Finding]:
             f"{node.name} has {used:,.0f} open files, and its limit is {limit:,.0f}",
             "Raise the limit, and restart the node.",
         )
+
+
+def _near_limit(node: NodeFacts) -> Iterator[Finding]:
+    near = []
+    for labels, used in node.metrics.series(f.LIMIT_USED).items():
+        maximum = node.metrics.value(f.LIMIT_MAXIMUM, *labels)
+        if used and used >= NEAR_SHARE * maximum:
+            near.append((used / max(maximum, 1), maximum, labels))
+    for share, maximum, (key, name) in sorted(near, reverse=True):
+        what, then, action = (text.format(name=name) for text in LIMITS[key])
+        limit = f"the limit of {maximum:,.0f} {what}"
+        message = f"{limit} is reached, so {then}"
+        if share < 1:
+            message = f"{int(100 * share)} % of {limit} is used; when it is reached, {then}"
+        yield Finding(message, action, of_node=False)
 
 
 def _metrics_incomplete(node: NodeFacts) -> Iterator[Finding]:
@@ -561,6 +577,7 @@ CONDITIONS: Final[Mapping[str, tuple[str, Callable[[NodeFacts], Iterator[Finding
     "RequestsFail": ("warning", _requests_fail),
     "ClocksDisagree": ("warning", _clocks_disagree),
     "OpenFiles": ("warning", _open_files),
+    "NearLimit": ("warning", _near_limit),
     "CertificateExpires": ("warning", _certificate_expires),
     "CertificatesNotReloaded": ("warning", _certificates_not_reloaded),
     "TokensExpire": ("warning", _tokens_expire),

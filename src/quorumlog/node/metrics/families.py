@@ -390,6 +390,15 @@ QUOTA_DELAY = _counter(
     *("subject", "limit"),
 )
 
+CATALOG.begin_section("Limits")
+LIMIT_USED = _gauge(
+    "quorumlog_limit_used",
+    "Use of a limit, at one node. For tables, topics and nodes, it is the highest use, and has a "
+    "name from 80 % on.",
+    *("limit", "name"),
+)
+LIMIT_MAXIMUM = _gauge("quorumlog_limit_maximum", "The value of that limit.", "limit", "name")
+
 CATALOG.begin_section("Scrapes")
 SCRAPE_FAILURES = _counter(
     "quorumlog_scrape_failures_total",

@@ -33,6 +33,7 @@ from quorumlog.node.metrics.checkpoint_lag import CheckpointLagMetrics
 from quorumlog.node.metrics.expiry import add_certificates, add_tokens
 from quorumlog.node.metrics.files import FileMetrics
 from quorumlog.node.metrics.group_lag import GroupLagMetrics
+from quorumlog.node.metrics.limit_use import LimitMetrics
 from quorumlog.node.metrics.partitions import PartitionMetrics, peer_labels
 from quorumlog.node.metrics.problems import ProblemWatch
 from quorumlog.node.metrics.quotas import add_quotas
@@ -61,6 +62,7 @@ class NodeMetrics:
     Attributes:
         scraper: collects the metrics.
         problems: finds problems in them.
+        limits: measures the use of the cluster's limits.
         http: the HTTP server, for its connections and responses. The node sets it when it exists.
         tenants: the clients' use of their quotas. The node sets it when it exists.
     """
@@ -103,6 +105,7 @@ class NodeMetrics:
             host, controller.metadata, tables, partial(backlogs_at, calls), limit
         )
         files = FileMetrics(host, disk, config.data_dir, executor, lambda: partitions.labels)
+        self.limits = LimitMetrics(name, host, controller, tables, network[0] if network else None)
         self.scraper = Scraper(
             {
                 "node": self._collect,
@@ -112,6 +115,7 @@ class NodeMetrics:
                 "checkpoints": CheckpointLagMetrics(host, controller.metadata, limit).collect,
                 "tokens": self._add_tokens,
                 "quotas": self._add_quotas,
+                "limits": self.limits.collect,
             }
         )
         self.problems = ProblemWatch(
