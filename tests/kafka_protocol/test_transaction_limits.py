@@ -1,6 +1,7 @@
 """Kafka's transactions at their limits: nothing new fits, and all that is open can still end."""
 
 import asyncio
+from collections import Counter
 from copy import copy
 
 import pytest
@@ -8,12 +9,14 @@ import pytest
 from kafka_protocol.test_transactions import OK, UNSTABLE, endings_in, positions, run, visible
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.groups.control import rows_of
+from quorumlog.broker.partition import transaction_state
 from quorumlog.broker.transactions import led_table, limits
 from quorumlog.broker.transactions.coordinator import Coordinator
 from quorumlog.errors import DiskFull, OutcomeUnknown, Overloaded
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.protocol.transaction_keys import IDLE
+from quorumlog.types import METADATA_GROUP
 from support.kafka_transactions import WireProducer
 
 pytestmark = pytest.mark.long
@@ -162,3 +165,49 @@ def test_a_new_coordinator_answers_for_packed_ids(monkeypatch):
         assert await visible(client) == [b"%d" % checkpoint for checkpoint in range(10, 20)]
 
     run(test)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_new_ids_without_end_take_no_more_memory_or_disk(monkeypatch):
+    """A week passes in 6 s."""
+    monkeypatch.setattr(limits, "ID_EXPIRY_MS", 6000)
+    monkeypatch.setattr(limits, "PACK_AFTER_MS", 1000)
+    monkeypatch.setattr(limits, "PACK_ABOVE_BYTES", 20_000)
+    monkeypatch.setattr(limits, "ROOM_FOR_NEW_IDS_BYTES", 40_000)
+    monkeypatch.setattr(transaction_state, "MAX_PRODUCERS", 200)
+
+    async def test(cluster, client, _):
+        small = {"segment_bytes": 1 << 16}
+        lags = {"min_compaction_lag_ms": 0, "tombstone_retention_ms": 1000}
+        await client.alter_topic(KAFKA_TRANSACTIONS, config=small | lags)
+        await client.alter_topic("out", retention_bytes=1 << 16, **small)
+        node, highest = cluster.leader(), Counter()
+        for checkpoint in range(1100):  # nine weeks
+            producer = await another(cluster, f"sink-0-{checkpoint}")
+            assert await producer.send("out", 0, b"a") == OK
+            assert await producer.end(commits=checkpoint % 10 > 0) == OK
+            await asyncio.sleep(0.04)
+            highest |= used_by(cluster, node)
+        bounds = Counter(producers=200, ends=200, aborted=20, table=500_000, out=200_000)
+        assert [name for name in bounds if highest[name] > bounds[name]] == []
+        assert used_by(cluster, node)["metadata"] < highest["metadata"]
+
+    run(test, size=1)
+
+
+def used_by(cluster, node):
+    """What ``out`` remembers of producers, and the sizes of the three logs that the job fills."""
+    table, out = (
+        cluster.replica(node, cluster.metadata.partition(name, 0).group)
+        for name in (KAFKA_TRANSACTIONS, "out")
+    )
+    machine = out.state_machine
+    transactions = machine.transactions.latest
+    replicas = {"table": table, "out": out, "metadata": cluster.replica(node, METADATA_GROUP)}
+    return Counter(
+        {name: sum(each.size_bytes for each in it.log.segments()) for name, it in replicas.items()},
+        producers=len(machine.producers),
+        ends=len(transactions.last_ends),
+        aborted=len(transactions.aborted),
+    )

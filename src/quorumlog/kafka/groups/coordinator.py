@@ -51,9 +51,13 @@ from quorumlog.protocol.names import (
     topic_of_table,
 )
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, first_group_of
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.tables.replica import TableReplica
 from quorumlog.tables.server import TableServer
+
+_log = get_logger(__name__)
 
 T = TypeVar("T", Joined, Synced)
 
@@ -62,6 +66,7 @@ LEASE_MS: Final = 60_000
 
 _RENEW_S: Final = 10.0
 _CHECK_S: Final = 0.2
+_WARNING_INTERVAL_S: Final = 10.0
 _NOT_IN_IDS: Final = re.compile(r"[^a-zA-Z0-9._-]")
 
 
@@ -266,6 +271,7 @@ class Coordinator:
         """The tables of groups that requests at this node are creating."""
         self._numbers = count(1)
         self._size_bytes = 0
+        self._warnings = RateLimit(_WARNING_INTERVAL_S)
         self._tasks = Tasks()
 
     @property
@@ -303,7 +309,13 @@ class Coordinator:
         """Raise Refusal unless there is memory for further subscriptions or assignments of this
         size."""
         if self._size_bytes + size_bytes > limits.MAX_NODE_BYTES:
-            raise _full(f"{limits.MAX_NODE_BYTES} bytes of subscriptions and assignments")
+            raise self._full(f"{limits.MAX_NODE_BYTES} bytes of subscriptions and assignments")
+
+    def _full(self, limit: str) -> Refusal:
+        # Kafka's clients get only a code.
+        if self._warnings.allows(asyncio.get_running_loop().time()):
+            _log.warning("kafka_groups_full", limit=limit)
+        return Refusal(Code.COORDINATOR_NOT_AVAILABLE, f"a node can coordinate at most {limit}")
 
     def loaded(self, table: str) -> LedGroup | None:
         """Return the group of ``table`` if it is in memory and current."""
@@ -400,7 +412,7 @@ class Coordinator:
         if known is not None and known.replica is replica:
             return known
         if table not in self._groups and len(self._groups) >= limits.MAX_GROUPS:
-            raise _full(f"{limits.MAX_GROUPS} groups")
+            raise self._full(f"{limits.MAX_GROUPS} groups")
         # Only this process leads this table in this term, so no id is given out twice.
         origin = f"{first_group_of(topic_id)}-{replica.term}"
 
@@ -461,7 +473,3 @@ async def _exists(shared: SharedGroup, replica: TableReplica) -> bool:
 
 def _moved() -> Refusal:
     return Refusal(Code.NOT_COORDINATOR, "this node no longer coordinates the group")
-
-
-def _full(what: str) -> Refusal:
-    return Refusal(Code.COORDINATOR_NOT_AVAILABLE, f"a node can coordinate at most {what}")
