@@ -224,7 +224,7 @@ class QueueServer:
                     continue
                 # The read has fetched further records too, which later deliveries may need.
                 if reader.last is not last and queue.loading is None:
-                    queue.state.cache(source, reader.last.offsets, reader.last.content)
+                    queue.state.cache(source, reader.last.spans, reader.last.content)
             if content is None:
                 removed.append(record)
                 continue

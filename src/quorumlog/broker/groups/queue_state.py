@@ -48,6 +48,7 @@ import heapq
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import field
+from itertools import chain
 from typing import Final
 
 from quorumlog._dataclasses import dataclass
@@ -450,11 +451,14 @@ class QueueState:
 
     # -- contents ------------------------------------------------------------------------------
 
-    def cache(self, source: Source, offsets: range, read: Callable[[int], Content | None]) -> None:
-        """Keep the records of a batch that was read again, if they are needed soon and there is
+    def cache(
+        self, source: Source, spans: list[range], read: Callable[[int], Content | None]
+    ) -> None:
+        """Keep the records of batches that were read again, if they are needed soon and there is
         room. Otherwise each of them could cost another read of the whole batch."""
         lane, steps = self.lanes[source], _STEPS
-        for chunk in range(offsets.start // CHUNK, (offsets.stop - 1) // CHUNK + 1):
+        chunks = (range(span.start // CHUNK, (span.stop - 1) // CHUNK + 1) for span in spans)
+        for chunk in dict.fromkeys(chain.from_iterable(chunks)):
             for offset, record in lane.chunks.get(chunk, {}).items():
                 if record.content is None and self._cached_bytes < _CACHE_BYTES:
                     record.content = read(offset)

@@ -208,6 +208,12 @@ class Fetched:
         self._ends = [each.header.next_offset for each in batches]
         self._parsed: dict[int, _Parsed] = {}
 
+    @property
+    def spans(self) -> list[range]:
+        """The offsets of each batch with records. A gap between them may have billions."""
+        headers = (each.header for each in self._batches if each.header.kind is Kind.RECORDS)
+        return [range(header.base_offset, header.next_offset) for header in headers]
+
     def content(self, offset: int) -> Content | None:
         """The record at ``offset``. None: these batches do not have it."""
         number = bisect_right(self._ends, offset)
