@@ -108,6 +108,9 @@ class GroupHost:
         self._disk = self.disk = disk
         self._directory = directory
         self.only_copy_advice = only_copy_advice(directory, keys)
+        self.metadata_has_grown: Callable[[], bool] | None = None
+        """Blocks. Tells from damaged files whether a cluster that this node has formed alone has
+        got further voters. The owner sets it if the node has a network."""
         self._has_spare_handles = True
         self.executor = executor
         self._events = events
@@ -560,7 +563,7 @@ class GroupHost:
             return await self._open(group, spec, machine_state)
         except Corrupt as error:
             self.counts.corruptions += 1
-            if spec.members.voting == (self.node_id,):
+            if await self._is_only_copy(group, spec):
                 advised = self.with_advice(error)
                 _log.error(
                     "only_copy_damaged", group=group, error=error.damage, way_out=advised.way_out
@@ -572,6 +575,14 @@ class GroupHost:
                 _log.error("damaged_log_not_set_aside", group=group, error=str(refusal))
                 raise error from refusal
         return await self._open(group, spec, machine_state)
+
+    async def _is_only_copy(self, group: RaftGroupId, spec: GroupSpec) -> bool:
+        """A partition is opened with its present members, but the metadata with its first ones."""
+        if spec.members.voting != (self.node_id,):
+            return False
+        if group != METADATA_GROUP or self.metadata_has_grown is None:
+            return True
+        return not await self.executor.run(self.metadata_has_grown)
 
     def with_advice(self, error: Corrupt) -> Corrupt:
         """``error`` of an only copy, with the command that repairs it."""

@@ -1,11 +1,12 @@
 """Corrupted or missing files on one of three nodes, which the node must repair."""
 
 import shutil
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from examples.local_cluster import LocalCluster
+from examples.local_cluster import LocalCluster, NodeProcess, free_address
 from quorumlog import Client
 from support.command_line import run, succeed
 from support.waiting import wait_for
@@ -118,3 +119,32 @@ def flip_bits(segment: Path) -> None:
         (byte,) = file.read(1)
         file.seek(middle)
         file.write(bytes((byte ^ 0x10,)))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(240)
+def test_the_first_node_of_a_cluster_that_has_grown_copies_its_metadata_again(tmp_path) -> None:
+    nodes: list[NodeProcess] = []
+    with ExitStack() as stack:
+        for name in "abc":
+            joins = ["--join", nodes[0].gossip] if nodes else []
+            arguments = ["--bootstrap-expect", "0" if nodes else "1", *joins]
+            addresses = {"listen": free_address(), "gossip": free_address()}
+            nodes.append(
+                node := NodeProcess(name, tmp_path / name, arguments=arguments, **addresses)
+            )
+            node.start()
+            stack.callback(lambda node=node: node.running and node.kill())
+            node.wait_serving(60)
+            if name == "a":
+                succeed([node.listen], "topic", "create", "t")
+        first, metadata = nodes[0], nodes[0].data / "groups" / "0"
+        client = stack.enter_context(Client(*(node.listen for node in nodes)))
+        wait_for("growth", lambda: len(client.describe_topic("t").partitions[0].replicas) == 3, 90)
+        for damage in (lambda: (metadata / "hard-state").unlink(), lambda: shutil.rmtree(metadata)):
+            wait_for("three voters", lambda: client.can_stop(first.name).can_stop, 60)
+            assert first.terminate() == 0
+            damage()
+            first.start()
+            first.wait_serving(90)
+            assert "only_copy_damaged" not in first.output.read_text()

@@ -16,6 +16,7 @@ import random
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog._dataclasses import dataclass
@@ -178,6 +179,10 @@ class NodeCore:
             keys=config.log.keys,
         )
         stack.push_async_callback(self.host.close)
+        if not self.host.is_alone:
+            self.host.metadata_has_grown = partial(
+                _has_grown, resources.disk, directory, config.log.keys, node_id
+            )
         self.controller = Controller(
             node_id=node_id,
             host=self.host,
@@ -302,3 +307,9 @@ def failure_of(error: BaseException) -> QuorumlogError:
     failure = InvariantViolation(f"this node cannot continue after {error_text(error)}: restart it")
     failure.__cause__ = error
     return failure
+
+
+def _has_grown(disk: Disk, directory: str, keys: "KeyRing | None", node_id: NodeId) -> bool:
+    from quorumlog.node.repair.stored_members import has_other_voters  # only after damage
+
+    return has_other_voters(disk, directory, keys, node_id)

@@ -10,7 +10,10 @@ from quorumlog.log.inspection.dump import DumpedBatch, dump
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.log.state_snapshot import StateSnapshot, load_newest
 from quorumlog.ports import Disk
+from quorumlog.protocol.workers import machine_of
 from quorumlog.replication.core.members import Members
+from quorumlog.replication.group_list import groups_in
+from quorumlog.types import METADATA_GROUP, NodeId
 
 ANY_INDEX: Final = (1 << 64) - 1
 
@@ -33,6 +36,18 @@ def stored_members(disk: Disk, directory: str, keys: KeyRing | None) -> StoredMe
         if item.stored.header.kind is Kind.CONFIG:
             newest = StoredMembers(Members.decode(plain(item).body), item.stored.header.index)
     return newest
+
+
+def has_other_voters(disk: Disk, groups: str, keys: KeyRing | None, node_id: NodeId) -> bool:
+    """Whether other machines vote on the metadata in the directory ``groups``. If none of its
+    configurations is left, the partitions tell whether there are other machines."""
+    metadata = stored_members(disk, f"{groups}/{METADATA_GROUP}", keys)
+    partitions = (
+        stored_members(disk, f"{groups}/{group}", keys) for group in groups_in(disk, groups)
+    )
+    known = [metadata] if metadata is not None else filter(None, partitions)
+    voters = (node for each in known for node in each.members.voting)
+    return any(machine_of(node) != machine_of(node_id) for node in voters)
 
 
 def newest_state(disk: Disk, directory: str) -> StateSnapshot | None:
