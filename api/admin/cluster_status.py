@@ -12,6 +12,7 @@ from typing import Final
 
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS, count_active, replicas_due
+from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reports.replica_states import (
@@ -21,7 +22,7 @@ from quorumlog.broker.reports.replica_states import (
     ReplicaView,
 )
 from quorumlog.broker.reports.usage import DiskFault, Usage
-from quorumlog.broker.status.redundancy import two_replicas_warning
+from quorumlog.broker.status.redundancy import one_replica_warning, two_replicas_warning
 from quorumlog.broker.status.safety import names_of
 from quorumlog.broker.status.warnings import UNREACHABLE_S
 from quorumlog.protocol._pb import quorumlog_pb2
@@ -147,6 +148,7 @@ class ReplicationSummary:
                 if len(status.closed) < MAX_CLOSED_NAMED:
                     status.closed.append(self._closed(node, group, reason))
         status.problems.extend(self._two_replicas())
+        status.problems.extend(islice(self._one_replica(), MAX_PROBLEMS))
         status.problems.extend(islice(self._unheard(self._states), MAX_PROBLEMS))
         if not self.under_replicated:
             status.problems.extend(self._voters_behind(self._states))
@@ -166,6 +168,15 @@ class ReplicationSummary:
                 f"{count:,} topics in all have two replicas",
                 "See `quorumlog topic list --all`, and give them three in the same way.",
             )
+
+    def _one_replica(self) -> Iterator[quorumlog_pb2.Problem]:
+        """Below level 0.3, no pin tells that an operator has chosen the one replica."""
+        nodes = count_active(self._metadata.nodes())
+        if nodes < DEFAULT_REPLICAS or not self._metadata.has_level(LEVEL_0_3):
+            return
+        for topic in self._metadata.topics():
+            if warning := one_replica_warning(topic, nodes):
+                yield _warning("UnderReplicated", *warning, topic=topic.name)
 
     def _unheard(self, states: ReplicaStates) -> Iterator[quorumlog_pb2.Problem]:
         """Find nodes that both respond to this one, but not to each other."""

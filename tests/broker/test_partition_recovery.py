@@ -45,6 +45,12 @@ async def lose_the_newest(cluster: LostMajority) -> None:
     cluster.network.heal()
 
 
+async def problems_of(client) -> list:
+    """Simulated nodes do not report their own problems."""
+    problems = (await client.cluster_status()).problems
+    return [each for each in problems if each.name != "ProblemsUnknown"]
+
+
 def is_set_aside(cluster: LostMajority, name: str) -> bool:
     return cluster[name].disk.exists(f"{DATA_DIRECTORY}/{cluster.group}{QUARANTINE_INFIX}1")
 
@@ -67,6 +73,27 @@ def test_one_of_two_replicas_loses_nothing_and_the_lost_node_can_be_replaced():
         assert not await cluster.plan()
 
     LostMajority(4).run(scenario)
+
+
+def test_two_of_five_nodes_are_replaced_right_after_the_recovery():
+    async def scenario(cluster: LostMajority) -> None:
+        await cluster.start("n4", "n5", "n1")
+        async with cluster.client("n1") as client:
+            await client.create_topic("spread", 10, replicas=3)
+            await asyncio.sleep(1.0)
+            await cluster.lose("n4", "n5")
+            await cluster.recover()
+            for lost in "n4", "n5":
+                new = cluster.machines.join()
+                await cluster.until(lambda new=new: cluster.metadata.node(new) is not None)
+                await client.remove_node(lost, new)
+                await cluster.until(lambda lost=lost: cluster.metadata.is_removed(lost))
+            await cluster.until_regrown()
+            while await problems_of(client):
+                await asyncio.sleep(1.0)
+        assert await cluster.values() == FIRST
+
+    LostMajority().run(scenario)
 
 
 def test_a_reader_of_lost_records_misses_no_new_one_and_a_producer_continues():
@@ -426,6 +453,32 @@ def test_a_recovery_survives_a_crash_at_each_step(step, victim):
         return cluster["n1"] if victim == "survivor" else cluster.leader()
 
     recover_with_a_crash(victim_of, STEPS[step])
+
+
+def test_a_partition_that_an_interrupted_recovery_has_shrunk_is_reported():
+    async def scenario(cluster: LostMajority) -> None:
+        await lose_the_newest(cluster)
+        first_command = metadata_pb2.AssignReplicas(group=cluster.group, wanted=["n1"], pin=False)
+        await cluster.order(metadata_pb2.Command(assign_replicas=first_command))
+        for name in "n4", "n5":
+            cluster.restart(cluster[name])
+        await cluster.until(lambda: cluster.partition.replicas == ("n1",))
+        await asyncio.sleep(2.0)
+        async with cluster.client() as client:
+            (problem,) = await problems_of(client)
+            assert problem.message == f"partition 0 of topic {TOPIC} has one replica instead of 3"
+            assert f"`quorumlog topic alter {TOPIC} --replicas 3`" in problem.action
+            await client.alter_topic(TOPIC, replicas=3)
+            await cluster.until_regrown()
+            await asyncio.sleep(2.0)
+            assert not await problems_of(client)
+            await client.assign_replicas(TOPIC, 0, ["n1"])
+            await cluster.until_regrown(1)
+            await asyncio.sleep(1.0)
+            assert not await problems_of(client)
+        assert await cluster.values() == [*FIRST, *LOST]
+
+    LostMajority().run(scenario)
 
 
 # -- old replicas that return --------------------------------------------------------------------

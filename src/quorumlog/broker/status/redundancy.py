@@ -1,4 +1,4 @@
-"""Finds the partitions with two replicas, and says what to do about them; pure.
+"""Finds the partitions with too few replicas, and says what to do about them; pure.
 
 Two replicas look safer than one, and in Kafka they survive a failure. Here each write needs a
 majority, which is both. So the failure of either node stops the partition.
@@ -6,7 +6,7 @@ majority, which is both. So the failure of either node stops the partition.
 
 import shlex
 
-from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS, replicas_due
+from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS, is_regrowing, replicas_due
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 
 
@@ -34,15 +34,41 @@ def two_replicas_warning(topic: Topic, nodes: int) -> tuple[str, str] | None:
         if len(affected) == 1:
             subject = f"partition {affected[0].partition} of topic {topic.name} has"
     message = f"{subject} two replicas, which survive no failure: each write needs both"
-    replicas = max(DEFAULT_REPLICAS, min(topic.replicas, nodes))
-    # A name that begins with a dash would be taken for an option.
-    arguments = [topic.name, "--replicas", str(replicas)]
-    if topic.name.startswith("-"):
-        arguments = [*arguments[1:], "--", topic.name]
-    command = f"`quorumlog topic alter {shlex.join(arguments)}`"
+    command = _command_to_grow(topic, nodes)
     if nodes >= DEFAULT_REPLICAS:
         return message, f"Run {command}."
     third_node = "Add a third node, or end its drain"
     if staying:
         return message, f"{third_node}, and then run {command}."
     return message, f"{third_node}. The topic then gets a third replica by itself."
+
+
+def one_replica_warning(topic: Topic, nodes: int) -> tuple[str, str] | None:
+    """As :func:`two_replicas_warning`, for partitions that stay at one replica although their topic
+    has more, and are not pinned. An interrupted recovery leaves that if the majority returns."""
+    alone = [
+        partition.partition
+        for partition in (topic.partitions if topic.replicas > 1 else ())
+        if len(partition.holders) == 1
+        and not partition.is_pinned
+        and not is_regrowing(topic, partition)
+    ]
+    if not alone:
+        return None
+    subject = f"partition {alone[0]} of topic {topic.name} has"
+    if len(alone) > 1:
+        subject = f"{len(alone):,} partitions of topic {topic.name} have"
+    return (
+        f"{subject} one replica instead of {topic.replicas}",
+        f"Run {_command_to_grow(topic, nodes)}. If one is enough, pin it to its node with "
+        "`quorumlog cluster move`.",
+    )
+
+
+def _command_to_grow(topic: Topic, nodes: int) -> str:
+    replicas = max(DEFAULT_REPLICAS, min(topic.replicas, nodes))
+    # A name that begins with a dash would be taken for an option.
+    arguments = [topic.name, "--replicas", str(replicas)]
+    if topic.name.startswith("-"):
+        arguments = [*arguments[1:], "--", topic.name]
+    return f"`quorumlog topic alter {shlex.join(arguments)}`"
