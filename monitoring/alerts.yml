@@ -38,7 +38,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Some partitions have no leader, or their leader is not scraped."
-          description: "See `quorumlog cluster status`, and start a majority of their replicas."
+          description: "See `quorumlog cluster status`, and start a majority of their replicas. If they are lost for good, run `quorumlog cluster recover-partitions`."
 
       - alert: QuorumlogUnderReplicated
         expr: sum by (job) (quorumlog_under_replicated_partitions) > 0

@@ -96,7 +96,7 @@ tests:
           - exp_labels: {job: quorumlog, severity: critical}
             exp_annotations:
               summary: "Some partitions have no leader, or their leader is not scraped."
-              description: "See `quorumlog cluster status`, and start a majority of their replicas."
+              description: "See `quorumlog cluster status`, and start a majority of their replicas. If they are lost for good, run `quorumlog cluster recover-partitions`."
   - interval: 1m
     input_series:
       - {series: 'quorumlog_cluster_partitions{job="quorumlog",instance="a"}', values: 4x60}

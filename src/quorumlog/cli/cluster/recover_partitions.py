@@ -111,7 +111,10 @@ def _consequences(step: "PartitionRecovery") -> Iterator[str]:
     """What a loss in this partition means for programs."""
     if step.loss == "nothing":
         return
-    yield "a transaction that wrote to several partitions may lose its part in these"
+    yield (
+        "a transaction that wrote to several partitions may lose its part in these. A Kafka "
+        "transaction whose commit is lost there also loses its earlier records"
+    )
     if step.reuses_offsets:
         yield (
             f"{step.topic} has retention_records, so new records get the offsets of lost ones: "

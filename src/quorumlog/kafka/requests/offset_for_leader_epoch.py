@@ -3,7 +3,7 @@
 Kafka's *leader epoch* is the term of a partition's Raft group here. After an election, a consumer
 asks the new leader where the epoch of its last record ends. An end before its position would mean
 that records which it has read are gone. Consumers read only committed records here, which no
-election removes, but they ask nevertheless. If the end is not known, the response has -1.
+election removes, so only a recovery causes that. If the end is not known, the response has -1.
 """
 
 from functools import partial
