@@ -28,6 +28,7 @@ import asyncio
 import operator
 import uuid
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
+from copy import copy
 from functools import partial
 from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
@@ -37,6 +38,7 @@ from quorumlog.api.writing.write_attempts import in_its_epoch
 from quorumlog.broker.access.call_rules import rule_of
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.access.checked_call import CheckedCall
+from quorumlog.broker.access.denials import Allows, without_hidden
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.leader_relay import LeaderRelay
@@ -55,6 +57,7 @@ from quorumlog.protocol.names import (
     SHARED_GROUP,
     SHARED_GROUPS,
     check_clients_may_write,
+    group_of_table,
     topic_of_table,
 )
 from quorumlog.protocol.table_results import is_refusal
@@ -139,9 +142,40 @@ class TableService:
         )
 
     async def List(self, request: pb.ListRequest, caller: Caller) -> pb.ListResponse:
+        allows = self._denials("List", request, caller)
+        if allows is None:
+            return await self._list(request)
+        # Clients continue after the last key of a page, so only the last page may be empty. Whole
+        # pages get past the hidden keys in few steps.
+        limit = request.limit or None
+        request.limit = 0
+        while True:
+            page = await self._list(copy(request))
+            shown = without_hidden(page.entries, allows)
+            if shown or not page.has_more:
+                break
+            request.after, request.topic_id = page.entries[-1].key, page.topic_id
+        entries = shown[:limit]
+        return pb.ListResponse(
+            topic_id=page.topic_id,
+            revision=page.revision,
+            entries=entries,
+            has_more=page.has_more or len(entries) < len(shown),
+        )
+
+    async def _list(self, request: pb.ListRequest) -> pb.ListResponse:
         return await self._serve(
             "List", request, lambda table, message: self._keys(table, message).list(message)
         )
+
+    def _denials(self, method: str, request: Any, caller: Caller) -> Allows | None:
+        """Return the check of the caller's needs if the table is a group's, and a denial may hide
+        some of its keys."""
+        if not self._gate.is_on or group_of_table(request.table) is None:
+            return None
+        path = f"/{TABLES.full_name}/{method}"
+        checked = CheckedCall(self._gate, path, rule_of(path), caller)
+        return checked.allows if checked.has_denials else None
 
     def _keys(self, server: "TableServer", request: Any) -> "TableServer | SharedGroup":
         """Return the whole table, or the part of it that ``request`` names."""
@@ -153,8 +187,17 @@ class TableService:
         return await self._serve("History", request, lambda table, message: table.history(message))
 
     async def Watch(self, request: pb.WatchRequest, caller: Caller) -> pb.WatchResponse:
-        return await self._serve(
+        response: pb.WatchResponse = await self._serve(
             "Watch", request, lambda table, message: table.watch(message), request.wait_ms
+        )
+        allows = self._denials("Watch", request, caller)
+        if allows is None:
+            return response
+        return pb.WatchResponse(
+            topic_id=response.topic_id,
+            events=without_hidden(response.events, allows),
+            next_revision=response.next_revision,
+            revision=response.revision,
         )
 
     async def ReadLock(self, request: pb.ReadLockRequest, caller: Caller) -> pb.ReadLockResponse:

@@ -20,6 +20,7 @@ from quorumlog.broker.access.call_rules import (
     CallRule,
     Need,
 )
+from quorumlog.broker.access.denials import EVENTS
 from quorumlog.broker.access.needs import permission_of
 from quorumlog.http.routes import ROUTES
 from quorumlog.protocol._pb import (  # noqa: F401  (a node imports these descriptors on demand)
@@ -43,7 +44,9 @@ the table, and `G` the group or the name of the checkpoint. A call that names a 
 operation on `table:T` if that is a table, and on `group:G` if it is the table of a group. To
 read a table as a topic, it needs `read` on `*`. Every other operation implies `describe`. For
 `AlterTopic`, `DeleteTopic` and `DeleteBefore` on a topic, the matching
-[part of `manage`](../operations/permissions.md#kafkas-acls) is enough.
+[part of `manage`](../operations/permissions.md#kafkas-acls) is enough. A denial also refuses
+the calls that [remove events](../operations/permissions.md#an-append-only-event-store) or reach
+[offsets in a denied topic](../operations/permissions.md#offsets-in-a-denied-topic).
 
 A call that *waits* ends when its caller loses a permission. In other streams, each request is
 checked. A call that is *audited* is written to the audit log, as is every refusal.
@@ -119,7 +122,8 @@ def examples() -> Iterator[Example]:
         for label, own in _VARIANTS.get(descriptor.name, {"": {}}).items():
             fields = {name: value for name, value in _NAMES.items() if name in known} | dict(own)
             request = ParseDict(fields, GetMessageClass(descriptor.input_type)())
-            yield Example(method, label, descriptor, request, [*rule.always, *rule.needs(request)])
+            needs = [need for need in (*rule.always, *rule.needs(request)) if need[1] != EVENTS]
+            yield Example(method, label, descriptor, request, needs)
 
 
 def _need(need: Need) -> str:

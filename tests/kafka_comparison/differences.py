@@ -58,6 +58,11 @@ class Difference(Enum):
     )
     ACLS_HAVE_NO_HOST = "An ACL with a host other than `*` is refused."
     DELETION_CLOSES = "Deleting a password closes its connections. Kafka keeps them open."
+    READ_DELETES_OFFSETS = (
+        "`Read` on a group is enough to delete its offsets, unless `Delete` is denied. Kafka needs "
+        "`Delete`."
+    )
+    DENIAL_IS_FOR_ALL_HOSTS = "If it denies one user, it is stored for all hosts nevertheless."
     CUT_OFF_NODE_IS_SILENT = (
         "A node that is cut off from the majority ends the connection when a client asks for "
         "metadata, so the client asks another one. Kafka answers with what it knew last."

@@ -1,11 +1,15 @@
 """ACLs, authorized operations and SCRAM, beside a Kafka with and without an authorizer."""
 
 from kafka_comparison.differences import Difference
+from quorumlog.kafka.wire.codes import Code
 from support.comparison.markers import SCENARIOS
 from support.comparison.requests import OK, code
 from support.comparison.system import eventually
+from support.kafka_assignments import reassign
+from support.kafka_groups import commit, delete_offset, find, listed
 from support.kafka_security import (
     SHA_512,
+    acl_results,
     alter_passwords,
     authorized_operations,
     create_acls,
@@ -16,11 +20,12 @@ from support.kafka_security import (
     log_in,
     set_password,
 )
-from support.kafka_wire import batch_of, connected
+from support.kafka_wire import batch_of, connected, schema
 
 pytestmark = SCENARIOS
 
 FAILED = "SASL_AUTHENTICATION_FAILED"
+CLUSTER_DENIED = "CLUSTER_AUTHORIZATION_FAILED"
 
 
 async def until(look, expected):
@@ -121,6 +126,118 @@ async def test_a_user_may_do_what_its_acls_say(authorizing, topic):
             seen("on the cluster", on_cluster, both | {"idempotent-write"})
             seen("writing", code(await wire.produce(topic, batch_of(b"x"))), OK)
             seen("reading", code((await wire.fetch(topic, 0))[0]), "TOPIC_AUTHORIZATION_FAILED")
+
+    await authorizing.compare(scenario)
+
+
+async def deletes_offsets(wire):
+    return await delete_offset(wire, 0) != Code.GROUP_AUTHORIZATION_FAILED
+
+
+async def lists_group(wire):
+    return "g" in await listed(wire)
+
+
+async def finds_coordinator(wire):
+    return code(await find(wire)) == OK
+
+
+async def lists_acls(wire):
+    return await describe_acls(wire, "any User:nobody any any any -") == set()
+
+
+async def lists_passwords(wire):
+    return await describe_passwords(wire, "nobody") != CLUSTER_DENIED
+
+
+async def lists_reassignments(wire):
+    pb = schema("list_partition_reassignments", 0)
+    return code(await wire.call(pb.ListPartitionReassignmentsRequest(topics=None))) == OK
+
+
+async def reassigns(wire):
+    return await reassign(wire, "missing", None) != CLUSTER_DENIED
+
+
+async def creates_topic(wire):
+    pb = schema("create_topics", 5)
+    topic = pb.CreatableTopic(
+        name="new", num_partitions=1, replication_factor=1, assignments=(), configs=()
+    )
+    request = pb.CreateTopicsRequest(topics=(topic,), validate_only=True)
+    return code((await wire.call(request)).topics[0]) == OK
+
+
+async def deletes_topic(wire):
+    return code((await wire.delete_topics(("missing", None)))[0]) != "TOPIC_AUTHORIZATION_FAILED"
+
+
+async def writes_tombstone(wire):
+    return code(await wire.produce("orders", batch_of(None, key=b"k"))) == OK
+
+
+async def reads(wire):
+    return code((await wire.fetch("orders", 0))[0]) == OK
+
+
+DECISIONS = [
+    (deletes_offsets, "allow read group, deny delete group", False),
+    (deletes_offsets, "allow delete group, allow read topic", True),
+    (deletes_offsets, "allow read group", False, Difference.READ_DELETES_OFFSETS.here(True)),
+    (lists_group, "allow describe cluster", True),
+    (lists_group, "allow read topic", False),
+    (lists_group, "allow read group, deny describe group", False),
+    (finds_coordinator, "allow read group, deny describe group", False),
+    (lists_acls, "allow alter cluster", True),
+    (lists_acls, "allow alter cluster, deny describe cluster", False),
+    (lists_passwords, "allow alter cluster, deny describe cluster", False),
+    (lists_reassignments, "allow all cluster", True),
+    (lists_reassignments, "allow all cluster, deny describe cluster", False),
+    (reassigns, "allow all cluster", True),
+    (reassigns, "allow all cluster, deny alter cluster", False),
+    (creates_topic, "allow create cluster", True),
+    (creates_topic, "allow create cluster, deny all cluster", False),
+    (deletes_topic, "allow all topic", True),
+    (deletes_topic, "allow all topic, deny describe topic", False),
+    (writes_tombstone, "allow write topic, deny delete topic", True),
+    (reads, "allow read topic", True),
+]
+"""A request, the ACLs of its user on all resources of a type, and whether Kafka allows it."""
+
+
+def acls_for(user, text):
+    for effect, operation, kind in map(str.split, text.split(", ")):
+        name = "kafka-cluster" if kind == "cluster" else "*"
+        yield f"{effect} User:{user} {operation} {kind} literal {name}"
+
+
+async def test_a_denial_holds_for_each_request_that_needs_its_operation(authorizing):
+    users = {text: f"d{number}" for number, (_, text, *_) in enumerate(DECISIONS)}
+    acls = [acl for text, user in users.items() for acl in acls_for(user, text)]
+
+    async def scenario(system, seen):
+        await system.create_topic("orders")
+        async with system.wire() as wire:
+
+            async def commits():
+                return code(await find(wire)) == OK and await commit(wire, 0, 0) == Code.NONE
+
+            await eventually("a commit", commits)
+            await create_acls(wire, *acls, *acls_for("bob", "allow read topic"))
+            await acl_results(wire, ("deny User:bob read topic literal orders", "10.0.0.1"))
+            # The passwords come last, so a broker that knows them has the ACLs.
+            await alter_passwords(wire, *(set_password(it, "x") for it in [*users.values(), "bob"]))
+        await until(lambda: login_code(system, "bob", "x"), OK)
+
+        async def allows(user, request):
+            async with connected(system.addresses[0]) as wire:
+                assert code(await log_in(wire, user, "x")) == OK
+                return await request(wire)
+
+        for request, text, *expected in DECISIONS:
+            seen(f"{request.__name__}: {text}", await allows(users[text], request), *expected)
+        widened = Difference.DENIAL_IS_FOR_ALL_HOSTS.here(False)
+        seen("a denial for another host", await allows("bob", reads), True, widened)
 
     await authorizing.compare(scenario)
 

@@ -80,6 +80,13 @@ def test_an_acl_that_denies_wins_over_the_rule_of_an_operator(resource, operatio
     assert allowed_by(everything) - allowed_by(everything, denial) == set(denied.split(","))
 
 
+def test_denying_all_on_the_cluster_also_ends_the_creation_of_topics():
+    creates = rule_of(acl_for(Resource.CLUSTER, Operation.CREATE))
+    denial = rule_of(acl_for(Resource.CLUSTER, Operation.ALL, DENY))
+    assert not allowed_by(creates, denial)
+    assert "create topic:t" in allowed_by(creates, denial, Rule("ann", "create", "topic:t"))
+
+
 def test_no_native_rule_is_hidden_unless_it_is_about_tables():
     for kind, operations in OPERATIONS.items():
         for operation in operations:

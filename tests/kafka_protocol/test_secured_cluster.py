@@ -2,6 +2,9 @@
 
 import asyncio
 import json
+import os
+import shlex
+import sys
 from contextlib import asynccontextmanager, closing
 from datetime import timedelta
 
@@ -11,15 +14,16 @@ import kafka
 import pytest
 from confluent_kafka import admin
 
-from quorumlog import Rule
+from quorumlog import AsyncClient, Rule
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.testing import Cluster
-from support.kafka_groups import commit
+from support.kafka_groups import commit, find
 from support.kafka_java import needs_java, output_of, tool
 from support.kafka_security import (
     SHA_256,
     SHA_512,
     ScramClient,
+    acl_results,
     alter_passwords,
     create_acls,
     delete_acls,
@@ -29,7 +33,7 @@ from support.kafka_security import (
     set_password,
 )
 from support.kafka_steady import LIBRARIES, replace_token, steady_client
-from support.kafka_wire import connected, schema
+from support.kafka_wire import batch_of, connected, schema
 from support.permissions import token_settings
 from support.waiting import until, wait_for
 
@@ -107,6 +111,102 @@ async def test_a_native_rule_is_removed_only_with_all_of_its_acls(secured):
         assert secured.rules_of("wide") == {"manage topic:t", "read table:t"}
         assert list((await delete_acls(wire, "any User:wide any any any -")).values()) == [OK] * 3
     assert secured.rules_of("wide") == {"read table:t"}
+
+
+async def follow_advice(secured, message):
+    program, *arguments = shlex.split(message.split("`")[-2])
+    settings = {"QUORUMLOG_SERVER": secured.cluster.servers[0], "QUORUMLOG_TOKEN": secured.token}
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-m", program, *arguments, env=os.environ | settings
+    )
+    assert await process.wait() == 0
+
+
+@pytest.mark.parametrize(
+    ("denial", "host"),
+    [
+        ("deny User:* read topic literal w", "10.0.0.1"),
+        ("deny User:withheld describe-configs topic literal w", "*"),
+        ("deny Group:guests read topic literal w", "*"),
+    ],
+)
+async def test_a_request_whose_denial_is_refused_allows_nothing(secured, denial, host):
+    async with secured.wire() as wire:
+        allowed = "allow User:withheld all topic literal w", "*"
+        results = await acl_results(wire, allowed, (denial, host))
+    assert [result.error_code for result in results] == [Code.INVALID_REQUEST] * 2
+    assert not secured.rules_of("withheld")
+    assert "read topic:w" not in secured.rules_of("*")
+
+
+async def test_a_denial_for_one_host_limits_the_acls_of_other_requests(secured):
+    async with secured.wire() as wire:
+        [result] = await acl_results(wire, ("deny User:bob read group literal a b", "10.0.0.1"))
+        assert await create_acls(wire, "allow User:bob read group prefixed a") == [OK]
+    assert result.error_code == Code.INVALID_REQUEST
+    assert secured.permissions.decide([("read", "group:a b")], principal="bob")[0].allowed is False
+    await follow_advice(secured, result.error_message)
+    assert secured.rules_of("bob") == {"consume group:a*"}
+
+
+@pytest.mark.parametrize(
+    ("allowed", "denied", "wanted"),
+    [
+        (("read", "*"), ("read", "topic:t"), "read topic any -"),
+        (("read", "table:t"), ("all", "*"), "any any any -"),
+    ],
+)
+async def test_a_denial_stays_with_the_permission_that_it_limits(secured, allowed, denied, wanted):
+    rules = Rule("limited", *allowed), Rule("limited", *denied, "deny")
+    secured.permissions.add(*rules)
+    async with secured.wire() as wire:
+        results = await delete_acls(wire, f"any User:limited {wanted}")
+    assert set(results.values()) == {"INVALID_REQUEST"}
+    secured.permissions.remove(*rules)  # both still exist
+
+
+async def test_a_denial_of_delete_refuses_tombstones_only_for_events(secured):
+    secured.client.create_topic("kept-events", config={"key_index": True}, replicas=1)
+    secured.client.create_topic("kept-state", config={"cleanup": "compact"}, replicas=1)
+    secured.permissions.add(
+        Rule("app", "write", "topic:kept-*"), Rule("app", "delete", "topic:kept-*", "deny")
+    )
+    token = secured.permissions.create_token("app")
+
+    async def outcome(topic, value):
+        """At the one node that leads the topic."""
+        for address in secured.addresses:
+            async with connected(address) as wire:
+                await wire.authenticate(f"\0anyone\0{token}")
+                result = await wire.produce(topic, batch_of(value, key=b"k"))
+                if result.error_code in (Code.NONE, Code.TOPIC_AUTHORIZATION_FAILED):
+                    return result.error_code
+        return await outcome(topic, value)
+
+    assert await outcome("kept-events", b"event") == Code.NONE
+    assert await outcome("kept-events", None) == Code.TOPIC_AUTHORIZATION_FAILED
+    assert await outcome("kept-state", None) == Code.NONE
+
+
+async def test_each_node_omits_the_offsets_in_a_denied_topic(secured):
+    group = "shared/group"
+    async with secured.wire() as wire:
+        for topic in ("offsets-hidden", "offsets-shown"):
+            secured.client.create_topic(topic)
+
+            async def commits(topic=topic):
+                return await commit(wire, 0, 0, topic=topic, group=group) == Code.NONE
+
+            await find(wire, group)
+            await until(commits, WAIT_S)
+    secured.permissions.add(
+        *Rule.operator("viewer"), Rule("viewer", "all", "topic:offsets-hidden", "deny")
+    )
+    token = secured.permissions.create_token("viewer")
+    for address in secured.cluster.servers:
+        async with AsyncClient(address, token=token) as client:
+            partitions = (await client.group(group).describe()).partitions
+        assert [each.topic for each in partitions] == ["offsets-shown"]
 
 
 async def test_a_request_may_have_more_acls_than_a_native_call(secured):

@@ -9,6 +9,7 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from quorumlog import PermissionDenied, Rule, Unauthenticated
 from quorumlog.broker.access.call_rules import MISSING_TOPIC, RULES, SOME_TOPIC, Callers, rule_of
+from quorumlog.broker.access.denials import UNDENIED
 from quorumlog.broker.access.needs import permission_of
 from quorumlog.http.routes import ROUTES
 from quorumlog.net.channels import open_channel
@@ -86,6 +87,12 @@ def permissions_of(example):
     return {permission_of(*need) for need in needs}
 
 
+def undenied_of(example):
+    """The permissions that the call does not need, and whose denial refuses it nevertheless."""
+    needs = RULES[example.method].unless_denied(example.request, lambda need: True)
+    return {(operation, name) for operation, kind, name in needs if kind == UNDENIED}
+
+
 async def test_every_method_of_a_node_has_a_rule(channel):
     stub = reflection_pb2_grpc.ServerReflectionStub(channel)
     asked = iter([reflection_pb2.ServerReflectionRequest(list_services="")])
@@ -125,7 +132,7 @@ async def test_a_call_is_allowed_with_only_the_permissions_in_its_row(secured, w
 async def test_a_call_is_refused_exactly_if_a_permission_in_its_row_is_denied(
     secured, with_data, channel
 ):
-    found = [(each, harmless(each), permissions_of(each)) for each in examples()]
+    found = [(it, harmless(it), permissions_of(it) | undenied_of(it)) for it in examples()]
     assert set().union(*(needed for _, _, needed in found)) <= set(PERMISSIONS)
     for denied in share(PERMISSIONS, every=8):
         name = secured.name("all-but")

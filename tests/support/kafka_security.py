@@ -150,6 +150,11 @@ def _name(result):
 
 async def create_acls(wire, *texts, host="*"):
     """Return the name of the error code for each ACL."""
+    return [_name(result) for result in await acl_results(wire, *((it, host) for it in texts))]
+
+
+async def acl_results(wire, *acls):
+    """Create ACLs, each of which is a text and a host."""
     pb = schema("create_acls", 3)
     creations = tuple(
         pb.AclCreation(
@@ -161,10 +166,10 @@ async def create_acls(wire, *texts, host="*"):
             operation=operation,
             permission_type=permission,
         )
-        for permission, principal, operation, resource, pattern, name in map(_values, texts)
+        for text, host in acls
+        for permission, principal, operation, resource, pattern, name in [_values(text)]
     )
-    response = await wire.call(pb.CreateAclsRequest(creations=creations))
-    return [_name(result) for result in response.results]
+    return (await wire.call(pb.CreateAclsRequest(creations=creations))).results
 
 
 async def describe_acls(wire, wanted):

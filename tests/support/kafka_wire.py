@@ -34,11 +34,11 @@ def frame_of(request, correlation_id=1):
     return buffer.tell().to_bytes(4) + buffer.getvalue()
 
 
-def batch_of(*values, time_ms=1000, producer=(-1, -1, -1)):
+def batch_of(*values, time_ms=1000, producer=(-1, -1, -1), key=None):
     """``producer`` has its id, its epoch and the first sequence number."""
     builder = MemoryRecordsBuilder(2, 0, 1 << 30, 0, False, *producer)
     for value in values:
-        builder.append(time_ms, None, value, [])
+        builder.append(time_ms, key, value, [])
     builder.close()
     return bytes(builder.buffer())
 

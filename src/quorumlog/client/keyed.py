@@ -42,6 +42,7 @@ from quorumlog.errors import (
     FailedOffset,
     InvalidArgument,
     OutcomeUnknown,
+    PermissionDenied,
     QuorumlogError,
     RecordIdReused,
     StaleFencingToken,
@@ -261,6 +262,10 @@ class KeyedCalls:
             # Release 0.2 also raises this if it has appended the first ones of the group.
             doubt.exists = doubt.exists or not doubt.is_fenced
             raise
+        except PermissionDenied as error:
+            if error.operation != "delete":
+                raise
+            return [None] * len(requests)  # only the tombstones among them are denied
         return [response.responses.get(number) for number in range(len(requests))]
 
     async def read(

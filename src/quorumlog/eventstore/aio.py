@@ -32,7 +32,12 @@ from quorumlog.eventstore.encryption import subjects_of
 from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
 from quorumlog.eventstore.models import AppendedEvents, Event, Expected, LoadedStream
-from quorumlog.eventstore.ports import AsyncEventLog, AsyncOpenReader, AsyncSnapshotStore
+from quorumlog.eventstore.ports import (
+    AsyncEventLog,
+    AsyncOpenReader,
+    AsyncPermissionCheck,
+    AsyncSnapshotStore,
+)
 from quorumlog.eventstore.selection import EventFilter
 from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.eventstore.subjects import Subjects, UsedKey, ranges_from_end, used_keys
@@ -80,6 +85,7 @@ class AsyncEventStore:
         self._calls = TaskCalls()
         self._cache = SnapshotCache()
         self._snapshots: AsyncSnapshotStore | None = None
+        self._check_may_erase: AsyncPermissionCheck | None = None
         self._has_subject_keys = subject_keys is not None
 
     async def append(
@@ -323,7 +329,10 @@ class AsyncEventStore:
 
         Raises:
             KeyMissing: the subject keys are not those of this store.
+            PermissionDenied: a rule denies this client `delete` on the topic.
         """
+        if self._check_may_erase is not None:
+            await self._check_may_erase()
         await self._check_keys()
         self._cache.forget(subject)
         return await to_thread(self._subjects.forget, subject)

@@ -74,6 +74,8 @@ class RecordReader(Protocol):
 
 OpenReader = Callable[[Start, bytes | None], RecordReader]
 """As :meth:`EventLog._open_reader`."""
+PermissionCheck = Callable[[], None]
+"""Raises PermissionDenied. Only a log in a cluster has permissions."""
 
 
 class EventLog(Protocol):
@@ -141,6 +143,7 @@ class AsyncRecordReader(Protocol):
 
 AsyncOpenReader = Callable[[Start, bytes | None], Awaitable[AsyncRecordReader]]
 """As :meth:`AsyncEventLog._open_reader`."""
+AsyncPermissionCheck = Callable[[], Awaitable[None]]
 
 
 class AsyncEventLog(Protocol):

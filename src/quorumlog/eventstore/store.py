@@ -42,7 +42,13 @@ from quorumlog.eventstore.encryption import subjects_of
 from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
 from quorumlog.eventstore.models import AppendedEvents, Event, Expected, LoadedStream
-from quorumlog.eventstore.ports import EventLog, OpenReader, RecordReader, SnapshotStore
+from quorumlog.eventstore.ports import (
+    EventLog,
+    OpenReader,
+    PermissionCheck,
+    RecordReader,
+    SnapshotStore,
+)
 from quorumlog.eventstore.selection import EventFilter
 from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.eventstore.subjects import Subjects, UsedKey, ranges_from_end, used_keys
@@ -220,6 +226,7 @@ class EventStore:
         self._calls = ThreadCalls()
         self._cache = SnapshotCache()
         self._snapshots: SnapshotStore | None = None
+        self._check_may_erase: PermissionCheck | None = None
         self._has_subject_keys = subject_keys is not None
 
     def append(
@@ -364,7 +371,10 @@ class EventStore:
 
         Raises:
             KeyMissing: the subject keys are not those of this store.
+            PermissionDenied: a rule denies this client `delete` on the topic.
         """
+        if self._check_may_erase is not None:
+            self._check_may_erase()
         self._check_keys()
         self._cache.forget(subject)
         return self._subjects.forget(subject)

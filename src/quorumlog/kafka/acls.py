@@ -50,7 +50,9 @@ class Operation(IntEnum):
     IDEMPOTENT_WRITE = 12
 
 
-_EFFECTS: Final = {2: rules.DENY, 3: rules.ALLOW}
+ALLOWS: Final = 3
+"""The permission type of an ACL that allows."""
+_EFFECTS: Final = {2: rules.DENY, ALLOWS: rules.ALLOW}
 _PERMISSION_TYPES: Final = {effect: number for number, effect in _EFFECTS.items()}
 
 _KINDS: Final[dict[int, str]] = {

@@ -8,6 +8,7 @@ each new partition. AlterPartitionReassignments and ElectLeaders change existing
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from quorumlog.broker.access.denials import UNDENIED
 from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.admin.new_partitions import check_assignments
 from quorumlog.broker.metadata.commands import BARRIER
@@ -19,7 +20,7 @@ from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.create_partitions import CreatePartitionsTopic
 from quorumlog.kafka.wire.messages.create_topics import CreatableTopic
-from quorumlog.permissions.rules import CLUSTER, MANAGE
+from quorumlog.permissions.rules import CLUSTER, GRANT, MANAGE
 from quorumlog.types import NodeId
 
 
@@ -99,7 +100,8 @@ def _checked(call: Call, assignments: Sequence[Sequence[int]], replicas: int) ->
 async def begin_cluster_change(call: Call) -> None:
     """Check that the caller may manage the cluster, and bring this node's metadata up to date."""
     try:
-        call.check((MANAGE, CLUSTER, ""))
+        # Kafka requires Alter, which is `grant`.
+        call.check((MANAGE, CLUSTER, ""), (GRANT, UNDENIED, CLUSTER))
     except PermissionDenied as error:
         raise Refusal(Code.CLUSTER_AUTHORIZATION_FAILED, str(error)) from error
     await apply_command(call.node.broker, BARRIER)

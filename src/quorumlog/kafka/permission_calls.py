@@ -7,6 +7,7 @@ the caller's permissions. So the same limits, guards and audit log apply.
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
+from quorumlog.broker.access.denials import UNDENIED
 from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.broker.metadata.permissions import MAX_PER_COMMAND
@@ -17,10 +18,14 @@ from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.topic_changes import Outcome, outcome_of
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.permissions.policy import Policy
-from quorumlog.permissions.rules import CLUSTER, GRANT, Rule
+from quorumlog.permissions.rules import CLUSTER, DESCRIBE, GRANT, Rule
 
 SCRAM_MECHANISMS: Final = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 """By their numbers in requests."""
+
+
+DESCRIBING: Final = (DESCRIBE, UNDENIED, CLUSTER)
+"""Kafka's listings require Describe on the cluster, so a denial of it refuses them here too."""
 
 
 async def current_policy(call: Call) -> Policy:

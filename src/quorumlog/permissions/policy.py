@@ -72,6 +72,15 @@ class Policy:
             return _implying_describe(rules, resource.partition(":")[0])
         return found
 
+    def denials(self, principal: str, operation: str, resource: str) -> list[Rule]:
+        """Return all rules that deny this, sorted."""
+        rules = self._rules_for(principal, canonical(resource))
+        return sorted(rule for rule in rules if rule.effect == DENY and covers(rule, operation))
+
+    def has_denials(self, principal: str) -> bool:
+        """Whether any rule denies ``principal`` something."""
+        return principal in self._denied or WILDCARD in self._denied
+
     def writes_some_topic(self, principal: str) -> bool:
         # As a name, a prefix matches only the rules that cover all of its topics.
         patterns = {rule.resource for rule in self._rules_of(principal, WRITE, ALLOW)}
@@ -123,6 +132,10 @@ class Policy:
     def admits_anonymous(self) -> bool:
         return any(rule.principal == ANONYMOUS and rule.effect == ALLOW for rule in self.rules)
 
+    @cached_property
+    def _denied(self) -> frozenset[str]:
+        return frozenset(rule.principal for rule in self.rules if rule.effect == DENY)
+
     def _rules_of(self, principal: str, operation: str, effect: str) -> Iterator[Rule]:
         for rule in self.rules:
             if rule.effect == effect and _is_for(rule, principal) and covers(rule, operation):
@@ -133,8 +146,13 @@ class Policy:
         for pattern in [CLUSTER, WILDCARD] if resource == CLUSTER else [resource, *prefixes]:
             for name in (principal, WILDCARD):
                 for rule in self._index.get((name, pattern), ()):
-                    if _is_for(rule, principal):
+                    if _is_for(rule, principal) and not self._is_cancelled(rule, principal):
                         yield rule
+
+    def _is_cancelled(self, rule: Rule, principal: str) -> bool:
+        """``create-topics`` is an operation on the cluster, so denying all of those ends it."""
+        is_on_cluster = rule.operation == CREATE_TOPICS and rule.effect == ALLOW
+        return is_on_cluster and bool(self.denials(principal, ALL, CLUSTER))
 
     @cached_property
     def _index(self) -> Mapping[tuple[str, str], list[Rule]]:

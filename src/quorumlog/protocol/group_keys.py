@@ -69,6 +69,12 @@ REDRIVE: Final = "redrive/"
 BLOCKED: Final = "blocked/"
 RESET: Final = "reset"
 
+_OF_TOPICS: Final = (
+    *(POSITION, KAFKA_COMMIT, KAFKA_PENDING),
+    *(SETTINGS, PENDING, DEAD, REDRIVE, BLOCKED),
+)
+"""The keys with a group's progress in the topic whose name follows."""
+
 # The keys of the shared table that belong to no group.
 METADATA_INDEX: Final = "metadata-index"
 MOVED_OUT: Final = "moved-out"
@@ -177,6 +183,14 @@ def _is_number(text: str) -> bool:
 def number_of(value: bytes | str | None) -> int | None:
     text = value.decode("latin-1") if isinstance(value, bytes) else value
     return int(text) if text and _is_number(text) else None
+
+
+def topic_in(key: str) -> str | None:
+    """The topic in which ``key`` holds the group's progress, if it does."""
+    for prefix in _OF_TOPICS:
+        if key.startswith(prefix):
+            return key.removeprefix(prefix).partition("/")[0]
+    return None
 
 
 def seat_key(seat: str, what: str, source: Source) -> str:

@@ -60,6 +60,14 @@ def topic_of_table(name: str) -> str:
     return SHARED_GROUPS if name.startswith(SHARED_GROUP) else name
 
 
+def group_of_table(name: str) -> str | None:
+    """The consumer group or queue that is stored under this name of a table, if any."""
+    for prefix in (GROUP_TABLE, QUEUE_TABLE, SHARED_GROUP):
+        if name.startswith(prefix):
+            return name.removeprefix(prefix)
+    return None
+
+
 def can_have_table(group: str) -> bool:
     """Whether a group's id can be part of the name of a table. Other ids are only for Kafka's
     clients, and their groups are always in the shared table."""

@@ -19,6 +19,7 @@ DELETE: Final = "delete"
 COMPACT: Final = "compact"
 SCAVENGE: Final = "scavenge"
 CLEANUP_POLICIES: Final = (DELETE, COMPACT, SCAVENGE)
+RETENTION_LIMITS: Final = ("retention_ms", "retention_bytes", "retention_records")
 
 AS_PRODUCED: Final = "producer"
 COMPRESSIONS: Final = (AS_PRODUCED, *COMPRESSION_METHODS)
@@ -130,6 +131,10 @@ class TopicConfig(KeepsFormerNames):
             bytes=None if self.retention_bytes == UNSET else self.retention_bytes,
             records=None if self.retention_records == UNSET else self.retention_records,
         )
+
+    @property
+    def _can_hold_events(self) -> bool:
+        return self.key_index and self.cleanup != COMPACT
 
     @property
     def _is_tiered(self) -> bool:

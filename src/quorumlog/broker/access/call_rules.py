@@ -21,7 +21,9 @@ from enum import Enum
 from typing import Any, Final
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.broker.access import costs
+from quorumlog.broker.access import costs, denials
+from quorumlog.broker.access.denials import EVENTS, Allows
+from quorumlog.broker.access.denials import Need as Need
 from quorumlog.permissions.rules import (
     ALTER,
     ALTER_CONFIGS,
@@ -42,10 +44,6 @@ from quorumlog.protocol._pb.quorumlog_pb2 import CreateTopicRequest
 from quorumlog.protocol.group_keys import DEAD
 from quorumlog.protocol.names import QUEUE_TABLE, dead_letter_topic, is_internal_table
 from quorumlog.types import DEFAULT_TOPIC, MAX_PACKED_REQUESTS
-
-Need = tuple[str, str, str]
-"""``(operation, kind, name)``, such as ``(WRITE, TABLE, "locks")``. The kind is one that rules of
-permissions name, or one of the four below. It is a plain tuple, because each request makes one."""
 
 STORED: Final = "stored"
 """The topic or the table that has the name now. The request does not say which of the two it is."""
@@ -79,6 +77,7 @@ class CallRule:
     Attributes:
         needs: returns the needs of a request. They are checked one by one, so a caller without the
             first permission cannot make the node read long lists.
+        unless_denied: returns the further needs of a caller with denials (``denials.py``).
         always: the needs of every call, which are checked before a request is decoded.
         waits: the call can wait for data, so the node ends it when the caller loses a permission.
         is_audited: the call is administrative, and its outcome goes to the audit log.
@@ -90,6 +89,7 @@ class CallRule:
     """
 
     needs: Callable[[Any], Iterable[Need]] = lambda request: ()
+    unless_denied: Callable[[Any, Allows], Iterable[Need]] = lambda request, allows: ()
     always: tuple[Need, ...] = ()
     callers: Callers = Callers.KNOWN
     waits: bool = False
@@ -106,7 +106,7 @@ def rule_of(method: str) -> CallRule:
     return RULES.get(method, _NODES)
 
 
-def charged(allows: Callable[[Need], bool], operation: str, topic: str) -> str:
+def charged(allows: Allows, operation: str, topic: str) -> str:
     """Return the name under which a request is charged before its permission was checked.
 
     The name is empty if the caller lacks the permission. Otherwise that caller could use up the
@@ -115,7 +115,7 @@ def charged(allows: Callable[[Need], bool], operation: str, topic: str) -> str:
     return topic if allows((operation, STORED, topic)) else ""
 
 
-def produce_cost(message: Any, allows: Callable[[Need], bool]) -> costs.Cost:
+def produce_cost(message: Any, allows: Allows) -> costs.Cost:
     """The cost of a message of ``ProduceStream``, which may hold several requests."""
     requests = message, *message.more[:MAX_PACKED_REQUESTS]
     return costs.Cost(
@@ -221,14 +221,24 @@ def _checkpoint(request: Any) -> Sequence[Need]:
 def _append(request: Any) -> Iterator[Need]:
     yield WRITE, STORED, request.topic
     if request.HasField("checkpoint"):
-        yield WRITE, GROUP, request.checkpoint.name
+        yield from _checkpoint_move(request.topic, request.checkpoint)
 
 
 def _appends(request: Any) -> Iterator[Need]:
     yield WRITE, STORED, request.topic
     for append in request.appends[:]:
         if append.HasField("checkpoint"):
-            yield WRITE, GROUP, append.checkpoint.name
+            yield from _checkpoint_move(request.topic, append.checkpoint)
+
+
+def _checkpoint_move(topic: str, move: Any) -> Sequence[Need]:
+    """If the move fails, the response shows the checkpoint."""
+    return (WRITE, GROUP, move.name), (DESCRIBE, STORED, topic)
+
+
+def _truncation(request: Any) -> Sequence[Need]:
+    """The denial comes first, because clients use this call to ask for it before an erasure."""
+    return (DELETE, EVENTS, request.topic), (WRITE, STORED, request.topic)
 
 
 def _table_write(request: Any) -> Iterator[Need]:
@@ -284,6 +294,11 @@ def _list_clients(request: Any) -> Sequence[Need]:
 _OPEN: Final = CallRule(callers=Callers.ALL)
 _NODES: Final = CallRule(callers=Callers.NODES)
 _PRODUCER_ID: Final = CallRule(always=((WRITE, SOME_TOPIC, ""),), cost=costs.VITAL)
+_PRODUCE: Final = _topic(WRITE, unless_denied=denials.of_batch, cost=costs.WRITES)
+_APPEND: Final = CallRule(_append, denials.of_batch, cost=costs.WRITES)
+_APPENDS: Final = CallRule(_appends, denials.of_appends, cost=costs.WRITES)
+_GET: Final = _read_table(unless_denied=denials.of_get, cost=costs.TABLE_READS)
+_TABLE_WRITE: Final = CallRule(_table_write, denials.of_table_write, cost=costs.TABLE_WRITES)
 _MANAGE_CLUSTER: Final = _cluster(MANAGE, is_audited=True)
 _GRANT: Final = _cluster(GRANT, is_audited=True, is_about_permissions=True)
 _COPY_CLUSTER: Final = (MANAGE, CLUSTER, ""), (GRANT, CLUSTER, "")
@@ -292,9 +307,11 @@ _BACKUP: Final = CallRule(always=_COPY_CLUSTER, is_audited=True)
 
 _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
     "quorumlog.v1.Log": {
-        "Produce": _topic(WRITE, cost=costs.WRITES),
-        "ProduceAt": _topic(WRITE, cost=costs.WRITES),
-        "ProduceStream": _topic(WRITE, checks_itself=True, cost=costs.PACED_BY_SERVICE),
+        "Produce": _PRODUCE,
+        "ProduceAt": _PRODUCE,
+        "ProduceStream": _topic(
+            WRITE, unless_denied=denials.of_batch, checks_itself=True, cost=costs.PACED_BY_SERVICE
+        ),
         "Fetch": _topic(READ, waits=True, cost=costs.READS),
         # The service paces the responses of Consume and Tail, and sends heartbeats meanwhile.
         "Consume": _topic(READ, waits=True, cost=costs.REQUEST),
@@ -305,26 +322,30 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "Fence": _topic(WRITE, cost=costs.VITAL_FOR_TOPIC),
         "SetCheckpoint": CallRule(_checkpoint, cost=costs.VITAL_FOR_TOPIC),
         "SetFencedCheckpoint": CallRule(_checkpoint, cost=costs.VITAL_FOR_TOPIC),
-        "ForgetCheckpoint": CallRule(_checkpoint, cost=costs.VITAL_FOR_TOPIC),
+        "ForgetCheckpoint": CallRule(
+            _checkpoint, denials.of_forgotten_checkpoint, cost=costs.VITAL_FOR_TOPIC
+        ),
         "GetNotes": _topic(DESCRIBE, cost=costs.REQUEST),
-        "AppendKeyed": CallRule(_append, cost=costs.WRITES),
-        "AppendKeyedGroup": CallRule(_appends, cost=costs.WRITES),
+        "AppendKeyed": _APPEND,
+        "AppendKeyedGroup": _APPENDS,
         "ReadKey": _topic(READ, cost=costs.READS),
-        "AppendKeyedStream": CallRule(_append, cost=costs.WRITES),
-        "AppendKeyedGroupStream": CallRule(_appends, cost=costs.WRITES),
+        "AppendKeyedStream": _APPEND,
+        "AppendKeyedGroupStream": _APPENDS,
         "ReadKeyStream": _topic(READ, cost=costs.READS),
         "ListKeys": _topic(READ, cost=costs.READS),
-        "TruncateKey": _topic(WRITE, cost=costs.REQUEST),
+        "TruncateKey": CallRule(_truncation, cost=costs.REQUEST),
     },
     "quorumlog.v1.Records": {
-        "Append": _topic(WRITE, cost=costs.PLAIN_WRITES),
+        "Append": _topic(WRITE, unless_denied=denials.of_records, cost=costs.PLAIN_WRITES),
         "Read": _topic(READ, waits=True, cost=costs.PLAIN_READS),
         "ReadFiltered": _topic(READ, waits=True, cost=costs.PLAIN_READS),
         "NewProducer": _PRODUCER_ID,
     },
     "quorumlog.v1.Admin": {
         "CreateTopic": CallRule(_create_topic, is_audited=True, cost=costs.CREATION),
-        "AlterTopic": CallRule(_alter_topic, is_audited=True, cost=costs.VITAL),
+        "AlterTopic": CallRule(
+            _alter_topic, denials.of_alteration, is_audited=True, cost=costs.VITAL
+        ),
         "DeleteTopic": _named(DELETE, is_audited=True, cost=costs.VITAL),
         "UndeleteTopic": CallRule(_undelete_topic, is_audited=True, cost=costs.VITAL),
         "PurgeTopic": CallRule(_deleted_topic, is_audited=True, cost=costs.VITAL),
@@ -346,15 +367,15 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "RaiseFeatureLevel": _MANAGE_CLUSTER,
     },
     "quorumlog.tables.v1.Tables": {
-        "Get": _read_table(cost=costs.TABLE_READS),
-        "GetStream": _read_table(cost=costs.TABLE_READS),
+        "Get": _GET,
+        "GetStream": _GET,
         "List": _read_table(cost=costs.TABLE_READS),
-        "History": _read_table(cost=costs.TABLE_READS),
+        "History": _read_table(unless_denied=denials.of_history, cost=costs.TABLE_READS),
         "Watch": _read_table(waits=True, cost=costs.TABLE_READS),
         "ReadLock": _read_table(waits=True, cost=costs.VITAL_FOR_TABLE),
         "ListLocks": _read_table(cost=costs.TABLE_READS),
-        "Write": CallRule(_table_write, cost=costs.TABLE_WRITES),
-        "WriteStream": CallRule(_table_write, cost=costs.TABLE_WRITES),
+        "Write": _TABLE_WRITE,
+        "WriteStream": _TABLE_WRITE,
         "Receive": CallRule(_queue, waits=True, cost=costs.READS),
         "Settle": CallRule(_queue, cost=costs.VITAL_FOR_TABLE),
         "ListSharedGroups": CallRule(only_reads=True, cost=costs.VITAL),

@@ -64,13 +64,21 @@ class CheckedCall:
         """Empty for a node, and while permissions are off."""
         return "" if self._permit is None else self._permit.identity.principal
 
+    @property
+    def has_denials(self) -> bool:
+        """Whether the needs of ``denials.py`` can be refused to this caller."""
+        return self._permit is not None and self._permit.has_denials
+
     def check(self, request: T) -> T:
         """Return ``request`` if the caller may send it."""
         if self._version != self._gate.version:
             self._decide()
         permit, rule = self._permit, self._rule
-        if permit is not None and not permit.allowed.issuperset(rule.needs(request)):
-            self._check_needs(permit, rule.needs(request))
+        if permit is not None:
+            if not permit.allowed.issuperset(rule.needs(request)):
+                self._check_needs(permit, rule.needs(request))
+            if permit.has_denials:
+                self._check_needs(permit, rule.unless_denied(request, self.allows))
         # Also while permissions are off, because they may be turned on.
         if rule.waits and not self._needs.issuperset(rule.needs(request)):
             self._keep(rule.needs(request))

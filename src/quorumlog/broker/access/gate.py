@@ -48,6 +48,7 @@ class Permit:
 
     identity: Identity
     expires_ms: float = math.inf
+    has_denials: bool = False
     allowed: set[Need] = field(default_factory=set)
 
 
@@ -153,7 +154,8 @@ class Gate:
         permit = self.permits.get(credentials)
         if permit is None or permit.expires_ms <= self.clock.wall_ms():
             identity = self._identify(credentials)
-            permit = Permit(identity, identity.expires_ms or math.inf)
+            has_denials = self._policy.has_denials(identity.principal)
+            permit = Permit(identity, identity.expires_ms or math.inf, has_denials)
             if identity is _NODE:
                 return permit  # its token ends with a gossip key, which `version` does not follow
             self._make_room()

@@ -6,12 +6,16 @@ into the second. The ``Gate`` calls it, and remembers the results.
 """
 
 from quorumlog.broker.access.call_rules import MISSING_TOPIC, NODES_KEY, SOME_TOPIC, STORED, Need
+from quorumlog.broker.access.denials import EVENTS, OFFSETS, UNDENIED
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import PermissionDenied, Unauthenticated, UnknownTopic
 from quorumlog.permissions.rules import (
+    ALL,
+    ALLOW,
     ANONYMOUS,
     CLUSTER,
     CREATE,
+    DELETE,
     DESCRIBE,
     GROUP,
     MANAGE,
@@ -21,15 +25,14 @@ from quorumlog.permissions.rules import (
     TOPIC,
     TRANSACTIONAL_ID,
     WRITE,
+    Rule,
     resource_of,
 )
 from quorumlog.protocol.names import (
-    GROUP_TABLE,
     IDS_TABLE,
     KAFKA_TRANSACTIONS,
-    QUEUE_TABLE,
-    SHARED_GROUP,
     SHARED_GROUPS,
+    group_of_table,
 )
 
 HOW_TO_AUTHENTICATE = (
@@ -50,6 +53,9 @@ def check_need(metadata: MetadataState, principal: str, need: Need) -> None:
     """
     operation, kind, name = need
     policy = metadata.policy
+    if kind in (EVENTS, OFFSETS, UNDENIED):
+        _check_not_denied(metadata, principal, need)
+        return
     if kind == NODES_KEY:
         raise _refusal(principal, operation, f"the keys {name}", "only nodes write them")
     if kind == SOME_TOPIC:
@@ -92,6 +98,26 @@ def check_need(metadata: MetadataState, principal: str, need: Need) -> None:
                 principal, operation, resource, "no rule allows it for a topic or a table"
             )
     check_permission(metadata, principal, *permission_of(operation, kind, name))
+
+
+def _check_not_denied(metadata: MetadataState, principal: str, need: Need) -> None:
+    operation, kind, name = need
+    policy = metadata.policy
+    resource = name if kind == UNDENIED else resource_of(TOPIC, name)
+    denials = policy.denials(principal, operation, resource)
+    if kind == EVENTS:
+        # A denial of `manage` is older than the operation `delete`, and keeps its meaning. In other
+        # topics, a tombstone is a write, as in Kafka. The leader may know a topic that this node
+        # does not.
+        if metadata.has_topic(name) and not metadata.topic(name).config._can_hold_events:
+            return
+        denials = [rule for rule in denials if rule.operation in (DELETE, ALL)]
+    elif kind == OFFSETS and not policy.allows(principal, DESCRIBE, resource):
+        # A denial of `read` hides a topic too, unless another permission shows it.
+        denials += policy.denials(principal, DESCRIBE, resource)
+        denials += policy.denials(principal, READ, resource)
+    if denials:
+        raise _refusal(principal, operation, resource, _reason(denials[0]))
 
 
 def _means_shared_table(metadata: MetadataState, kind: str) -> bool:
@@ -148,8 +174,11 @@ def decide(
     rule = metadata.policy.deciding_rule(principal, operation, resource)
     if rule is None:
         return False, "no rule allows it"
-    is_allowed = rule.effect == "allow"
-    return is_allowed, f"the rule `{rule}` {'allows' if is_allowed else 'denies'} it"
+    return rule.effect == ALLOW, _reason(rule)
+
+
+def _reason(rule: Rule) -> str:
+    return f"the rule `{rule}` {'allows' if rule.effect == ALLOW else 'denies'} it"
 
 
 def permission_of(operation: str, kind: str, name: str) -> tuple[str, str]:
@@ -162,9 +191,8 @@ def permission_of(operation: str, kind: str, name: str) -> tuple[str, str]:
         return operation, CLUSTER
     if kind in (GROUP, TRANSACTIONAL_ID):
         return operation, resource_of(kind, name)
-    for prefix in (GROUP_TABLE, QUEUE_TABLE, SHARED_GROUP):
-        if name.startswith(prefix):
-            return operation, resource_of(GROUP, name.removeprefix(prefix))
+    if (group := group_of_table(name)) is not None:
+        return operation, resource_of(GROUP, group)
     if name.startswith(IDS_TABLE):
         operation = WRITE if operation in (READ, CREATE) else operation
         return operation, f"{TOPIC}:{name.removeprefix(IDS_TABLE)}"

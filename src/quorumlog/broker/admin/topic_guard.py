@@ -45,11 +45,10 @@ from quorumlog.errors import (
 from quorumlog.log.format.batch import Kind, iterate_batches
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.protocol.names import QUEUE_TABLE, SHARED_GROUPS
-from quorumlog.protocol.topic_config import COMPACT, SCAVENGE, UNSET, TopicConfig
+from quorumlog.protocol.topic_config import COMPACT, RETENTION_LIMITS, SCAVENGE, UNSET, TopicConfig
 from quorumlog.protocol.topic_id import TopicId
 
 HOW_TO_FORCE: Final = "To do it nevertheless, use --force, or force=True in Python"
-_RETENTION_LIMITS: Final = ("retention_ms", "retention_bytes", "retention_records")
 _READ_BYTES: Final = 128 * 1024
 _SAMPLE_READS: Final = 8
 """The search for events makes at most this number of reads at each end of the partition."""
@@ -124,7 +123,7 @@ class TopicGuard:
         if after.cleanup != before.cleanup and not after._is_tiered:
             await self._check_reaches_objects(topic, after.cleanup)
         harm = _harm_to_events(before, after)
-        if harm is None or not _can_hold_events(before):
+        if harm is None or not before._can_hold_events:
             return
         has_events = await self._has_events(topic, topic_id)
         if has_events:
@@ -198,7 +197,7 @@ class TopicGuard:
         """Check the deletion of the records before ``offset``."""
         metadata = self._broker.metadata
         topic = metadata.topic(name)
-        if partition == 0 and _can_hold_events(topic.config):
+        if partition == 0 and topic.config._can_hold_events:
             topic_id = topic_id or metadata.topic_id(topic.name)
             start = await self._broker.find_offset(topic.name, 0, Earliest(), topic_id)
             if offset > start.offset and await self._has_events(topic, topic_id):
@@ -291,10 +290,6 @@ def check_growth(topic: Topic) -> None:
     )
 
 
-def _can_hold_events(config: TopicConfig) -> bool:
-    return config.key_index and config.cleanup != COMPACT
-
-
 def _harm_to_events(before: TopicConfig, after: TopicConfig) -> str | None:
     """Describe what the new settings would do to an event store, or return None if they are
     harmless."""
@@ -302,7 +297,7 @@ def _harm_to_events(before: TopicConfig, after: TopicConfig) -> str | None:
         return "cleanup compact would keep only the newest event of each stream: use scavenge"
     if not after.key_index:
         return "it cannot load or append without its key index"
-    for name in _RETENTION_LIMITS:
+    for name in RETENTION_LIMITS:
         old, new = getattr(before, name), getattr(after, name)
         if new != UNSET and (old == UNSET or new < old):
             return f"{name} {new} {_PARTIAL_STREAMS}"

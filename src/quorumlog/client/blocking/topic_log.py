@@ -66,6 +66,9 @@ class TopicLog(Handle):
     def _tail(self, key: bytes, count: int) -> KeyTail:
         return self._background.run_direct(self._log._tail(key, count))
 
+    def _check_may_erase(self) -> None:
+        self._background.run(self._log._check_may_erase())
+
     # tools/blocking.py writes the rest of this class: run `make pages`.
 
     def append_keyed(

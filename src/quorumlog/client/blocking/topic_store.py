@@ -51,6 +51,7 @@ class TopicEventStore(EventStore):
         """Use ``client.event_store``."""
         super().__init__(log, types, subject_keys, partial(log._open_reader, allow_follower=True))
         self._snapshots = snapshots
+        self._check_may_erase = log._check_may_erase
         self._queue = queue
         self._group_consumer = group_consumer
 

@@ -24,7 +24,14 @@ from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
 from quorumlog.client.keyed import EVENT_PARTITION
 from quorumlog.client.models import TopicInfo
 from quorumlog.client.parts import ClientParts
-from quorumlog.errors import Closed, InvalidArgument, QuorumlogError, TimedOut, UnknownTopic
+from quorumlog.errors import (
+    Closed,
+    InvalidArgument,
+    PermissionDenied,
+    QuorumlogError,
+    TimedOut,
+    UnknownTopic,
+)
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.conditions import checked_versions
 from quorumlog.log.key_index.reading import records_in
@@ -165,6 +172,16 @@ class AsyncTopicLog:
     async def truncate_key(self, key: bytes, before_version: int) -> None:
         topic_id = await self._open()
         await self._keyed.truncate(self._topic, key, before_version, self._fencing_token, topic_id)
+
+    async def _check_may_erase(self) -> None:
+        """Raise PermissionDenied if a rule denies deleting events. An erasure changes only the key
+        file, so this asks the cluster with a truncation that deletes nothing."""
+        topic_id = await self._open()
+        try:
+            await self._keyed.truncate(self._topic, b"-", 0, None, topic_id)
+        except PermissionDenied as error:
+            if error.operation == "delete":  # an erasure does not need `write`
+                raise
 
     async def offset_for_time(self, timestamp_ms: int) -> Offset:
         topic_id = await self._open()

@@ -13,6 +13,7 @@ in the memory of its coordinator.
 
 from typing import NamedTuple
 
+from quorumlog.broker.access.denials import UNDENIED, Need
 from quorumlog.client.groups.shared import create_shared
 from quorumlog.errors import PartitionOutOfRange, QuorumlogError, Unavailable
 from quorumlog.kafka.call import Call
@@ -29,7 +30,7 @@ from quorumlog.kafka.wire.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitResponse,
 )
-from quorumlog.permissions.rules import CREATE, GROUP, READ, WRITE
+from quorumlog.permissions.rules import CREATE, GROUP, READ, WRITE, resource_of
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE, SHARED_GROUP, topic_of_table
 from quorumlog.protocol.topic_id import TopicId
@@ -59,13 +60,18 @@ async def checked_table(call: Call, operation: str, group: str) -> str:
     return table
 
 
-async def checked_table_of_members(call: Call, group: str) -> str:
+async def checked_table_of_members(call: Call, group: str, operation: str = WRITE) -> str:
     """As :func:`checked_table`, for the requests of members. As in Kafka, the group with the empty
     id can have positions, but no members."""
-    table = await checked_table(call, WRITE, group)
+    table = await checked_table(call, operation, group)
     if not group:
         raise Refusal(Code.INVALID_GROUP_ID, "this request needs a group id that is not empty")
     return table
+
+
+def describing(group: str) -> Need:
+    """Kafka's ACL ``Describe`` on a group is ``read``, so denying that also hides its name."""
+    return READ, UNDENIED, resource_of(GROUP, group)
 
 
 async def create_if_missing(call: Call, table: str) -> Store:

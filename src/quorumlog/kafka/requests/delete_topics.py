@@ -8,6 +8,7 @@ not show the topic. A deletion by id never deletes a later topic with the same n
 from typing import Final, NamedTuple
 
 from quorumlog.broker.access.call_rules import STORED
+from quorumlog.broker.access.denials import UNDENIED
 from quorumlog.broker.admin.metadata_commands import CATCH_UP_TIMEOUT_S
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.proposer import wait_for_metadata
@@ -22,7 +23,7 @@ from quorumlog.kafka.wire.messages.delete_topics import (
     DeleteTopicsRequest,
     DeleteTopicsResponse,
 )
-from quorumlog.permissions.rules import DELETE, DESCRIBE
+from quorumlog.permissions.rules import DELETE, DESCRIBE, TOPIC, resource_of
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 
 _NO_UUID: Final = bytes(16)
@@ -42,6 +43,7 @@ async def _handle(call: Call, request: DeleteTopicsRequest) -> DeleteTopicsRespo
         if (asked.name is None) == (asked.uuid == _NO_UUID):
             raise Refusal(Code.INVALID_REQUEST, "give either the name or the id of a topic")
         if asked.name is not None:
+            call.check((DESCRIBE, UNDENIED, resource_of(TOPIC, asked.name)))  # as in Kafka
             await _delete(call, await managed_topic(call, asked.name, DELETE), ANY_TOPIC)
             return
         topic = await _described_topic(call, asked.uuid)

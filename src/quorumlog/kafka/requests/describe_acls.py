@@ -10,7 +10,7 @@ from typing import Final
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.acls import Acl, matches
 from quorumlog.kafka.call import CHECKED, Api, Call
-from quorumlog.kafka.permission_calls import acls_by_rule, enforced_policy, failure
+from quorumlog.kafka.permission_calls import DESCRIBING, acls_by_rule, enforced_policy, failure
 from quorumlog.kafka.wire.messages.describe_acls import (
     AclDescription,
     DescribeAclsRequest,
@@ -23,6 +23,7 @@ _PATTERN: Final = attrgetter("resource_type", "resource_name", "pattern_type")
 
 async def _handle(call: Call, request: DescribeAclsRequest) -> DescribeAclsResponse:
     try:
+        call.check(DESCRIBING)
         shown = await acls_by_rule(call, await enforced_policy(call))
     except QuorumlogError as error:
         code, message = failure(call, error)

@@ -11,7 +11,7 @@ from quorumlog.broker.metadata.permissions import MAX_TOKENS
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.groups.calls import check_count
-from quorumlog.kafka.permission_calls import SCRAM_MECHANISMS, current_policy, failure
+from quorumlog.kafka.permission_calls import DESCRIBING, SCRAM_MECHANISMS, current_policy, failure
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.describe_user_scram_credentials import (
     CredentialInfo,
@@ -28,6 +28,7 @@ async def _handle(
 ) -> DescribeUserScramCredentialsResponse:
     asked = request.users or []
     try:
+        call.check(DESCRIBING)
         policy = await current_policy(call)
         check_count(len(asked), MAX_TOKENS, "users")
     except QuorumlogError as error:

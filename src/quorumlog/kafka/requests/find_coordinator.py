@@ -16,7 +16,7 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.cluster import NO_BROKER
 from quorumlog.kafka.errors import Refusal
-from quorumlog.kafka.groups.calls import check_group_count, checked_table, failed
+from quorumlog.kafka.groups.calls import check_group_count, checked_table, describing, failed
 from quorumlog.kafka.groups.names import group_code
 from quorumlog.kafka.transactions.calls import check_id, check_level, create_table_if_missing
 from quorumlog.kafka.wire.codes import Code
@@ -62,6 +62,7 @@ async def _handle(call: Call, request: FindCoordinatorRequest) -> FindCoordinato
 async def _topic_of(call: Call, key_type: int, key: str) -> str:
     """Return the topic whose leader is the coordinator for a key that the caller may describe."""
     if key_type == _GROUP:
+        call.check(describing(key))
         return topic_of_table(await checked_table(call, DESCRIBE, key))
     check_id(call, DESCRIBE, key)
     # librdkafka, which sends version 2, repeats the request unless authorization has failed. The

@@ -13,10 +13,12 @@ table* coordinates all groups in that, each of which has its keys under a *scope
 from contextlib import suppress
 from typing import Final
 
+from quorumlog.broker.access.denials import UNDENIED
 from quorumlog.broker.groups.control import scopes_of
 from quorumlog.errors import NotFound, NotLeader, QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.groups import stored
+from quorumlog.kafka.groups.calls import describing
 from quorumlog.kafka.groups.names import group_in
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.list_groups import (
@@ -24,7 +26,7 @@ from quorumlog.kafka.wire.messages.list_groups import (
     ListGroupsRequest,
     ListGroupsResponse,
 )
-from quorumlog.permissions.rules import DESCRIBE, GROUP
+from quorumlog.permissions.rules import CLUSTER, DESCRIBE, GROUP, resource_of
 from quorumlog.protocol.names import GROUP_TABLE, SHARED_GROUP, SHARED_GROUPS
 from quorumlog.protocol.topic_id import ANY_TOPIC
 from quorumlog.tables.state import TableState
@@ -44,7 +46,7 @@ async def _handle(call: Call, request: ListGroupsRequest) -> ListGroupsResponse:
         name = topic.name.removeprefix(GROUP_TABLE)
         is_group = topic.config.table and name != topic.name
         with suppress(NotLeader, NotFound):
-            if is_group and call.checked.allows((DESCRIBE, GROUP, name)):
+            if is_group and _is_visible(call, name):
                 replica = call.node.broker.tables.table(topic.name, ANY_TOPIC).replica
                 await replica.lead()
                 listed.append(_listed(call, topic.name, replica.state, scope=""))
@@ -64,10 +66,18 @@ async def _shared(call: Call) -> list[ListedGroup]:
     listed = []
     for scope in scopes_of(state):
         name = shared.name_at(scope)
-        if name is not None and call.checked.allows((DESCRIBE, GROUP, name)):
+        if name is not None and _is_visible(call, name):
             listed.append(_listed(call, SHARED_GROUP + name, state, scope))
         await call.node.slices.pause_if_due()
     return listed
+
+
+def _is_visible(call: Call, group: str) -> bool:
+    """As in Kafka, ``describe`` on the cluster shows all groups. But a denial wins."""
+    allows = call.checked.allows
+    if not (allows((DESCRIBE, CLUSTER, "")) or allows((DESCRIBE, GROUP, group))):
+        return False
+    return allows(describing(group)) and allows((DESCRIBE, UNDENIED, resource_of(GROUP, group)))
 
 
 def _listed(call: Call, table: str, state: TableState, scope: str) -> ListedGroup:

@@ -16,7 +16,7 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.assignments import is_moving
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.cluster import broker_id
-from quorumlog.kafka.topic_changes import outcome_of
+from quorumlog.kafka.permission_calls import DESCRIBING, failure
 from quorumlog.kafka.wire.messages.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse,
@@ -30,10 +30,11 @@ async def _handle(
     call: Call, request: ListPartitionReassignmentsRequest
 ) -> ListPartitionReassignmentsResponse:
     try:
+        call.check(DESCRIBING)
         # A move that was ordered through another node must not look complete here.
         await apply_command(call.node.broker, BARRIER)
     except QuorumlogError as error:
-        code, message = outcome_of(call, error)
+        code, message = failure(call, error)
         return ListPartitionReassignmentsResponse(error_code=code, error_message=message)
     response = ListPartitionReassignmentsResponse(error_message=None)
     for topic, partitions in _asked(call, request):

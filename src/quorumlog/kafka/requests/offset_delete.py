@@ -8,6 +8,7 @@ deletion are repeated. Any node takes the request.
 
 from typing import Final
 
+from quorumlog.broker.access.denials import deleting_offsets
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.errors import Refusal
@@ -22,13 +23,17 @@ from quorumlog.kafka.wire.messages.offset_delete import (
     OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic,
 )
-from quorumlog.permissions.rules import READ
+from quorumlog.permissions.rules import GROUP, MANAGE, READ, WRITE
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.names import topic_of_table
 
 
 async def _handle(call: Call, request: OffsetDeleteRequest) -> OffsetDeleteResponse:
-    table = await calls.checked_table_of_members(call, request.group_id)
+    group = request.group_id
+    # Kafka requires Delete, which is `manage`. Rules without a denial also allow it with `write`.
+    may_manage = call.checked.allows((MANAGE, GROUP, group))
+    call.check(deleting_offsets(group))
+    table = await calls.checked_table_of_members(call, group, MANAGE if may_manage else WRITE)
     groups = call.node.groups
     count = sum(len(topic.partitions) for topic in request.topics)
     calls.check_count(count, MAX_PARTITIONS, "partitions")

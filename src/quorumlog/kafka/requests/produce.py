@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from quorumlog.broker.access import denials
 from quorumlog.broker.access.call_rules import STORED
 from quorumlog.broker.partition.uploaded import start_of
 from quorumlog.broker.values import ProduceAck
@@ -155,6 +156,8 @@ async def _append(
         draft = await node.in_slices(
             incoming.accept(records, node.limits, node.broker.known_metadata, topic, rules)
         )
+        if call.checked.has_denials and node.broker.known_metadata.has_topic(topic):
+            call.check(*denials.of_batches(topic, [draft], call.checked.allows))
         appender = call.peer.appender
         if not draft.flags:
             return await appender.append(topic, data.index, draft, may_wait)
