@@ -423,7 +423,9 @@ def _check_copy(
         found = f"a log that ends with batch {end.next_index - 1}"
     expected = f"{name} up to batch {described['last_index']}, according to the manifest"
     offsets = Span(first_offset, described["end_offset"])
-    finding = Finding(Severity.DAMAGE, flaw, directory, 0, expected, found, None, offsets, advice)
+    finding = Finding(
+        Severity.DAMAGE, flaw, directory, 0, expected, found, None, offsets, advice=advice
+    )
     yield directory, finding
 
 
