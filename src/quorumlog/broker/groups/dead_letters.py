@@ -13,7 +13,7 @@ from typing import Final
 
 from quorumlog.broker.groups.control import POLL_S, control, rows_of
 from quorumlog.broker.groups.ports import Topics
-from quorumlog.broker.groups.reading import Rereader, warn_of_deletion
+from quorumlog.broker.groups.reading import Rereader, warn_of_deletion, with_empty_for_null
 from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol import job_headers as headers
@@ -137,7 +137,7 @@ class _Letters:
 
 def _fill(record: pb.Record, content: Content, source: Source, offset: int, death: Death) -> None:
     """Make ``record`` the dead letter: the original ``content``, with headers about its end."""
-    record.MergeFromString(content.encoded)
+    record.MergeFromString(with_empty_for_null(content.encoded))
     added = {headers.ATTEMPTS: death.attempts, headers.REASON: death.reason}
     if source.topic == death.topic:  # a record that was redriven has its origin already
         added |= {

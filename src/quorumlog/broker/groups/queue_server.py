@@ -36,7 +36,12 @@ from quorumlog.broker.groups.dead_letters import DeadLetters
 from quorumlog.broker.groups.ports import Topics
 from quorumlog.broker.groups.position_check import PositionCheck
 from quorumlog.broker.groups.queue_state import QueueState, unfinished_limit
-from quorumlog.broker.groups.reading import LaneReader, Rereader, warn_of_deletion
+from quorumlog.broker.groups.reading import (
+    LaneReader,
+    Rereader,
+    warn_of_deletion,
+    with_empty_for_null,
+)
 from quorumlog.errors import (
     ConfigError,
     InvalidArgument,
@@ -230,7 +235,7 @@ class QueueServer:
                 continue
             queue.state.trim(record)
             job = response.jobs.add()
-            job.MergeFromString(content.encoded)
+            job.MergeFromString(with_empty_for_null(content.encoded))
             job.partition, job.offset = source.partition, record.offset
             job.attempt, job.timestamp_ms = record.attempts, content.timestamp_ms
             # Also if it is false: a record may have an unknown field with this number.

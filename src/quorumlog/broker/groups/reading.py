@@ -24,7 +24,7 @@ from fastcrc.crc32 import iscsi as crc32c
 from quorumlog.broker.groups.ports import Topics
 from quorumlog.broker.groups.queue_state import Lane
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError, Unavailable
-from quorumlog.log._pb.record_pb2 import Record
+from quorumlog.log._pb.record_pb2 import Header, Record
 from quorumlog.log.format.batch import Batch, Kind, iterate_batches
 from quorumlog.log.format.page import pages_of
 from quorumlog.log.format.records import parse_message, parse_record
@@ -37,6 +37,8 @@ from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.types import Buffer
 
 _log = get_logger(__name__)
+
+_IS_NULL: Final = Header(is_null=True).SerializeToString()
 
 _FETCH_BYTES: Final = 256 * 1024
 _AHEAD_RECORDS: Final = 2000
@@ -193,6 +195,19 @@ def _due_ms(record: Record, timestamp_ms: int) -> int:
         elif number and header.key == headers.DELIVER_AT_MS:
             due_ms = max(due_ms, number)
     return due_ms
+
+
+def with_empty_for_null(encoded: bytes) -> bytes:
+    """A stored record for a message whose headers are a map, such as a job or a dead letter.
+
+    Protobuf omits an entry of a map that has a further field, as a null header of Kafka does.
+    """
+    if _IS_NULL not in encoded:
+        return encoded
+    record = parse_record(encoded)
+    for header in record.headers:
+        header.is_null = False
+    return record.SerializeToString()
 
 
 class Fetched:
