@@ -20,6 +20,7 @@ from support.kafka_groups import (
     describe,
     fetch,
     find,
+    heartbeat,
     join,
     leave,
     listed,
@@ -154,9 +155,9 @@ async def test_the_table_refuses_the_commit_of_a_generation_that_it_has_replaced
 
 async def test_members_are_forgotten_when_their_lease_ends(wire, client):
     member = await become_member(wire)
-    [shown] = (await client.group("g").describe()).members
     [table] = [topic.name for topic in await client.list_topics() if topic.config.table]
-    await client.table(table).revoke(shown.id)
+    [lease] = {entry.lease for entry in await client.table(table).list() if entry.lease}
+    await client.table(table).revoke(lease)
     assert await commit(wire, 0, 1, member) == Code.UNKNOWN_MEMBER_ID
     assert (await become_member(wire))[0] > member[0]
 
@@ -356,3 +357,44 @@ async def test_the_rules_of_a_native_consumer_apply(tmp_path):
             assert await commit(stranger, 0, 0, member) == await leave(stranger, member) == denied
             assert await delete_offset(stranger, 0) == denied
             assert await listed(stranger) == {}
+
+
+def assignment_of(*partitions):
+    return ORDERS + b"".join(each.to_bytes(4) for each in (len(partitions), *partitions))
+
+
+@pytest.mark.parametrize(
+    ("second", "owner"),
+    [(assignment_of(0), "ben"), (assignment_of(0)[:-1], None), (b"\xff" * 40, None)],
+    ids=["valid", "truncated", "garbage"],
+)
+async def test_the_native_description_names_the_member_of_each_partition(
+    node, client, wire, second, owner
+):
+    async def instances():
+        group = await client.group("g").describe()
+        by_id = {member.id: member.instance for member in group.members}
+        return [by_id.get(each.member) for each in group.partitions]
+
+    assert await commit(wire, 0, 0) == await commit(wire, 1, 0) == Code.NONE
+    member = await become_member(wire, "anna")
+    async with connected(node.kafka_address) as other:
+        joining = asyncio.create_task(join(other, instance="ben"))
+        while await heartbeat(wire, member) == Code.NONE:
+            await asyncio.sleep(0.01)
+        anna, ben = await join(wire, instance="anna", member_id=member[1]), await joining
+        assert await instances() == [None, None]
+        pb = schema("sync_group", 3)
+        assignments = (
+            pb.SyncGroupRequestAssignment(member_id=anna.member_id, assignment=assignment_of(1)),
+            pb.SyncGroupRequestAssignment(member_id=ben.member_id, assignment=second),
+        )
+        request = pb.SyncGroupRequest(
+            group_id="g",
+            group_instance_id=None,
+            generation_id=anna.generation_id,
+            member_id=anna.member_id,
+            assignments=assignments,
+        )
+        assert (await wire.call(request)).error_code == Code.NONE
+        assert await instances() == [owner, "anna"]

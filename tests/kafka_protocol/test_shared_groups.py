@@ -261,11 +261,11 @@ def test_the_part_of_a_group_gives_no_access_to_the_rest_of_the_table(always_sha
     async def test(cluster, client, wire):
         await become_member(wire)
         await commit(wire, 0, 1, group="other")
-        [member] = (await client.group("g").describe()).members
+        lease = (await part_of(client, "g").get(keys.KAFKA_MEMBERS)).lease
         other = part_of(client, "other")
         for attempt in (
-            lambda: other.revoke(member.id),
-            lambda: other.put("key", b"", lease=member.id),
+            lambda: other.revoke(lease),
+            lambda: other.put("key", b"", lease=lease),
             lambda: other.delete(keys.SHARED_ID),
             lambda: other.transaction().append("orders", b"x").commit(),
             lambda: other.watch().poll(0),

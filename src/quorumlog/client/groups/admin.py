@@ -189,7 +189,7 @@ class Group:
                 appended_ms = await self._append_time_ms(source, layout, oldest, bucket)
                 if appended_ms is not None:
                     lag_s = max(services.tables.clock.wall_ms() - appended_ms, 0) / 1000
-        member = stored.owners.get(source)
+        member = stored.member_of(source)
         waiting = progress.pending - progress.delivered
         is_blocked = progress.is_blocked and lag > progress.pending
         return GroupPartition(

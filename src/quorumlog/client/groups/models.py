@@ -19,7 +19,7 @@ class GroupMember:
     """A member of a consumer group, or a queue consumer.
 
     Attributes:
-        id: that of its lease.
+        id: the id of its lease. For a Kafka client, a hash of its member id.
         instance: the name of a static member, or None.
         client: its host and process id.
     """

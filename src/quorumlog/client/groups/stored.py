@@ -9,7 +9,9 @@ static member after ``@``, or else the token. A queue stores the states of its u
 queue is at a limit.
 """
 
+import zlib
 from collections.abc import Container, Iterator
+from functools import cached_property
 from typing import Final, Self
 
 from quorumlog.client.groups.models import GroupMember
@@ -19,6 +21,7 @@ from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.commit_notes import note_key
 from quorumlog.protocol.group_keys import Member, Owner, Source
 from quorumlog.protocol.group_progress import PartitionProgress
+from quorumlog.protocol.kafka_assignments import CONSUMER, owners_in
 
 _PAGE_KEYS: Final = 1000
 """A page takes some milliseconds. The JSON API does this work in the event loop of a node."""
@@ -36,7 +39,7 @@ class StoredGroup:
 
     Attributes:
         redriven: the offset up to which a queue delivers its dead letters again.
-        owners: the lease of the member that has each partition.
+        owners: the lease of the native member that has each partition.
         generation: the revision of the key that each member writes when it joins.
         deaths: the number of keys for records that are becoming dead letters.
         has_pending_offsets: an open transaction of Kafka has offsets for the group.
@@ -52,6 +55,8 @@ class StoredGroup:
         """The topics for which a queue has settings."""
         self.generation = self.deaths = 0
         self.has_pending_offsets = False
+        self._kafka_members = b""
+        self._has_kafka_consumers = False
         self._tokens: set[int] = set()
         self._chunks: dict[Source, list[int]] = {}
         self._notes: list[Source] = []
@@ -88,8 +93,10 @@ class StoredGroup:
             if (member := keys.decode(Member, entry.value)) is not None:
                 instance = member.seat[1:] if member.seat.startswith("@") else None
                 self._tokens.add(entry.lease)
+                is_kafka = entry.key.startswith(keys.KAFKA_MEMBER)
+                member_id = _kafka_member_id(entry.key) if is_kafka else entry.lease
                 self.members.append(
-                    GroupMember(entry.lease, instance, member.client, tuple(member.topics))
+                    GroupMember(member_id, instance, member.client, tuple(member.topics))
                 )
         elif prefix == keys.SEAT:
             self._add_assignment(entry)
@@ -97,14 +104,22 @@ class StoredGroup:
             self.settings.add(rest)
         elif prefix == keys.DEAD:
             self.deaths += 1
-        elif entry.key.startswith(keys.KAFKA_COMMIT):
+        elif entry.key == keys.GENERATION:
+            self.generation = entry.revision
+        else:
+            self._add_kafka_key(entry)
+
+    def _add_kafka_key(self, entry: Entry[bytes]) -> None:
+        if entry.key.startswith(keys.KAFKA_COMMIT):
             noted = Source.parse(entry.key.removeprefix(keys.KAFKA_COMMIT))
             if noted is not None:
                 self._notes.append(noted)
         elif entry.key.startswith(keys.KAFKA_PENDING):
             self.has_pending_offsets = True
-        elif entry.key == keys.GENERATION:
-            self.generation = entry.revision
+        elif entry.key == keys.KAFKA_MEMBERS and entry.lease:
+            self._kafka_members = entry.value
+        elif entry.key == keys.KAFKA_TYPE:
+            self._has_kafka_consumers = entry.value == CONSUMER.encode()
 
     def _add_unfinished(self, entry: Entry[bytes]) -> None:
         """Count one chunk of the records that a queue has delivered, and that are not finished."""
@@ -125,6 +140,16 @@ class StoredGroup:
         if source not in self.progress:
             self.progress[source] = PartitionProgress(oldest=_NO_OFFSET)
         return self.progress[source]
+
+    def member_of(self, source: Source) -> int | None:
+        """The id of the member that has a partition, which may be a Kafka client."""
+        return self.owners.get(source) or self._kafka_owners.get((source.topic, source.partition))
+
+    @cached_property
+    def _kafka_owners(self) -> dict[tuple[str, int], int]:
+        owners = owners_in(self._kafka_members) if self._has_kafka_consumers else {}
+        ids = {name: _kafka_member_id(keys.KAFKA_MEMBER + name) for name in set(owners.values())}
+        return {place: ids[name] for place, name in owners.items()}
 
     def unfinished_keys(self, source: Source) -> Iterator[str]:
         """The keys with which a queue knows its unfinished records in a partition."""
@@ -148,3 +173,8 @@ class StoredGroup:
             *(key for each in sources for key in self.unfinished_keys(each)),
             *(f"{keys.SETTINGS}{each}" for each in sorted(self.settings) if each in topics),
         ]
+
+
+def _kafka_member_id(key: str) -> int:
+    """The members of a Kafka group share one lease, so that cannot tell them apart."""
+    return zlib.crc32(key.encode(errors="replace"))

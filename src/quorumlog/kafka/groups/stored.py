@@ -29,8 +29,8 @@ from quorumlog.broker.groups.control import rows_of, value_of
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.kafka.groups.limits import MAX_NAME_BYTES
 from quorumlog.kafka.groups.rebalance import Group, Member, State
-from quorumlog.kafka.groups.subscriptions import CONSUMER
 from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.kafka_assignments import CONSUMER
 from quorumlog.protocol.table_limits import MAX_VALUE_BYTES
 from quorumlog.tables.state import TableState
 

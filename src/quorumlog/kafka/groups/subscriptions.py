@@ -12,10 +12,8 @@ from contextlib import suppress
 from typing import Final
 
 from quorumlog.errors import InvalidArgument
+from quorumlog.protocol.kafka_assignments import CONSUMER
 from quorumlog.protocol.names import check_topic_name
-
-CONSUMER: Final = "consumer"
-"""The protocol type of consumers and of Kafka Streams."""
 
 _MAX_TOPICS: Final = 10_000
 _COUNT_AT: Final = 2

@@ -19,7 +19,6 @@ from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.groups import calls, stored
 from quorumlog.kafka.groups.names import group_code, is_shared, missing_group
 from quorumlog.kafka.groups.rebalance import Group, State
-from quorumlog.kafka.groups.subscriptions import CONSUMER
 from quorumlog.kafka.lookups import reading_within
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.describe_groups import (
@@ -30,6 +29,7 @@ from quorumlog.kafka.wire.messages.describe_groups import (
 )
 from quorumlog.permissions.rules import READ
 from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.kafka_assignments import CONSUMER
 from quorumlog.protocol.topic_id import ANY_TOPIC
 
 _MISSING: Final = "Dead"
