@@ -1,6 +1,7 @@
 """Kafka's admin clients create, change and delete topics."""
 
 import json
+import shlex
 from contextlib import ExitStack, closing
 from functools import partial
 from uuid import uuid4
@@ -18,7 +19,7 @@ from confluent_kafka.admin import (
     NewTopic,
 )
 
-from quorumlog import Rule, TopicConfig
+from quorumlog import Rule, TopicConfig, UnsafeChange
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.testing import Cluster
 from support import command_line
@@ -302,12 +303,27 @@ def test_validation_changes_nothing(admin, native, name):
     assert (len(topic.partitions), topic.config) == (1, TopicConfig())
 
 
-def test_the_guard_refuses_more_partitions_for_a_compacted_topic(admin, native, name):
+def test_the_guard_refuses_more_partitions_for_a_compacted_topic(admin, cluster, native, name):
     native.create_topic(name, cleanup="compact")
     assert admin.grow(name, 2) == admin.grow(name, 2, validate_only=True) == Code.POLICY_VIOLATION
-    assert (
-        "in Python" not in error_of(admin.kafka.create_partitions([NewPartitions(name, 2)])).str()
-    )
+    message = error_of(admin.kafka.create_partitions([NewPartitions(name, 2)])).str()
+    assert "in Python" not in message
+    _, *advice = shlex.split(message.split("`")[1])
+    assert command_line.run(cluster.servers, *advice).returncode == 0
+    assert len(native.describe_topic(name).partitions) == 2
+
+
+def test_a_topic_that_a_kafka_client_has_compacted_grows_unless_it_has_a_key_index(
+    admin, native, name
+):
+    native.create_topic(name, cleanup="compact")
+    assert admin.edit(name, {"cleanup.policy": "compact"}) == Code.NONE
+    assert admin.grow(name, 2, validate_only=True) == admin.grow(name, 2) == Code.NONE
+    with pytest.raises(UnsafeChange):
+        native.alter_topic(name, 3)
+    native.alter_topic(name, config={"key_index": True})
+    assert admin.grow(name, 3) == admin.grow(name, 3, validate_only=True) == Code.POLICY_VIOLATION
+    assert len(native.describe_topic(name).partitions) == 2
 
 
 @pytest.mark.parametrize("reserved", ["quorumlog-locks", "quorumlog-group.g", "__consumer_offsets"])

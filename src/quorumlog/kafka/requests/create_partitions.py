@@ -9,8 +9,9 @@ leaders. So the client's next Metadata request shows them.
 
 from typing import Final
 
-from quorumlog.broker.admin.topic_guard import check_growth
-from quorumlog.errors import InvalidArgument
+from quorumlog.broker.admin.topic_guard import HOW_TO_FORCE, check_growth
+from quorumlog.broker.metadata.model import Topic
+from quorumlog.errors import InvalidArgument, UnsafeChange
 from quorumlog.kafka import assignments
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.errors import Refusal
@@ -29,6 +30,7 @@ from quorumlog.kafka.wire.messages.create_partitions import (
     CreatePartitionsTopicResult,
 )
 from quorumlog.permissions.rules import ALTER
+from quorumlog.protocol.topic_config import COMPACT
 
 
 async def _handle(call: Call, request: CreatePartitionsRequest) -> CreatePartitionsResponse:
@@ -62,15 +64,37 @@ async def _grow(call: Call, wanted: CreatePartitionsTopic, validate_only: bool) 
             f"partitions can only be added: ask for more than {len(topic.partitions)}, not {count}",
         )
     assigned = assignments.of_added_partitions(call, topic, wanted)
+    force = _is_compacted_by_kafka(topic)
+    if not force:
+        _check_growth(topic, count)
     if validate_only:
-        check_growth(topic)
         return
     try:
-        await call.client.alter_topic(topic.name, count, assignments=assigned)
+        await call.client.alter_topic(topic.name, count, force=force, assignments=assigned)
     except InvalidArgument as error:
         raise Refusal(Code.INVALID_PARTITIONS, str(error)) from error
     # `now` is None if the topic was deleted meanwhile, and then there is nothing to wait for.
     await until_shown(call, topic.name, lambda now: not now or len(now.partitions) >= count)
+
+
+def _is_compacted_by_kafka(topic: Topic) -> bool:
+    """Whether a Kafka client has made ``topic`` compacted, and nothing here looks up its keys.
+
+    Such a topic grows as it would in Kafka. The request has no way to force a change, and
+    MirrorMaker copies none of a task's topics while a partition is missing.
+    """
+    policy = topic.kafka_settings.get("cleanup.policy", "")
+    return topic.config.cleanup == COMPACT and COMPACT in policy and not topic.config.key_index
+
+
+def _check_growth(topic: Topic, count: int) -> None:
+    """As the native check, with advice that the user of a Kafka tool can follow."""
+    try:
+        check_growth(topic)
+    except UnsafeChange as error:
+        harm = str(error).removesuffix(HOW_TO_FORCE)
+        command = f"quorumlog topic alter --partitions {count} --force -- {topic.name}"
+        raise UnsafeChange(f"{harm}To add them nevertheless, run `{command}`") from error
 
 
 API: Final = Api(CreatePartitionsRequest, CHECKED, _handle)
