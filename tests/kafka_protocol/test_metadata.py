@@ -6,6 +6,7 @@ from datetime import timedelta
 
 import pytest
 
+from quorumlog.kafka import recreated
 from quorumlog.kafka.cluster import CannotVouch, broker_id
 from quorumlog.kafka.leaders import ELECTION_WAIT_S
 from quorumlog.kafka.wire.codes import Code
@@ -276,3 +277,24 @@ async def test_a_topic_that_has_had_leaders_keeps_its_partitions_without_them():
         (partition,) = topic.partitions
         assert (topic.error_code, partition.error_code) == (Code.NONE, Code.LEADER_NOT_AVAILABLE)
         assert (partition.leader_id, partition.leader_epoch) == (-1, -1)
+
+
+@simulated
+async def test_a_topic_that_is_created_again_has_no_leader_epochs_for_a_while(monkeypatch):
+    async def leaders(topic):
+        (described,) = (await wire.metadata([topic])).topics
+        return [(each.leader_id, each.leader_epoch) for each in described.partitions]
+
+    monkeypatch.setattr(recreated, "WITHOUT_EPOCHS_S", 5.0)
+    async with Brokers("a") as brokers, session_of(brokers) as wire:
+        without, with_epoch = (broker_id("a"), -1), (broker_id("a"), 1)
+        await brokers.create("t")
+        assert await leaders("t") == [with_epoch]
+        await brokers.delete("t")
+        await brokers.create("t", 2)
+        await brokers.create("other")
+        assert (await leaders("t"), await leaders("other")) == ([without] * 2, [with_epoch])
+        # librdkafka sends 0 if it has no epoch.
+        assert (await wire.fetch("t", 0, epoch=0))[0].error_code == Code.NONE
+        await asyncio.sleep(5)
+        assert await leaders("t") == [with_epoch] * 2

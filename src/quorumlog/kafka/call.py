@@ -28,7 +28,7 @@ from quorumlog.broker.partition.leader import LedPartition
 from quorumlog.broker.quotas.tenants import Tenants
 from quorumlog.broker.transactions.node import NodeTransactions
 from quorumlog.client.client import AsyncClient
-from quorumlog.errors import QuorumlogError, Unauthenticated, UnknownTopic
+from quorumlog.errors import CodecUnavailable, QuorumlogError, Unauthenticated, UnknownTopic
 from quorumlog.kafka.appending import Appender
 from quorumlog.kafka.closing import Closing
 from quorumlog.kafka.cluster import Cluster
@@ -39,7 +39,9 @@ from quorumlog.kafka.largest_time import LargestTimes
 from quorumlog.kafka.scram import Login
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.primitives import Request, Response
+from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import RequestMetrics
+from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.runtime.time_slices import SharedTimeSlices
 
 if TYPE_CHECKING:
@@ -58,6 +60,9 @@ CALL_TIMEOUT_S: Final = 30.0
 """The time limit for each call of a native client."""
 _LARGE_REQUESTS: Final = 8
 """A request is *large* above ``LARGE_REQUEST_BYTES`` of the session."""
+_CODEC_WARNING_INTERVAL_S: Final = 60.0
+
+_log = get_logger(__name__)
 
 
 @dataclass(slots=True)
@@ -76,6 +81,7 @@ class KafkaNode:
         slices: long loops call its ``pause_if_due``, so that they do not delay Raft's heartbeats.
         fetch_sessions: limits the partitions that connections remember.
         largest_times: searches partitions for their records with the largest time.
+        codec_warnings: limits the log lines about a missing compression library.
         transactions: the way to the coordinator of transactions, which may be at this node.
         groups: the coordinator of the consumer groups whose tables this node leads.
     """
@@ -96,6 +102,7 @@ class KafkaNode:
     slices: SharedTimeSlices = field(default_factory=SharedTimeSlices)
     fetch_sessions: FetchSessions = field(default_factory=FetchSessions)
     largest_times: LargestTimes = field(default_factory=LargestTimes)
+    codec_warnings: RateLimit = field(default_factory=lambda: RateLimit(_CODEC_WARNING_INTERVAL_S))
     transactions: NodeTransactions = field(kw_only=True)
     groups: Coordinator = field(init=False)
 
@@ -212,7 +219,8 @@ class Call:
         """Return a partition if this node leads it, in the term that the client knows.
 
         Args:
-            leader_epoch: Kafka's name for the term. -1 if the client knows none.
+            leader_epoch: Kafka's name for the term. -1 if the client knows none. librdkafka then
+                sends 0, which is the term of no leader.
 
         Raises:
             NotLeader: another node leads the partition.
@@ -220,7 +228,7 @@ class Call:
         """
         led = self.node.broker.led(topic, partition)
         term = led.replica.core.term
-        if leader_epoch >= 0 and leader_epoch != term:
+        if leader_epoch > 0 and leader_epoch != term:
             code = Code.FENCED_LEADER_EPOCH if leader_epoch < term else Code.UNKNOWN_LEADER_EPOCH
             raise Refusal(code, f"the leader epoch is {term}, not {leader_epoch}")
         return led
@@ -229,6 +237,8 @@ class Call:
         """Count the error of a part of the request, and return its code for a topic."""
         self.node.requests.errors[self.path, error.reason].value += 1
         self._note_lost_login(error)
+        if isinstance(error, CodecUnavailable):
+            self._warn_of_codec(error)
         return code_of(error)
 
     def _note_lost_login(self, error: QuorumlogError) -> None:
@@ -237,6 +247,12 @@ class Call:
         if refusal is not None:
             self.has_lost_login = True
             self.peer.closing.begin(refusal)
+
+    def _warn_of_codec(self, error: CodecUnavailable) -> None:
+        """Most clients show only the code, which names neither the node nor the library."""
+        if self.node.codec_warnings.allows(asyncio.get_running_loop().time()):
+            advice = f"{error} on this node, and restart it"
+            _log.warning("kafka_codec_unavailable", request=self.path, error=advice)
 
 
 @dataclass(slots=True)

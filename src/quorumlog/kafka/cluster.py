@@ -26,6 +26,7 @@ from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.status.gossip_view import KAFKA_TAG, GossipView
 from quorumlog.errors import ConfigError, QuorumlogError, Unavailable
 from quorumlog.kafka.leaders import NO_LEADER, Leader, Leaders
+from quorumlog.kafka.recreated import RecreatedTopics
 from quorumlog.net.addresses import parse_address
 from quorumlog.ports import MemberState
 from quorumlog.types import NodeId
@@ -76,6 +77,7 @@ class Cluster:
         self._broker = broker
         self._gossip = gossip
         self.leaders = Leaders(broker, gossip)
+        self.recreated = RecreatedTopics(broker)
         self._has_started = False
 
     @property

@@ -173,6 +173,8 @@ def describe_topic(
         return MetadataResponseTopic(
             error_code=Code.LEADER_NOT_AVAILABLE, name=topic.name, topic_id=topic_id
         )
+    if cluster.recreated.hides_epochs(topic.name):
+        leaders = [leader._replace(term=0) for leader in leaders]
     partitions = [
         _partition(partition, leader, brokers)
         for partition, leader in zip(topic.partitions, leaders, strict=True)
