@@ -37,6 +37,7 @@ from quorumlog.log.format.batch import (
     join_batches,
 )
 from quorumlog.log.format.compression import compress, method_of, readable_methods
+from quorumlog.log.format.kafka import compression as kafka_compression
 from quorumlog.log.format.libraries import GZIP, LZ4, NAMES, ZSTD
 from quorumlog.log.format.records import decode_records, encode_body
 from quorumlog.log.log import Log
@@ -46,7 +47,9 @@ from quorumlog.types import ABSENT, RecordData
 from sim.storage.batches import FixedClock
 from support.brokers import Brokers
 from support.cluster_backups import at_a_site, restore_node
+from support.events import logged
 from support.kafka_batches import CODECS, Sent, built, finished, methods_in, records_in
+from support.kafka_odd_batches import ODD_FORMS, odd_batch
 from support.kafka_wire import session_of
 from support.virtual_time import simulated
 from tiering.test_reads import Tiered
@@ -121,6 +124,45 @@ async def test_below_the_feature_level_nothing_new_is_stored_or_sent():
         request = pb.AlterTopicRequest(name="t", config={"compression": "lz4"})
         with pytest.raises(InvalidArgument, match=r"compression needs feature level 0\.4"):
             await brokers.admin().AlterTopic(request, LOCAL_CALLER)
+
+
+@pytest.mark.parametrize("form", ODD_FORMS)
+@simulated
+async def test_a_form_that_some_consumers_cannot_read_is_compressed_again(form):
+    async with leading() as (brokers, wire):
+        sent = odd_batch(RECORDS, form)
+        assert (await wire.produce("t", sent)).error_code == Code.NONE
+        assert sent[61:] not in bytes(stored(brokers)[0].body)
+        data = await fetched(wire)
+        assert (list(records_in(data).values()), methods_in(data)) == (RECORDS, methods_in(sent))
+
+
+@pytest.mark.parametrize("count", [1, 40], ids=["alone", "in a run"])
+@pytest.mark.parametrize("form", ODD_FORMS)
+@simulated
+async def test_such_a_form_of_an_earlier_release_is_sent_uncompressed(monkeypatch, form, count):
+    async with leading() as (_, wire):
+        usual = built(RECORDS, "lz4")
+        with monkeypatch.context() as patch:
+            patch.setattr(kafka_compression, "is_portable", lambda data, method: True)
+            for batch in [usual] * count + [odd_batch(RECORDS, form)] + [usual] * count:
+                await wire.produce("t", batch)
+        data = await fetched(wire)
+        assert methods_in(data) == [LZ4] * count + [0] + [LZ4] * count
+        assert list(records_in(data).values()) == RECORDS * (2 * count + 1)
+
+
+@simulated
+async def test_a_node_without_the_library_says_so_once_for_many_batches(monkeypatch):
+    async with leading() as (_, wire):
+        batch = built(RECORDS, "lz4")
+        monkeypatch.setitem(sys.modules, "cramjam", None)
+        with logged("kafka_codec_unavailable") as warnings:
+            for _ in range(3):
+                result = await wire.produce("t", batch)
+                assert result.error_code == Code.UNSUPPORTED_COMPRESSION_TYPE
+        assert "`pip install 'quorumlog[kafka]'` on this node" in warnings.get_nowait()["error"]
+        assert warnings.empty()
 
 
 @simulated

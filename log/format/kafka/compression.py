@@ -16,10 +16,12 @@ from typing import Final
 
 from quorumlog.errors import InvalidBatch
 from quorumlog.log.format.kafka.errors import BatchTooLarge, InvalidRecord
+from quorumlog.log.format.kafka.layout import FIELDS
 from quorumlog.log.format.kafka.work import Work
 from quorumlog.log.format.libraries import (
     GZIP,
     LZ4,
+    METHOD_MASK,
     NAMES,
     SNAPPY,
     UNCOMPRESSED,
@@ -34,6 +36,9 @@ from quorumlog.types import Buffer
 
 _GZIP_WINDOW: Final = 16 + zlib.MAX_WBITS
 """With 16 added, zlib expects the header of gzip."""
+_GZIP_FLAGS_AT: Final = 3
+_GZIP_TEXTS: Final = 0x18
+"""The flags for a file name and a comment (RFC 1952 §2.3.1). Go refuses long ones."""
 _GZIP_INPUT_BYTES: Final = 64 * 1024
 _GZIP_OUTPUT_BYTES: Final = 256 * 1024
 _GZIP_LEVEL: Final = 3
@@ -52,6 +57,9 @@ _LZ4_CONTENT_CHECKSUM: Final = 0x04
 _LZ4_DICTIONARY: Final = 0x01
 """The bits of the byte after the magic of an lz4 frame."""
 _LZ4_BLOCK_SIZE_MASK: Final = 0x7FFF_FFFF
+_LZ4_EMPTY_BLOCKS: Final = (0x8000_0000, 1)
+"""The size field of a block without content, uncompressed and compressed. Java takes either for
+the end of the frame."""
 
 _ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
 _ZSTD_SINGLE_SEGMENT: Final = 0x20
@@ -60,6 +68,11 @@ _ZSTD_DICTIONARY: Final = 0x03
 """The bits of the byte after the magic of a zstd frame (RFC 8878 §3.1.1.1.1)."""
 _ZSTD_REPEATED_BYTE: Final = 1
 """The type of a block whose content is one byte, whatever its size is."""
+
+RECHECKED_METHODS: Final = (GZIP, LZ4)
+"""The methods for which :func:`is_portable_body` can be false."""
+_METHOD_AT: Final = 1
+"""The lower byte of the attributes, with which a body begins."""
 
 _MAX_BLOCKS: Final = 1024
 """Of one frame of lz4 or zstd. A body of 4 MiB has at most 64 blocks of the usual sizes."""
@@ -130,6 +143,8 @@ def is_portable(data: Buffer, method: int) -> bool:
     """
     if method == LZ4:
         return _is_one_lz4_frame(data)
+    if method == GZIP:
+        return not data[_GZIP_FLAGS_AT] & _GZIP_TEXTS
     if method == ZSTD:
         return _is_one_zstd_frame(data)
     if method == SNAPPY and data[: len(_XERIAL_MAGIC)] == _XERIAL_MAGIC:
@@ -137,8 +152,16 @@ def is_portable(data: Buffer, method: int) -> bool:
     return True
 
 
+def is_portable_body(body: Buffer) -> bool:
+    """As :func:`is_portable`, for the stored body of a Kafka batch. Release 0.4 has stored some
+    forms of lz4 and gzip that are not."""
+    method = body[_METHOD_AT] & METHOD_MASK
+    return method not in RECHECKED_METHODS or is_portable(body[FIELDS.size :], method)
+
+
 def _is_one_lz4_frame(data: Buffer) -> bool:
-    """Whether ``data`` is exactly one lz4 frame whose blocks are independent, as Java requires."""
+    """Whether ``data`` is exactly one lz4 frame whose blocks are independent and not empty, as Java
+    requires."""
     at = len(_LZ4_MAGIC)
     if len(data) <= at or data[:at] != _LZ4_MAGIC:
         return False
@@ -152,6 +175,8 @@ def _is_one_lz4_frame(data: Buffer) -> bool:
         at += 4
         if not size:
             return len(data) == at + (4 if flags & _LZ4_CONTENT_CHECKSUM else 0)
+        if size in _LZ4_EMPTY_BLOCKS:
+            return False
         at += (size & _LZ4_BLOCK_SIZE_MASK) + (4 if flags & _LZ4_BLOCK_CHECKSUMS else 0)
     return False
 

@@ -134,8 +134,11 @@ def translate(
         # The node checks it too, because librdkafka and others do not by default.
         if crc32c(body) != body_crc:
             check_body(decode_header(view, at), body)  # raises the error
-        is_readable = takes_zstd or codec & METHOD_MASK != ZSTD
-        if codec & CODEC_KAFKA and base_offset >= log_start and is_readable:
+        method = codec & METHOD_MASK
+        is_readable = codec & CODEC_KAFKA and (takes_zstd or method != ZSTD)
+        if is_readable and method in compression.RECHECKED_METHODS:
+            is_readable = compression.is_portable_body(body)
+        if is_readable and base_offset >= log_start:
             # Kafka's leader epoch is the term.
             prefix = layout.PREFIX.pack(
                 base_offset, layout.PREFIX_REST_BYTES + length, term, layout.MAGIC, body_crc

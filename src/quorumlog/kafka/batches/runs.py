@@ -25,6 +25,8 @@ from quorumlog.log.format.batch import (
     CODEC_BOUNDED,
     CODEC_KAFKA,
     CODEC_NONE,
+    HEAD_CODEC_AT,
+    HEADER_SIZE,
     PLAIN_SHAPE,
     SHAPE_CODEC_SHIFT,
     SHAPE_FLAGS_SHIFT,
@@ -33,9 +35,10 @@ from quorumlog.log.format.batch import (
     verified_header,
 )
 from quorumlog.log.format.kafka import layout
+from quorumlog.log.format.kafka.compression import RECHECKED_METHODS, is_portable_body
 from quorumlog.log.format.kafka.layout import Encodings, zigzag
 from quorumlog.log.format.kafka.work import HEADER, RECORD, Work
-from quorumlog.log.format.libraries import NAMES, ZSTD
+from quorumlog.log.format.libraries import METHOD_MASK, NAMES, ZSTD
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import parse_body
 from quorumlog.log.format.runs import (
@@ -154,6 +157,8 @@ def _translate(run: Run, is_native: bool, work: Work) -> bytes:
             return b""
         lengths = list(map(len, bodies))
         prefixes.put(_CRC, list(map(crc32c, bodies)))
+    elif not _are_portable(run):
+        return b""
     else:
         prefixes.copy(_CRC, run.table, BODY_CRC_AT)
     prefixes.put(_LENGTH, list(map(add, lengths, repeat(layout.PREFIX_REST_BYTES))))
@@ -161,6 +166,14 @@ def _translate(run: Run, is_native: bool, work: Work) -> bytes:
     parts = [b""] * (2 * count)
     parts[::2], parts[1::2] = prefixes.split(), bodies
     return b"".join(parts)
+
+
+def _are_portable(run: Run) -> bool:
+    """Whether all consumers can read the Kafka bodies of ``run``."""
+    codecs = run.table[HEAD_CODEC_AT::HEADER_SIZE]
+    if all(codec & METHOD_MASK not in RECHECKED_METHODS for codec in set(codecs)):
+        return True
+    return all(map(is_portable_body, run.bodies))
 
 
 def _kafka_bodies(run: Run, work: Work) -> list[bytes]:
