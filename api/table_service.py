@@ -54,6 +54,7 @@ from quorumlog.protocol.doubt import Doubt, KnownEpochs, unconfirmed_refusal
 from quorumlog.protocol.group_keys import SHARED_ID
 from quorumlog.protocol.leader_epochs import Admission
 from quorumlog.protocol.names import (
+    KAFKA_TRANSACTIONS,
     SHARED_GROUP,
     SHARED_GROUPS,
     check_clients_may_write,
@@ -75,6 +76,7 @@ TABLES: Final = pb.DESCRIPTOR.services_by_name["Tables"]
 _WRITE: Final = f"/{TABLES.full_name}/Write"
 _WRITE_STREAM: Final = f"/{TABLES.full_name}/WriteStream"
 _GET_STREAM: Final = f"/{TABLES.full_name}/GetStream"
+_LIST_TRANSACTIONS: Final = f"/{TABLES.full_name}/ListTransactions"
 _LIST_SHARED: Final = f"/{TABLES.full_name}/ListSharedGroups"
 
 _FOR_SHARED_GROUPS: Final = (
@@ -410,6 +412,37 @@ class TableService:
         self, request: pb.EndTransactionsRequest, caller: Caller
     ) -> pb.EndTransactionsResponse:
         return await self._transactions().ends.serve(request)
+
+    async def ListTransactions(
+        self, request: pb.ListTransactionsRequest, caller: Caller
+    ) -> pb.ListTransactionsResponse:
+        from quorumlog.api.admin.transaction_calls import keep_visible, list_open
+
+        metadata = self._broker.metadata
+        if not metadata.has_topic(KAFKA_TRANSACTIONS) and not request.direct:
+            return pb.ListTransactionsResponse()  # the first transactional producer creates it
+        request.table = KAFKA_TRANSACTIONS
+        page: pb.ListTransactionsResponse = await self._serve(
+            "ListTransactions",
+            request,
+            lambda _, message: list_open(self._transactions().coordinator(), metadata, message),
+        )
+        rule = rule_of(_LIST_TRANSACTIONS)
+        keep_visible(page, CheckedCall(self._gate, _LIST_TRANSACTIONS, rule, caller).allows)
+        return page
+
+    async def AbortTransaction(
+        self, request: pb.AbortTransactionRequest, caller: Caller
+    ) -> pb.AbortTransactionResponse:
+        async def abort(*_: object) -> pb.AbortTransactionResponse:
+            coordinator = self._transactions().coordinator()
+            was_open = await coordinator.abort(request.transactional_id, request.revision)
+            return pb.AbortTransactionResponse(was_open=was_open)
+
+        if not self._broker.metadata.has_topic(KAFKA_TRANSACTIONS):
+            raise UnknownTopic(KAFKA_TRANSACTIONS)
+        request.table = KAFKA_TRANSACTIONS
+        return await self._serve("AbortTransaction", request, abort, doubt=Doubt())
 
     async def FindTransactions(
         self, request: pb.FindTransactionsRequest, caller: Caller

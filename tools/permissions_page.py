@@ -90,6 +90,8 @@ _VARIANTS: Final[Mapping[str, Mapping[str, Mapping[str, Any]]]] = {
     "AppendKeyedStream": _APPEND,
     "AppendKeyedGroup": _APPENDS,
     "AppendKeyedGroupStream": _APPENDS,
+    "ListTransactions": {"": {}, "of one id": {"transactional_id": "I"}},
+    "AbortTransaction": {"": {"transactional_id": "I"}},
     "CreateTopic": {"": {}, "of a table": {"name": "X", "config": {"table": True}}},
     "GetMetadata": {"": {}, "of all topics": {"topics": []}},
     "Write": _WRITES,

@@ -146,11 +146,10 @@ def _action(transactional_id: str) -> str:
             f"permission describe on that id, and the table {KAFKA_TRANSACTIONS} needs a leader."
         )
     word = _shell_word(transactional_id)
+    argument = f"-- {word}" if transactional_id.startswith("-") else word
     return (
         f"Check the producer with the transactional id {word}. If it will never commit, discard "
-        "the transaction's records with Kafka's tool, at the Kafka port of any node: "
-        "`kafka-transactions --bootstrap-server HOST:PORT forceTerminateTransaction "
-        f"--transactionalId={word}`."
+        f"the transaction's records with `quorumlog transaction abort {argument}`."
     )
 
 

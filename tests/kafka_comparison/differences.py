@@ -47,6 +47,7 @@ class Difference(Enum):
     SETTINGS_OF_RELEASE_0_3 = "So are the values that release 0.3 has accepted and Kafka refuses"
     SHORT_SESSIONS = "A consumer may have a `session.timeout.ms` from 1 s, and in Kafka from 6 s."
     ENDS_TAKE_NO_OFFSET = "A commit or an abort takes no offset"
+    ABORTED_BYTES_DO_NOT_COUNT = "`retention.bytes` does not count open and aborted records"
     GROUPS_ARE_NOT_DESCRIBED = "A description does not show the groups of a transaction."
     COMMIT_REPEATS_ACROSS_VERSIONS = (
         "A commit of version 2 can be repeated with version 1, as Flink does after a crash. Kafka "

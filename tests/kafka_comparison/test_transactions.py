@@ -16,7 +16,7 @@ from kafka_comparison.differences import Difference
 from kafka_comparison.test_groups import Member
 from support.comparison.markers import SCENARIOS
 from support.comparison.requests import OK, code, found
-from support.comparison.system import LATEST, WAIT_S, eventually
+from support.comparison.system import EARLIEST, LATEST, WAIT_S, eventually
 from support.comparison.transactions import Transactor, answer
 from support.kafka_batches import TIME_MS, batches_in
 from support.kafka_wire import batch_of, schema
@@ -350,6 +350,33 @@ async def test_the_offsets_of_ends(single, topic):
             await producer.send(b"c")
             offsets = list((await records(producer.wire, topic, UNCOMMITTED)).values())
             seen("the offsets", offsets, [0, 2, 4], Difference.ENDS_TAKE_NO_OFFSET.here([0, 1, 2]))
+
+    await single.compare(scenario)
+
+
+async def test_aborted_records_and_the_limit_of_bytes(single, topic):
+    settings = {"retention.bytes": str(2**20), "segment.bytes": str(2**20)}
+
+    async def scenario(system, seen):
+        for name, is_commit in ((topic, False), (f"{topic}-committed", True)):
+            await system.create_topic(name, settings=settings)
+            async with new_producer(system, name, "a", 2) as producer:
+                await producer.send(b"first")
+                await producer.commit()
+                for _ in range(4):
+                    await producer.send(bytes(700_000))
+                await (producer.commit() if is_commit else producer.abort())
+        # Retention has then had the time to visit the other topic too.
+        await system.wait_until_expired(f"{topic}-committed", 1)
+        await asyncio.sleep(0.5)
+        async with system.wire() as wire:
+            is_kept = (await wire.offset_at(topic, EARLIEST)).offset == 0
+        seen(
+            "the first record is kept",
+            is_kept,
+            False,
+            Difference.ABORTED_BYTES_DO_NOT_COUNT.here(True),
+        )
 
     await single.compare(scenario)
 

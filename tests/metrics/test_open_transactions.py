@@ -1,27 +1,29 @@
 """The status, the description of a topic and the metrics show what transactions hold up."""
 
 import asyncio
+import io
 import json
 import re
 import shlex
 import subprocess
+import sys
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from types import SimpleNamespace
 
 import confluent_kafka
 import pytest
 
-from quorumlog import AsyncClient, QuorumlogError
+from quorumlog import AsyncClient, PermissionDenied, QuorumlogError
 from quorumlog.api.admin import open_transactions
 from quorumlog.broker.transactions.node import NodeTransactions
+from quorumlog.cli import main
+from quorumlog.client.admin import transactions
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.log.format.transaction_end import Outcome
 from quorumlog.node.metrics import conditions, partitions
-from support.command_line import succeed
+from support.command_line import environment_for, run, succeed
 from support.coordinators import in_cluster
-from support.kafka_java import needs_java, tool
 from support.kafka_transactions import WireProducer
 from support.partition_transactions import Writer
 from support.permissions import token_for, token_settings, turn_on
@@ -61,7 +63,7 @@ def test_an_open_transaction_is_described_at_once_and_is_a_problem_only_when_old
         [problem] = await problems_of(client)
         assert problem.topic == "out"
         assert "holds back 2 records in out/2; readers wait in 3 partitions" in problem.message
-        assert problem.action.endswith("--transactionalId=job-1`.")
+        assert problem.action.endswith("`quorumlog transaction abort job-1`.")
 
         with monkeypatch.context() as hanging:
             hanging.setattr(NodeTransactions, "find", lambda *_: asyncio.Event().wait())
@@ -121,7 +123,7 @@ async def named_problem(client):
     async with asyncio.timeout(60):
         while True:
             for problem in await problems_of(client):
-                if "--transactionalId" in problem.action:
+                if "transaction abort" in problem.action:
                     return problem
             await asyncio.sleep(0.05)
 
@@ -142,7 +144,7 @@ async def test_only_callers_that_may_describe_the_id_see_it(held):
 
     async def owner_sees_it():
         [partition] = json.loads(await over_http("/v1/topics/t", owner))["partitions"]
-        is_in_status = "--transactionalId" in await over_http("/v1/cluster", owner)
+        is_in_status = "transaction abort" in await over_http("/v1/cluster", owner)
         return is_in_status and partition["open_transaction"]["transactional_id"] == HOSTILE_ID
 
     await until(owner_sees_it)
@@ -154,7 +156,6 @@ async def test_only_callers_that_may_describe_the_id_see_it(held):
     assert (opened.waiting_records, opened.transactional_id) == (3, "")
 
 
-@needs_java
 @pytest.mark.slow
 async def test_the_command_in_the_status_ends_the_transaction(held):
     found = await scrape(held)
@@ -170,14 +171,108 @@ async def test_the_command_in_the_status_ends_the_transaction(held):
 
     async with AsyncClient(held.address, token="") as client:
         _, command, _ = problem.action.split("`")
-        program = tool(SimpleNamespace(kafka_servers=held.kafka_address), "TransactionsCommand")
-        placeholder = "kafka-transactions --bootstrap-server HOST:PORT"
-        script = command.replace(placeholder, shlex.join(map(str, program)))
-        await asyncio.to_thread(subprocess.run, ["bash", "-c", script], check=True)
+        script = command.replace("quorumlog", f"{shlex.quote(sys.executable)} -m quorumlog", 1)
+        environment = environment_for([held.address])
+        await asyncio.to_thread(
+            subprocess.run,
+            ["bash", "-c", script],
+            check=True,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+        )
         assert await open_in(client) == [None]
     found = await scrape(held)
     assert found("topic_held_back_records") == found("topic_open_transaction_seconds") == 0
     assert found("topic_aborted_transactions", topic="t") == 1
+
+
+@pytest.mark.slow
+async def test_an_operator_aborts_a_transaction_and_its_producer_is_fenced(tmp_path):
+    def scenario(node):
+        servers = [node.address]
+        assert json.loads(succeed(servers, "transaction", "list", "--json")) == []
+        succeed(servers, "topic", "create", "t")
+        producer = confluent_kafka.Producer(
+            {"bootstrap.servers": node.kafka_address, "transactional.id": "job", "log_level": 0}
+        )
+        producer.init_transactions(60)
+        producer.begin_transaction()
+        producer.produce("t", b"open")
+        assert producer.flush(60) == 0
+        succeed(servers, "produce", "t", stdin="later\n")
+        assert "job" in succeed(servers, "transaction", "list")
+
+        aborted = json.loads(succeed(servers, "transaction", "abort", "job", "--json"))["aborted"]
+        assert (aborted["transactional_id"], aborted["topics"]) == ("job", {"t": [0]})
+        assert succeed(servers, "consume", "t").split() == ["later"]
+        with pytest.raises(confluent_kafka.KafkaException) as raised:
+            producer.commit_transaction(60)
+        assert raised.value.args[0].name() == "_FENCED"
+        again = run(servers, "transaction", "abort", "job")
+        assert again.returncode == 1
+        assert "has no open transaction" in again.stderr
+
+    async with node_in(tmp_path / "data", kafka="127.0.0.1:0") as node:
+        await asyncio.to_thread(scenario, node)
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_an_abort_ends_only_the_transaction_that_was_listed(version, monkeypatch):
+    monkeypatch.setattr("quorumlog.api.admin.transaction_calls._PAGE_BYTES", 1)
+
+    async def scenario(cluster, client):
+        await client.create_topic("out", 2)
+        producer, other = (WireProducer(cluster, version, name) for name in ("job", "other"))
+        for partition, each in enumerate((producer, other)):
+            assert await each.init() == Code.NONE
+            assert await each.send("out", partition, b"first") == Code.NONE
+        first, _ = await transactions.open_transactions(client)
+        assert await producer.end(commits=True) == Code.NONE
+        assert await producer.send("out", 0, b"second") == Code.NONE
+        assert not await transactions.abort_transaction(client, first)
+
+        [second] = await transactions.open_transactions(client, "job")
+        assert await transactions.abort_transaction(client, second)
+        assert await producer.end(commits=True) == Code.PRODUCER_FENCED
+        assert await other.end(commits=True) == Code.NONE
+        assert await transactions.open_transactions(client) == []
+        await asyncio.sleep(2)
+        async with client.consumer("out", follow=False) as consumer:
+            assert [record.value async for record in consumer] == [b"first"] * 2
+
+    in_cluster(scenario)
+
+
+async def test_an_abort_needs_write_on_the_id_and_shows_only_what_the_caller_may_see(held):
+    async with AsyncClient(held.address, token="") as first:
+        token = await turn_on(first)
+    async with AsyncClient(held.address, token=token) as operator:
+        stranger = await token_for(operator, "stranger", ("describe", "topic:t"))
+        viewer = await token_for(operator, "viewer", ("describe", "transactional-id:*"))
+        owner = await token_for(operator, "owner", ("write", "transactional-id:*"))
+    async with AsyncClient(held.address, token=stranger) as client:
+        assert await transactions.open_transactions(client) == []
+    async with AsyncClient(held.address, token=viewer) as client:
+        [opened] = await transactions.open_transactions(client)
+        assert (dict(opened.topics), opened.hidden) == ({}, 1)
+        with pytest.raises(PermissionDenied):
+            await transactions.abort_transaction(client, opened)
+    async with AsyncClient(held.address, token=owner) as client:
+        assert await transactions.open_transactions(client, HOSTILE_ID) == [opened]
+        assert await transactions.abort_transaction(client, opened)
+
+
+async def test_the_confirmation_says_what_is_discarded(held, monkeypatch, capsys):
+    answer = io.StringIO("n\n")
+    answer.isatty = lambda: True
+    monkeypatch.setattr(sys, "stdin", answer)
+    monkeypatch.setattr("quorumlog.cli.transaction.with_client", lambda *_: [opened])
+    async with AsyncClient(held.address, token="") as client:
+        [opened] = await transactions.open_transactions(client)
+    assert main.run(["transaction", "abort", "--", HOSTILE_ID]) != 0
+    asked = capsys.readouterr().err
+    assert "in 1 partition of topic t" in asked
+    assert "\x1b" not in asked
 
 
 @pytest.mark.slow
@@ -241,6 +336,6 @@ async def test_lags_and_the_last_records_leave_aborted_ones_out(tmp_path):
         assert [each["offset"] for each in json.loads(body)["records"]] == [21, 22]
         _, body = await get(node.http_address, "/v1/topics/t/offsets?at=22&back=2")
         assert [each["offset"] for each in json.loads(body)["partitions"]] == [20]
-        run = partial(asyncio.to_thread, succeed, [node.address])
-        assert (await run("consume", "t", "--from", "-2")).split() == ["COMMIT"] * 2
-        assert json.loads(await run("checkpoint", "list", "t", "--json"))[0]["lag"] == 0
+        printed = partial(asyncio.to_thread, succeed, [node.address])
+        assert (await printed("consume", "t", "--from", "-2")).split() == ["COMMIT"] * 2
+        assert json.loads(await printed("checkpoint", "list", "t", "--json"))[0]["lag"] == 0

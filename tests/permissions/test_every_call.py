@@ -25,7 +25,7 @@ from tools.permissions_page import examples
 
 RESOURCES = (
     *("topic:T", "topic:default", "topic:T.G.dead-letters", "topic:X"),
-    *("table:X", "table:Y", "table:T", "group:G", "cluster"),
+    *("table:X", "table:Y", "table:T", "group:G", "transactional-id:I", "cluster"),
 )
 PERMISSIONS = [
     (operation, resource)

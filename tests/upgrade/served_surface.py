@@ -53,6 +53,7 @@ consume orders --from earliest --count 1
 checkpoint set orders copy --to 1
 checkpoint list orders
 checkpoint delete orders copy --yes
+transaction list
 kv put config limit 1
 kv cas config limit 2 --if-value 1
 kv get config limit

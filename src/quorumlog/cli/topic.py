@@ -325,8 +325,8 @@ def _print_open_transactions(described: "TopicInfo") -> None:
         print("\nreaders stop at END until these transactions of Kafka end:")
         print_table(["PARTITION", "OPEN SINCE", "WAITING RECORDS", "TRANSACTIONAL ID"], rows)
         print(
-            "if a producer will never commit, this discards its records: kafka-transactions "
-            "--bootstrap-server HOST:PORT forceTerminateTransaction --transactionalId=ID"
+            "if a producer will never commit, this discards its records: "
+            "`quorumlog transaction abort ID`"
         )
 
 

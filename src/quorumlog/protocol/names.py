@@ -51,7 +51,7 @@ def check_clients_may_write(table: str) -> None:
     if table == KAFKA_TRANSACTIONS:
         raise InvalidArgument(
             f"only nodes write to table {table!r}: to abort a transaction, use "
-            "`kafka-transactions forceTerminateTransaction`"
+            "`quorumlog transaction abort`"
         )
 
 

@@ -37,6 +37,7 @@ from quorumlog.permissions.rules import (
     READ,
     TABLE,
     TOPIC,
+    TRANSACTIONAL_ID,
     WRITE,
 )
 from quorumlog.protocol._pb import peer_pb2
@@ -279,6 +280,17 @@ def _queue(request: Any) -> Sequence[Need]:
     )
 
 
+def _list_transactions(request: Any) -> Sequence[Need]:
+    """A list of all ids leaves out those that the caller may not describe."""
+    name = request.transactional_id
+    return ((DESCRIBE, TRANSACTIONAL_ID, name),) if name else ()
+
+
+def _abort_transaction(request: Any) -> Sequence[Need]:
+    """With this permission, a Kafka producer could do the same."""
+    return ((WRITE, TRANSACTIONAL_ID, request.transactional_id),)
+
+
 def _decide(request: Any) -> Sequence[Need]:
     """Every caller may ask about itself. A question about another principal reveals rules."""
     return ((GRANT, CLUSTER, ""),) if request.principal else ()
@@ -381,6 +393,8 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "ListSharedGroups": CallRule(only_reads=True, cost=costs.VITAL),
         "CreateSharedGroup": _shared_group(CREATE, cost=costs.GROUP_CREATION),
         "DeleteSharedGroup": _shared_group(MANAGE, cost=costs.VITAL),
+        "ListTransactions": CallRule(_list_transactions, only_reads=True, cost=costs.VITAL),
+        "AbortTransaction": CallRule(_abort_transaction, is_audited=True, cost=costs.VITAL),
         "MoveSharedGroup": _NODES,
         "Deliver": _NODES,
         "Seal": _NODES,

@@ -26,7 +26,7 @@ from quorumlog.broker.transactions.rules import (
     TransactionRefused,
 )
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
-from quorumlog.protocol.transaction_keys import ENDING, OPEN, Entry, Producer, Target
+from quorumlog.protocol.transaction_keys import ENDING, ONGOING, OPEN, Entry, Producer, Target
 from quorumlog.runtime.logger import get_logger
 from quorumlog.tables.replica import TableReplica
 
@@ -144,6 +144,25 @@ class Coordinator:
         rule = partial(rules.end, sender=sender, is_commit=is_commit, raises_epoch=raises_epoch)
         _, entry = await self._decide(transactional_id, rule)
         return entry.producer
+
+    async def abort(self, transactional_id: str, after_revision: int) -> bool:
+        """Abort a transaction for an operator, and fence its producer as a new one would. Returns
+        whether it was open. ``after_revision`` identifies it, so no later one is affected."""
+
+        def rule(entry: Entry | None, context: Context) -> Decision:
+            if entry is None or (entry.state, entry.after_revision) != (ONGOING, after_revision):
+                raise TransactionRefused(Cause.WRONG_STATE, "the transaction has ended")
+            return rules.initialize(entry, context, sender=None, timeout_ms=entry.timeout_ms)
+
+        try:
+            table, _ = await self._decide(transactional_id, rule)
+        except TransactionRefused as refusal:
+            if refusal.cause is Cause.WRONG_STATE:
+                return False
+            raise
+        _log.warning("kafka_transaction_aborted_by_operator", transactional_id=transactional_id)
+        await table.deliveries.wait(table.deliveries.of(transactional_id), None, DELIVERY_WAIT_S)
+        return True
 
     async def find(self, transactions: Collection[Held]) -> list[str]:
         """Return the transactional id of each transaction whose end its target is still going to

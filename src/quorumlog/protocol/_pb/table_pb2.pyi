@@ -725,3 +725,79 @@ class FindTransactionsResponse(_message.Message):
     TRANSACTIONAL_IDS_FIELD_NUMBER: _ClassVar[int]
     transactional_ids: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, transactional_ids: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class KafkaTransaction(_message.Message):
+    __slots__ = ("transactional_id", "revision", "began_ms", "timeout_ms", "topics", "groups", "hidden")
+    class Partitions(_message.Message):
+        __slots__ = ("partitions",)
+        PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+        partitions: _containers.RepeatedScalarFieldContainer[int]
+        def __init__(self, partitions: _Optional[_Iterable[int]] = ...) -> None: ...
+    class TopicsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: KafkaTransaction.Partitions
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[_Union[KafkaTransaction.Partitions, _Mapping]] = ...) -> None: ...
+    TRANSACTIONAL_ID_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    BEGAN_MS_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    TOPICS_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    HIDDEN_FIELD_NUMBER: _ClassVar[int]
+    transactional_id: str
+    revision: int
+    began_ms: int
+    timeout_ms: int
+    topics: _containers.MessageMap[str, KafkaTransaction.Partitions]
+    groups: _containers.RepeatedScalarFieldContainer[str]
+    hidden: int
+    def __init__(self, transactional_id: _Optional[str] = ..., revision: _Optional[int] = ..., began_ms: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., topics: _Optional[_Mapping[str, KafkaTransaction.Partitions]] = ..., groups: _Optional[_Iterable[str]] = ..., hidden: _Optional[int] = ...) -> None: ...
+
+class ListTransactionsRequest(_message.Message):
+    __slots__ = ("table", "topic_id", "direct", "transactional_id", "cursor")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    DIRECT_FIELD_NUMBER: _ClassVar[int]
+    TRANSACTIONAL_ID_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    topic_id: int
+    direct: bool
+    transactional_id: str
+    cursor: int
+    def __init__(self, table: _Optional[str] = ..., topic_id: _Optional[int] = ..., direct: bool = ..., transactional_id: _Optional[str] = ..., cursor: _Optional[int] = ...) -> None: ...
+
+class ListTransactionsResponse(_message.Message):
+    __slots__ = ("topic_id", "transactions", "cursor")
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    TRANSACTIONS_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    topic_id: int
+    transactions: _containers.RepeatedCompositeFieldContainer[KafkaTransaction]
+    cursor: int
+    def __init__(self, topic_id: _Optional[int] = ..., transactions: _Optional[_Iterable[_Union[KafkaTransaction, _Mapping]]] = ..., cursor: _Optional[int] = ...) -> None: ...
+
+class AbortTransactionRequest(_message.Message):
+    __slots__ = ("table", "topic_id", "direct", "transactional_id", "revision")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    DIRECT_FIELD_NUMBER: _ClassVar[int]
+    TRANSACTIONAL_ID_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    topic_id: int
+    direct: bool
+    transactional_id: str
+    revision: int
+    def __init__(self, table: _Optional[str] = ..., topic_id: _Optional[int] = ..., direct: bool = ..., transactional_id: _Optional[str] = ..., revision: _Optional[int] = ...) -> None: ...
+
+class AbortTransactionResponse(_message.Message):
+    __slots__ = ("topic_id", "was_open")
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    WAS_OPEN_FIELD_NUMBER: _ClassVar[int]
+    topic_id: int
+    was_open: bool
+    def __init__(self, topic_id: _Optional[int] = ..., was_open: bool = ...) -> None: ...

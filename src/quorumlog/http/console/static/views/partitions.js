@@ -107,8 +107,7 @@ function openTransactions(partitions) {
     .slice(0, MAX_TRANSACTIONS);
   if (rows.length === 0) return [];
   const title = "Oldest open transactions";
-  const command =
-    "kafka-transactions --bootstrap-server HOST:PORT forceTerminateTransaction --transactionalId=ID";
+  const command = "quorumlog transaction abort ID";
   const advice = h(
     "p",
     { class: "muted" },
