@@ -46,7 +46,7 @@ from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
 from quorumlog.types import Index, Offset
 
 if TYPE_CHECKING:
-    from quorumlog.broker.partition.record_counts import CountedBlocks
+    from quorumlog.broker.partition.counted_blocks import CountedBlocks
     from quorumlog.broker.partition.transaction_state import TransactionState
 
 _RECORDS: Final = Kind.RECORDS  # an attribute of an enum is slow

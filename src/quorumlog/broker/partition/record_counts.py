@@ -20,6 +20,7 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
+from quorumlog.broker.partition.counted_blocks import CountedBlocks
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.uploaded import (
     UploadedRecords,
@@ -33,7 +34,6 @@ from quorumlog.broker.tiering.reader import BucketReader
 from quorumlog.errors import IndexOutOfRange, OffsetOutOfRange
 from quorumlog.log.cleaning.counting import (
     Block,
-    BlockCache,
     IsAborted,
     count_batches,
     offset_of_record,
@@ -54,22 +54,6 @@ class Unread(NamedTuple):
 
     records: int
     first_offset: int
-
-
-class CountedBlocks:
-    """The blocks of one replica. Those in the bucket are ``by_start`` and ``by_end``."""
-
-    def __init__(self) -> None:
-        self.local = BlockCache()
-        self.by_start: dict[int, Block] = {}
-        self.by_end: dict[int, Block] = {}
-        self._start = 0
-
-    def forget_before(self, start: int) -> None:
-        if self._start < start:
-            self._start = start
-            self.by_end = {end: block for end, block in self.by_end.items() if end > start}
-            self.by_start = {block.offsets.start: block for block in self.by_end.values()}
 
 
 class RecordCounts:
