@@ -364,7 +364,7 @@ async def test_aborted_records_and_the_limit_of_bytes(single, topic):
                 await producer.send(b"first")
                 await producer.commit()
                 for _ in range(4):
-                    await producer.send(bytes(700_000))
+                    await producer.send(bytes(350_000))
                 await (producer.commit() if is_commit else producer.abort())
         # Retention has then had the time to visit the other topic too.
         await system.wait_until_expired(f"{topic}-committed", 1)
