@@ -64,6 +64,7 @@ from quorumlog.protocol.names import (
 from quorumlog.protocol.table_results import is_refusal
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import clip, metadata_of
+from quorumlog.quoting import command_line
 from quorumlog.runtime.call_groups import CallGroups
 from quorumlog.runtime.metrics import RequestMetrics
 
@@ -512,10 +513,8 @@ class TableService:
         try:
             topic_id = TopicId(request.topic_id) or self._broker.metadata.topic_id(topic)
         except UnknownTopic as error:
-            error.args = (
-                f"table {topic!r} does not exist: create it with "
-                f"`quorumlog topic create {topic} --table on`",
-            )
+            command = command_line("quorumlog topic create {} --table on", topic)
+            error.args = (f"table {topic!r} does not exist: create it with `{command}`",)
             raise
 
         async def locally() -> R:

@@ -1,7 +1,8 @@
 """The command that repairs a directory, as advice that can be pasted into a shell."""
 
-import shlex
 from typing import TYPE_CHECKING, Final
+
+from quorumlog.quoting import shell_words
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -12,4 +13,4 @@ LAST_RESORT: Final = "--last-resort"
 def repair_command(directory: str, keys: "KeyRing | None", *flags: str) -> str:
     """The command in backticks. It names the file of ``keys``, if they came from one."""
     key_flags = () if keys is None or not keys.path else ("--keys", keys.path)
-    return f"`{shlex.join(('quorumlog', 'log', 'repair', directory, *key_flags, *flags))}`"
+    return f"`{shell_words(('quorumlog', 'log', 'repair', directory, *key_flags, *flags))}`"

@@ -7,7 +7,6 @@ not found in each node's metrics as the others are.
 """
 
 import asyncio
-import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -25,6 +24,7 @@ from quorumlog.errors import PermissionDenied, QuorumlogError
 from quorumlog.permissions.rules import DESCRIBE, TRANSACTIONAL_ID
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
+from quorumlog.quoting import command_line, shell_word
 
 PROBLEM: Final = "TransactionOpenTooLong"
 SEVERITY: Final = "warning"
@@ -145,18 +145,8 @@ def _action(transactional_id: str) -> str:
             "Check its producer. To see its transactional id and how to abort it, you need the "
             f"permission describe on that id, and the table {KAFKA_TRANSACTIONS} needs a leader."
         )
-    word = _shell_word(transactional_id)
-    argument = f"-- {word}" if transactional_id.startswith("-") else word
+    abort = command_line("quorumlog transaction abort {}", transactional_id)
     return (
-        f"Check the producer with the transactional id {word}. If it will never commit, discard "
-        f"the transaction's records with `quorumlog transaction abort {argument}`."
+        f"Check the producer with the transactional id {shell_word(transactional_id)}. If it will "
+        f"never commit, discard the transaction's records with `{abort}`."
     )
-
-
-def _shell_word(text: str) -> str:
-    """Quote ``text`` for a shell. A producer has chosen it, so the result has no control character
-    that a terminal would obey, and no backtick, which ends a command in an action."""
-    if text.isprintable() and "`" not in text:
-        return shlex.quote(text)
-    escaped = (chr(byte) if bytes([byte]).isalnum() else f"\\{byte:03o}" for byte in text.encode())
-    return f"$'{''.join(escaped)}'"

@@ -7,13 +7,13 @@ a folder of compressed manifests. The copy that ``client.backup`` makes is a dat
 import json
 from contextlib import closing, suppress
 from enum import Enum
-from shlex import quote
 
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.backup.destination import MANIFEST_NAME
 from quorumlog.ports import Disk
 from quorumlog.protocol.directory_address import spelling_of
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.quoting import command_line, shell_word
 
 
 class BackupKind(Enum):
@@ -49,16 +49,15 @@ def check_restorable(disk: Disk, path: str, target: str, *expected: BackupKind) 
 
 def restored_otherwise(path: str, kind: BackupKind, target: str) -> UnusableDirectory:
     """Return the error of :func:`check_restorable`."""
-    paths = f"{quote(path)} {quote(target)}"
     if kind is BackupKind.CLUSTER:
-        advice = f"run `quorumlog cluster restore {paths}`"
+        advice = f"run `{command_line('quorumlog cluster restore {} {}', path, target)}`"
     elif kind is BackupKind.DATA:
         advice = (
             "a copy that `client.backup` has made needs no restore, and `quorumlog topic list "
-            f"--server {quote(spelling_of(path))}` opens it"
+            f"--server {shell_word(spelling_of(path))}` opens it"
         )
     else:
-        advice = f"run `quorumlog restore {paths}`"
+        advice = f"run `{command_line('quorumlog restore {} {}', path, target)}`"
     if kind is BackupKind.NODE:
         advice += ", and name the backups of the other nodes too"
     return UnusableDirectory(f"{path} is {kind.value}: {advice}")
@@ -68,7 +67,7 @@ def check_verifiable(disk: Disk, path: str, *, expects_cluster: bool) -> None:
     """Raise UnusableDirectory if the other of the two commands that verify has to read ``path``."""
     kind = kind_of(disk, path)
     if kind is not None and (kind is BackupKind.CLUSTER) != expects_cluster:
-        command = "log verify {}" if expects_cluster else "cluster backups {} --verify"
-        raise UnusableDirectory(
-            f"{path} is {kind.value}: run `quorumlog {command.format(quote(path))}`"
-        )
+        verify = "quorumlog cluster backups {} --verify"
+        if expects_cluster:
+            verify = "quorumlog log verify {}"
+        raise UnusableDirectory(f"{path} is {kind.value}: run `{command_line(verify, path)}`")

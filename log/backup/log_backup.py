@@ -9,7 +9,6 @@ that is of the same source, and still ends where its manifest says. The source a
 that the earlier one has (``replacing.py``).
 """
 
-import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
@@ -24,6 +23,7 @@ from quorumlog.log.ownership import is_member
 from quorumlog.log.replica.journal_reading import JournalReading
 from quorumlog.log.replica.reader import LogEnd, ReplicaReader
 from quorumlog.ports import Clock, Disk
+from quorumlog.quoting import command_line
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -177,10 +177,11 @@ def check_is_whole(backup: str, found: CopiedLog, last_index: int) -> None:
 
 def _check_replaceable(disk: Disk, target: str, manifest: dict[str, Any], source: str) -> None:
     if manifest.get("kind") != KIND and manifest.get("source") == source:
+        verify = command_line("quorumlog log verify {}", source)
         raise UnusableDirectory(
             f"{target} was not replaced, because it is the backup of a node, and {source} is not "
             "the data directory of a node any more: check that the right disk is mounted, and "
-            f"what `quorumlog log verify {shlex.quote(source)}` finds"
+            f"what `{verify}` finds"
         )
     if manifest.get("kind") != KIND or manifest.get("source") != source:
         raise UnusableDirectory(

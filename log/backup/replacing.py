@@ -5,7 +5,6 @@ emptied, replaced by an older or another directory, or repaired with gaps lacks 
 earlier backup may be the last copy.
 """
 
-import shlex
 from collections.abc import Mapping
 from contextlib import suppress
 from itertools import count
@@ -18,6 +17,7 @@ from quorumlog.log.inspection.inventory import QUARANTINE_PREFIX
 from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.replica.stored import stored_end, stored_headers
 from quorumlog.ports import Disk
+from quorumlog.quoting import command_line
 
 
 def check_unchanged(disk: Disk, directory: str, described: Mapping[str, Any]) -> None:
@@ -79,21 +79,22 @@ def find_loss(
     return ""
 
 
-def refusal(disk: Disk, source: str, target: str, losses: str, restore: str = "") -> str:
+def refusal(disk: Disk, source: str, target: str, losses: str, partition: str = "") -> str:
     """The message for a backup that does not replace ``target``.
 
     Args:
-        restore: further arguments of the command that restores the lost records.
+        partition: the one to restore, if ``target`` is the backup of a node.
     """
-    old = shlex.quote(target)
-    restored = shlex.quote(unused_path(disk, f"{target}-restored"))
-    new = shlex.quote(unused_path(disk, target))
+    restored = unused_path(disk, f"{target}-restored")
+    options = ["--partition", partition] if partition else []
+    restore = command_line("quorumlog restore {} {}", target, restored, options=options)
+    new = unused_path(disk, target)
+    backup = command_line("quorumlog backup {} {} --allow-missing", source, new)
     return (
         f"{target} was not replaced, because it may be the last copy of records that {source} does "
         f"not have: {losses}. Check that the right disk is mounted, and that no older directory "
-        f"was put in its place. `quorumlog restore {old} {restore}{restored}` gets these records "
-        f"back. To keep them and to back up the present data too, run `quorumlog backup "
-        f"{shlex.quote(source)} {new} --allow-missing`"
+        f"was put in its place. `{restore}` gets these records back. To keep them and to back up "
+        f"the present data too, run `{backup}`"
     )
 
 

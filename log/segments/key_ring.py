@@ -30,6 +30,7 @@ from typing import Final
 
 from quorumlog.errors import ConfigError
 from quorumlog.log.segments.segment_header import MAX_KEY_ID_BYTES
+from quorumlog.quoting import command_line, shell_word
 from quorumlog.runtime.system import PathArgument, SystemDisk, absolute_path, sync_descriptor
 
 KEY_BYTES: Final = 32
@@ -232,9 +233,8 @@ def _read(path: str) -> str:
         # Without O_NONBLOCK, opening a pipe would block.
         file = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
     except FileNotFoundError:
-        raise ConfigError(
-            f"there is no key file {path}: make one with `quorumlog log new-key {path}`"
-        ) from None
+        command = command_line("quorumlog log new-key {}", path)
+        raise ConfigError(f"there is no key file {path}: make one with `{command}`") from None
     except OSError as error:
         raise ConfigError(f"key file {path} cannot be read: {error.strerror}") from error
     try:
@@ -266,8 +266,8 @@ def check_trust(path: str, status: os.stat_result) -> None:
     if status.st_mode & (0o077 if is_own else 0o007):
         raise ConfigError(
             f"key file {path} has the permissions {stat.S_IMODE(status.st_mode):04o}, so other "
-            f"users may know its keys: run `chmod {'600' if is_own else '640'} {path}`, and "
-            "consider new keys"
+            f"users may know its keys: run `chmod {'600' if is_own else '640'} "
+            f"{shell_word(path)}`, and consider new keys"
         )
 
 

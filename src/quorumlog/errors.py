@@ -89,6 +89,8 @@ import time
 from collections.abc import Sequence
 from typing import Any, ClassVar, Final, NamedTuple, Protocol
 
+from quorumlog.quoting import command_line
+
 _WAY_OUT: Final = (
     "Restore the whole directory from a backup. Without a backup, list the damage with "
     "`quorumlog log verify`, then run `quorumlog log repair`"
@@ -205,10 +207,8 @@ class UnknownTopic(NotFound):
 
     def __init__(self, topic: str, *, is_restored: bool = False) -> None:
         where = " in the backup from which the cluster was restored" if is_restored else ""
-        super().__init__(
-            f"topic {topic!r} does not exist{where}: create it with "
-            f"`quorumlog topic create {topic}`"
-        )
+        command = command_line("quorumlog topic create {}", topic)
+        super().__init__(f"topic {topic!r} does not exist{where}: create it with `{command}`")
         self.topic = topic
 
     def details(self) -> dict[str, str]:

@@ -21,12 +21,12 @@ def schema(api, version):
     return import_module(f"kio.schema.{api}.v{version}.request")
 
 
-def frame_of(request, correlation_id=1):
+def frame_of(request, correlation_id=1, client_id="test"):
     header = request.__header_schema__(
         request_api_key=request.__api_key__,
         request_api_version=request.__version__,
         correlation_id=correlation_id,
-        client_id="test",
+        client_id=client_id,
     )
     buffer = io.BytesIO()
     entity_writer(type(header))(buffer, header)

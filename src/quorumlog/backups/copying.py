@@ -23,7 +23,6 @@ The *manifest* describes a backup. Its ``point_ms`` is the start of the last pas
 ``point_index`` of a log is the last batch that was copied before that pass.
 """
 
-import shlex
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import field, replace
@@ -64,6 +63,7 @@ from quorumlog.node.storage import has_used_bucket
 from quorumlog.node.workers.directories import WORKERS, directory_of, further_workers_in
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.quoting import command_line
 from quorumlog.replication.catch_up.resync import is_recovering
 from quorumlog.replication.group_list import groups_in
 from quorumlog.runtime.logger import get_logger
@@ -260,7 +260,7 @@ def _check_loses_nothing(
     """Raise UnusableDirectory if the earlier backup in ``target`` has records that the new copies
     lack, and that the node should still have."""
     losses: list[str] = []
-    restore = ""
+    partition = ""
     for number in (0, *manifest.get("workers", ())):
         earlier = directory_of(target, number)
         if not disk.exists(f"{earlier}/{MANIFEST_NAME}"):
@@ -270,12 +270,12 @@ def _check_loses_nothing(
         for group, loss in _losses_in(earlier, before, workers):
             name = names.get(group) or name_of(group, workers[0].copy.assignments)
             losses.append(f"{name} ({loss})")
-            if group != METADATA_GROUP and not restore:
-                restore = f"--partition {shlex.quote(names.get(group, str(group)))} "
+            if group != METADATA_GROUP and not partition:
+                partition = names.get(group, str(group))
     if losses:
         more = len(losses) - _MAX_NAMED
         text = ", ".join(losses[:_MAX_NAMED]) + (f" and {more:,} more" if more > 0 else "")
-        raise UnusableDirectory(refusal(disk, source, target, text, restore))
+        raise UnusableDirectory(refusal(disk, source, target, text, partition))
 
 
 def _losses_in(
@@ -337,10 +337,11 @@ def identity_in(disk: Disk, source: str) -> Identity:
         raise UnusableDirectory(f"{source} is not the data directory of a node")
     identity = IdentityFile(disk, source).load_or_create()
     if is_state_machine(identity):
+        command = command_line("quorumlog backup {} {}", f"{source}/{GROUPS}/1", "BACKUP")
         raise UnusableDirectory(
             f"{source} belongs to a node of a quorumlog.Replicated state machine, which cannot be "
             "restored from a backup: copy only its log, with "
-            f"`quorumlog backup {shlex.quote(f'{source}/{GROUPS}/1')} BACKUP`"
+            f"`{command}`"
         )
     if not identity.cluster_id:
         raise UnusableDirectory(f"the node of {source} is in no cluster yet: it has no data")
@@ -488,10 +489,11 @@ class _Copies:
         """Sync the copies, and describe them. ``earlier`` are those before the last pass."""
         source, target = self._directories
         if METADATA_GROUP not in self.logs:
+            verify = command_line("quorumlog log verify {}", source)
             raise UnusableDirectory(
                 f"{source} has no complete copy of the cluster's metadata, so nothing was backed "
                 "up: wait until the node has joined its cluster and recovered, or see what "
-                f"`quorumlog log verify {shlex.quote(source)}` finds"
+                f"`{verify}` finds"
             )
         self._disk.sync_directory(self._target)
         return {

@@ -6,7 +6,6 @@ off instead. Limits of size delete no more than they did in the original, and th
 tables continue from the backup (``tables/restoring.py``).
 """
 
-import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -22,6 +21,7 @@ from quorumlog.log.format.batch import Kind
 from quorumlog.log.inspection.dump import DumpedBatch, dump
 from quorumlog.ports import Disk
 from quorumlog.protocol.topic_config import COMPACT, UNSET, TopicConfig
+from quorumlog.quoting import command_line
 
 if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
@@ -60,7 +60,7 @@ class Expiry:
             effects.append("compaction may remove its tombstones")
             flags += ["--tombstone-retention-ms", str(config.tombstone_retention_ms)]
         if is_kept:
-            command = shlex.join(["quorumlog", "topic", "alter", name, *flags])
+            command = command_line("quorumlog topic alter {}", name, options=flags)
             return f"{name}: has no age limit, and keeps expired records until you run `{command}`"
         return f"{name}: {' and '.join(effects)} as soon as it is in use"
 

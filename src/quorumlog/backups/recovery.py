@@ -55,6 +55,7 @@ from quorumlog.node.workers.directories import WORKERS, directory_of, further_wo
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
 from quorumlog.protocol.workers import is_part_of
+from quorumlog.quoting import command_line
 from quorumlog.replication.catch_up.resync import is_recovering
 from quorumlog.replication.group_list import GroupList, groups_in
 from quorumlog.replication.journal.files import empty_journal
@@ -281,9 +282,10 @@ class Recovery:
         try:
             read_journal(self._disk, groups, self._key_file)
         except Corrupt as error:
+            command = command_line("quorumlog log repair {}", groups)
             raise UnusableDirectory(
                 f"{error.damage}. The partitions of this node may lack their last records: recover "
-                f"another node, or accept that with `quorumlog log repair {groups}`"
+                f"another node, or accept that with `{command}`"
             ) from error
         # The other logs are complete even if one is damaged. `_open` refuses that one, unless the
         # operator has given it up.

@@ -9,7 +9,6 @@ second look, a moment later, has it too.
 """
 
 import os
-import shlex
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
@@ -39,6 +38,7 @@ from quorumlog.node.workers.directories import directory_of
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
 from quorumlog.protocol.workers import number_of
+from quorumlog.quoting import command_line, shell_word
 from quorumlog.replication.catch_up.resync import is_recovering, read_marker
 from quorumlog.replication.group_list import groups_in, list_path_of
 from quorumlog.replication.journal.files import LOSS_ACCEPTED
@@ -209,7 +209,7 @@ class _NodeCheck:
         else:
             if identity.in_recovery:
                 found = "an interrupted recovery"
-                command = f"quorumlog cluster recover --data-dir {shlex.quote(self._path)}"
+                command = f"quorumlog cluster recover --data-dir {shell_word(self._path)}"
                 advice = f"Complete it with `{command}`"
             elif self._present and not identity.cluster_id:
                 found = "an older copy, from before the node had a cluster"
@@ -401,7 +401,7 @@ def _new_backup_advice(disk: Disk, path: str, manifest: Mapping[str, Any]) -> st
         # A further worker is backed up with its node.
         source, path = parent_of(parent_of(source)), parent_of(parent_of(path))
     target = unused_path(disk, os.path.abspath(path))
-    command = f"quorumlog backup {shlex.quote(source)} {shlex.quote(target)}"
+    command = command_line("quorumlog backup {} {}", source, target)
     return f"Use another backup. If the source is intact, make a new one: `{command}`"
 
 

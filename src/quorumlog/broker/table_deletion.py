@@ -27,6 +27,7 @@ from quorumlog.protocol.names import (
     SHARED_GROUPS,
 )
 from quorumlog.protocol.transaction_keys import ENDING, OPEN
+from quorumlog.quoting import command_line
 from quorumlog.tables.replica import TableReplica
 from quorumlog.types import RaftGroupId
 
@@ -63,10 +64,8 @@ async def seal(name: str, replica: TableReplica, log: PartitionTableLog) -> None
 
 def refusal(name: str, obstacle: str) -> UnsafeChange:
     """The error for a table that cannot be deleted. ``obstacle`` continues a sentence about it."""
-    return UnsafeChange(
-        f"table {name!r} {obstacle}. To delete it nevertheless, use "
-        f"`quorumlog topic delete {name} --force`"
-    )
+    command = command_line("quorumlog topic delete {} --force", name)
+    return UnsafeChange(f"table {name!r} {obstacle}. To delete it nevertheless, use `{command}`")
 
 
 def pending_parts(targets: str) -> str:

@@ -54,6 +54,7 @@ from quorumlog.protocol.names import (
     is_internal_table,
 )
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, first_group_of, topic_id_of
+from quorumlog.quoting import command_line
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.tasks import shielded
 from quorumlog.tables._pb import stored_pb2 as stored
@@ -496,10 +497,12 @@ def _no_table(name: str, advice: str) -> InvalidArgument:
     """Nodes of release 0.1 created an ordinary topic if a client of 0.2 asked for a table."""
     if is_internal_table(name):
         advice = "quorumlog needs a table of this name"
+    delete = command_line("quorumlog topic delete {}", name)
+    alter = command_line("quorumlog topic alter {} --table on", name)
     return InvalidArgument(
         f"topic {name!r} is not a table: {advice}. If the topic has no records that you need, "
-        f"delete it with `quorumlog topic delete {name}`, and the next write creates the table. "
-        f"If it was a table before release 0.1 ran, use `quorumlog topic alter {name} --table on`"
+        f"delete it with `{delete}`, and the next write creates the table. "
+        f"If it was a table before release 0.1 ran, use `{alter}`"
     )
 
 

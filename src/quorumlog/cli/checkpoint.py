@@ -14,8 +14,9 @@ from quorumlog.cli.connect import (
     topic_id_option,
     with_client,
 )
-from quorumlog.cli.output import print_json, print_table
+from quorumlog.cli.output import print_json, print_line, print_table
 from quorumlog.cli.positions import parse_start
+from quorumlog.quoting import escaped
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
@@ -65,7 +66,7 @@ def list_checkpoints(context: CliContext, topic: str, names: tuple[str, ...]) ->
     )
     for each in positions:
         if each.deleted:
-            print(
+            print_line(
                 f"{each.name}, partition {each.partition}: {each.deleted} records were deleted "
                 f"before they were processed, the log begins at {each.start}"
             )
@@ -129,7 +130,7 @@ def set_checkpoint(
         print_json({"topic": topic, "name": name, "offsets": moved})
         return
     for number, offset in sorted(moved.items()):
-        print(f"checkpoint {name} of topic {topic}, partition {number}: offset {offset}")
+        print_line(f"checkpoint {name} of topic {topic}, partition {number}: offset {offset}")
 
 
 async def _set(
@@ -158,9 +159,10 @@ async def _set(
 def delete(context: CliContext, topic: str, name: str, yes: bool) -> None:
     """Delete the checkpoint NAME of TOPIC."""
     if not yes and sys.stdin.isatty():
-        click.confirm(f"Delete the checkpoint {name} of topic {topic}?", abort=True, err=True)
+        question = f"Delete the checkpoint {name} of topic {topic}?"
+        click.confirm(escaped(question), abort=True, err=True)
     with_client(context, lambda client: client.forget_checkpoint(topic, name))
     if context.json:
         print_json({"topic": topic, "deleted": name})
     else:
-        print(f"checkpoint {name} of topic {topic} is deleted")
+        print_line(f"checkpoint {name} of topic {topic} is deleted")

@@ -21,6 +21,7 @@ from typing import Any, Final
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.protocol.names import check_name
+from quorumlog.quoting import shell_word
 from quorumlog.runtime.durable_files import replace_private_file
 from quorumlog.runtime.system import SystemLock, lock_file
 
@@ -80,7 +81,7 @@ def load_contexts() -> Contexts:
         if os.name == "posix" and path.stat().st_mode & (stat.S_IWGRP | stat.S_IWOTH):
             raise ConfigError(
                 f"other users can change {path}, and so the servers that get your tokens: check "
-                f"the file, and run `chmod 600 {path}`"
+                f"the file, and run `chmod 600 {shell_word(str(path))}`"
             )
         data = path.read_bytes()
     except OSError as error:

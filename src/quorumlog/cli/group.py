@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
-from quorumlog.cli.output import escaped, plural, print_json, print_table
+from quorumlog.cli.output import plural, print_json, print_table
 from quorumlog.cli.positions import parse_start
 from quorumlog.client.reports.documents import (
     dead_letter_document,
@@ -20,6 +20,7 @@ from quorumlog.client.reports.documents import (
     reset_document,
 )
 from quorumlog.errors import InvalidArgument
+from quorumlog.quoting import command_line, escaped
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
@@ -212,9 +213,8 @@ def describe_queue(context: CliContext, name: str) -> None:
     """
     info = with_client(context, lambda client: client.group(name).describe())
     if info.kind != "queue":
-        raise InvalidArgument(
-            f"group {name!r} is not a queue: use `quorumlog group describe {name}`"
-        )
+        command = command_line("quorumlog group describe {}", name)
+        raise InvalidArgument(f"group {name!r} is not a queue: use `{command}`")
     _print_group(context, info)
 
 

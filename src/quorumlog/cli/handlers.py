@@ -14,9 +14,9 @@ import traceback
 from collections.abc import Callable
 from typing import Any
 
-from quorumlog.cli.output import escaped
 from quorumlog.codec import Codec
 from quorumlog.errors import ConfigError
+from quorumlog.quoting import escaped
 from quorumlog.runtime import callables
 
 Handler = Callable[[Any], Any]

@@ -15,7 +15,7 @@ import click
 
 from quorumlog.cli import handlers
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
-from quorumlog.cli.output import plural, print_json
+from quorumlog.cli.output import plural, print_json, print_line
 from quorumlog.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -125,7 +125,7 @@ def relay(
     else:
         print(f"Appended {plural(appended, 'record')}.")
         for row in failed:
-            print(f"Row {row.id} has failed: {row.error}")
+            print_line(f"Row {row.id} has failed: {row.error}")
     return 1 if failed else 0
 
 

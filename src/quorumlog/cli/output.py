@@ -2,12 +2,19 @@
 
 import io
 import json
+import re
 import sys
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, Final
 
 from quorumlog.client.reports.documents import error_document
+from quorumlog.quoting import escaped
+
+_MAX_PADDED_WIDTH: Final = 100
+"""A longer cell does not widen its column, or one long name would be paid for in every row."""
+
+_LINE_BREAK: Final = re.compile(r"[\t\r\n]\s*")
 
 
 def take_any_text() -> None:
@@ -26,6 +33,12 @@ def print_bytes(data: bytes) -> None:
     out.flush()
 
 
+def print_line(text: str) -> None:
+    """Print a line that contains names or messages from the cluster. They cannot begin another
+    line, or control the terminal."""
+    print(escaped(text))
+
+
 def print_json(value: object) -> None:
     """Print a JSON document on one line of stdout."""
     text = json.dumps(value, ensure_ascii=False)
@@ -33,54 +46,55 @@ def print_json(value: object) -> None:
         text.encode(sys.stdout.encoding or "utf-8")
     except UnicodeEncodeError:
         text = json.dumps(value)
-    print(text)
+    print(escaped_json(text))
+
+
+def escaped_json(text: str) -> str:
+    """Return the same JSON with escapes for the control and invisible characters that JSON allows
+    in its strings. ``text`` may have a document on each line."""
+    if text.isprintable():
+        return text
+    return "".join(
+        each if each.isprintable() or each == "\n" else json.dumps(each)[1:-1] for each in text
+    )
 
 
 def print_error(message: str, reason: str, details: Mapping[str, Any], as_json: bool) -> None:
     """Print an error on one line of stderr, even if ``message`` has several."""
-    line = " ".join(message.split())
+    # Other spaces stay, because they may be part of a name in a suggested command.
+    line = " ".join(filter(None, (part.strip(" ") for part in _LINE_BREAK.split(message))))
     line = json.dumps(error_document(reason, line, details)) if as_json else f"quorumlog: {line}"
-    print(line, file=sys.stderr)
+    print(escaped(line), file=sys.stderr)
 
 
 def print_note(message: str, as_json: bool) -> None:
     """Print a remark on one line of stderr. On a terminal, it replaces the line of progress."""
     line = json.dumps({"note": message}) if as_json else f"quorumlog: note: {message}"
-    print(("\r\033[K" if sys.stderr.isatty() else "") + line, file=sys.stderr)
+    print(("\r\033[K" if sys.stderr.isatty() else "") + escaped(line), file=sys.stderr)
 
 
 def print_table(headers: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
     """Print a table, with lines and colours on a terminal, otherwise in plain columns."""
-    cells = [["-" if cell is None else _printable(str(cell)) for cell in row] for row in rows]
+    headers = [escaped(header) for header in headers]
+    cells = [["-" if cell is None else escaped(str(cell)) for cell in row] for row in rows]
     if sys.stdout.isatty():
         from rich.console import Console
-        from rich.table import Table
+        from rich.table import Column, Table
         from rich.text import Text
 
-        table = Table(*headers)
+        # Without markup, because names can contain any text.
+        table = Table(*(Column(Text(header)) for header in headers))
         for row in cells:
-            # Without markup, because names can contain any text.
             table.add_row(*(Text(cell) for cell in row))
         Console().print(table)
         return
-    widths = [max(map(len, column)) for column in zip(headers, *cells, strict=True)]
-    for row in [list(headers), *cells]:
+    widths = [
+        max((len(cell) for cell in column if len(cell) <= _MAX_PADDED_WIDTH), default=0)
+        for column in zip(headers, *cells, strict=True)
+    ]
+    for row in [headers, *cells]:
         line = "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True))
         print(line.rstrip())
-
-
-def _printable(text: str) -> str:
-    """Return ``text`` with escapes for control characters."""
-    return text if text.isprintable() else text.encode("unicode_escape").decode("ascii")
-
-
-def escaped(data: str | bytes, keep: str = "") -> str:
-    """Return ``data`` as text that is safe on a terminal: with escapes for bytes that are not
-    UTF-8, and for control characters except those in ``keep``."""
-    text = data if isinstance(data, str) else data.decode(errors="backslashreplace")
-    if text.isprintable():
-        return text
-    return "".join(character if character in keep else _printable(character) for character in text)
 
 
 def local_time(time_ms: int) -> str:

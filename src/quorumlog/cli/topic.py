@@ -21,7 +21,15 @@ from quorumlog.cli.connect import (
     topic_id_option,
     with_client,
 )
-from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_note, print_table
+from quorumlog.cli.output import (
+    byte_size,
+    local_time,
+    plural,
+    print_json,
+    print_line,
+    print_note,
+    print_table,
+)
 from quorumlog.cli.usage import RATE_HEADERS, print_consumers, print_usage, rate_cells, size_cell
 from quorumlog.client.admin.member_views import workers_of
 from quorumlog.client.reports.exact_offsets import with_exact_offsets
@@ -278,9 +286,9 @@ def describe(context: CliContext, name: str) -> None:
     if context.json:
         print_json(dataclasses.asdict(described) | dataclasses.asdict(consumers))
         return
-    print(_headline(described) + (f", id {described.id}" if described.id else ""))
+    print_line(_headline(described) + (f", id {described.id}" if described.id else ""))
     if of_kafka:
-        print(f"as Kafka's clients see it: {of_kafka}")
+        print_line(f"as Kafka's clients see it: {of_kafka}")
     print_table(
         ["PARTITION", "LEADER", "REPLICAS", "IN SYNC", "TERM", "START", "END"],
         [
@@ -302,9 +310,9 @@ def describe(context: CliContext, name: str) -> None:
     for item in described.partitions:
         for replica in item.replica_states:
             if replica.state in _LAGGING or replica.reason:
-                print(f"partition {item.partition}: {_lag(replica, names)}")
+                print_line(f"partition {item.partition}: {_lag(replica, names)}")
     for warning in described.warnings:
-        print(f"warning: {warning}")
+        print_line(f"warning: {warning}")
     _print_open_transactions(described)
     print_usage(described)
     print_consumers(consumers)
@@ -470,8 +478,8 @@ def delete(context: CliContext, name: str, yes: bool, force: bool) -> None:
     if context.json:
         print_json(deletion.document(local_time))
     else:
-        print(f"topic {name} is deleted")
-        print(deletion.note(local_time))
+        print_line(f"topic {name} is deleted")
+        print_line(deletion.note(local_time))
 
 
 _deleted_id_option = click.option(
@@ -507,7 +515,7 @@ def purge(context: CliContext, name: str, topic_id: str | None, yes: bool) -> No
     if context.json:
         print_json({"purged": name})
     else:
-        print(f"the deleted topic {name} is purged")
+        print_line(f"the deleted topic {name} is purged")
 
 
 @topic.command()
@@ -543,7 +551,7 @@ def trim(
     if context.json:
         print_json({"topic": name, "partition": partition, "log_start_offset": start})
     else:
-        print(f"topic {name}, partition {partition} begins at offset {start}")
+        print_line(f"topic {name}, partition {partition} begins at offset {start}")
 
 
 def _given(settings: dict[str, Any]) -> dict[str, Any]:
@@ -554,7 +562,7 @@ def _print_topic(context: CliContext, item: "TopicInfo") -> None:
     if context.json:
         print_json(dataclasses.asdict(item))
         return
-    print(_headline(item))
+    print_line(_headline(item))
     for warning in item.warnings:
         print_note(warning, as_json=False)
 

@@ -7,6 +7,7 @@ import signal
 import sys
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 import structlog
@@ -16,6 +17,7 @@ from quorumlog.node.config import HTTP_AUTO, NodeConfig, unknown_variables
 from quorumlog.node.log_output import print_in_background
 from quorumlog.node.node import Node
 from quorumlog.node.systemd import SupervisedNode
+from quorumlog.quoting import escaped
 from quorumlog.runtime.collector import tune_garbage_collector
 from quorumlog.runtime.logger import get_logger, set_level, text_of, traceback_text
 from quorumlog.runtime.system import raise_descriptor_limit
@@ -83,7 +85,7 @@ def run_to_end(
         try:
             return runner.run(work())
         except QuorumlogError as error:
-            print(f"quorumlog: {error}", file=sys.stderr)
+            print(escaped(f"quorumlog: {error}", keep="\n"), file=sys.stderr)
             return exit_code_of(error)
 
 
@@ -162,13 +164,27 @@ def configure_logging(level: str, form: str, **fields: object) -> None:
     renderer: structlog.typing.Processor = structlog.processors.JSONRenderer(default=text_of)
     if form == "console" or (form == "auto" and is_terminal):
         # By position, because the name of the first argument differs between releases of structlog.
-        renderer = structlog.dev.ConsoleRenderer(
+        console = structlog.dev.ConsoleRenderer(
             _EVENT_WIDTH, is_terminal, exception_formatter=structlog.dev.plain_traceback
         )
+        renderer = partial(_render_escaped, console)
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(_LineFormatter(renderer, fields))
     logging.basicConfig(handlers=[handler], force=True)
     set_level(level or DEFAULT_LEVEL)
+
+
+def _render_escaped(
+    console: structlog.typing.Processor,
+    logger: object,
+    level: str,
+    line: structlog.typing.EventDict,
+) -> str:
+    """Render ``line`` with escapes. structlog would print most control characters as they are."""
+    for key, value in line.items():
+        if isinstance(value, str):
+            line[key] = escaped(value, keep="\n" if key == "exception" else "")
+    return str(console(logger, level, line))
 
 
 class _LineFormatter(logging.Formatter):

@@ -16,6 +16,7 @@ from types import FrameType
 from typing import Any, Final
 
 from quorumlog.errors import QuorumlogError
+from quorumlog.quoting import escaped
 from quorumlog.runtime.log_relay import guard_handlers, is_relaying
 from quorumlog.signal_handlers import reraise_interruption
 
@@ -155,7 +156,7 @@ def error_text(error: BaseException) -> str:
     text often contains the arguments of a function, for example that of ``int(value)``.
     """
     is_known = isinstance(error, QuorumlogError | OSError)
-    return (text_of(error) if is_known else "") or type(error).__qualname__
+    return (escaped(text_of(error)) if is_known else "") or type(error).__qualname__
 
 
 def traceback_text(

@@ -18,7 +18,8 @@ BUCKETS_S: Final = (
 """The upper bounds of the buckets of all histograms."""
 
 OTHER: Final = "(other)"
-"""The label of all names beyond a limit. No topic or group can have this name."""
+"""The label of all names beyond a limit. No topic can have this name, so its label for the
+topic tells this series from a Kafka group with the same id."""
 
 K = TypeVar("K")
 Labels = tuple[str, ...]

@@ -15,6 +15,7 @@ from quorumlog.broker.reports.copies import Copy
 from quorumlog.broker.status.safety import argument_for, names_of
 from quorumlog.log.config import FSYNC_ALWAYS
 from quorumlog.protocol.workers import machine_of
+from quorumlog.quoting import command_line
 from quorumlog.replication.catch_up.generations import MAX_NUMBER, Generation, Loss, is_left_behind
 from quorumlog.types import NodeId
 
@@ -128,7 +129,8 @@ class Planner:
 
 
 def _allowing_missing(topic: Topic) -> str:
-    return f"`quorumlog cluster recover-partitions {topic.name} --allow-missing`"
+    command = command_line("quorumlog cluster recover-partitions {} --allow-missing", topic.name)
+    return f"`{command}`"
 
 
 def _end_of(copy: Copy) -> tuple[int, int]:

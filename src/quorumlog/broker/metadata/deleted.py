@@ -16,6 +16,7 @@ from quorumlog.broker.metadata.events import Change, PartitionRemoved
 from quorumlog.broker.metadata.model import MAX_PARTITIONS, Topic
 from quorumlog.errors import InvalidArgument, UnsafeChange
 from quorumlog.protocol.names import STAGED
+from quorumlog.quoting import command_line
 from quorumlog.types import NodeId, RaftGroupId
 
 MAX_KEPT: Final = 1000
@@ -83,9 +84,9 @@ def removals(topic: Topic) -> list[Change]:
 
 def check_deletable(topic: Topic) -> None:
     if topic.config.protected:
+        command = command_line("quorumlog topic alter {} --protected off", topic.name)
         raise UnsafeChange(
-            f"topic {topic.name!r} is protected from deletion: first run `quorumlog topic alter "
-            f"{topic.name} --protected off`"
+            f"topic {topic.name!r} is protected from deletion: first run `{command}`"
         )
 
 

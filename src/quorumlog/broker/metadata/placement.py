@@ -25,6 +25,7 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.errors import InvalidArgument, InvariantViolation, UnsafeChange
 from quorumlog.protocol.workers import is_part_of, machine_of, machines_of
+from quorumlog.quoting import command_line
 from quorumlog.types import NodeId
 
 Racks = Mapping[NodeId, str]
@@ -244,11 +245,12 @@ def evacuation(
             able = successors(topic, [*first_choice, *apart_from(kept, others)])
             free = [other for other in able if other in first_choice] or able
             if not free:
+                fewer = max(1, len(target) - 1)
+                command = command_line("quorumlog topic alter {} --replicas {}", topic.name, fewer)
                 raise UnsafeChange(
                     f"{topic.name}/{partition.partition} has {len(target)} replicas and no other "
                     "live node can take one of them: start another node, or reduce the number "
-                    f"of replicas with `quorumlog topic alter {topic.name} --replicas "
-                    f"{max(1, len(target) - 1)}`"
+                    f"of replicas with `{command}`"
                 )
             free.sort(key=lambda other: load.replicas.get(other, 0))
             # The racks come first. `pick` chooses only among the nodes in equally good racks.

@@ -37,6 +37,7 @@ from quorumlog.log.key_index.reading import earlier_versions
 from quorumlog.log.key_index.versions import versions_of
 from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
 from quorumlog.protocol.topic_id import TopicId
+from quorumlog.quoting import command_line
 from quorumlog.types import CheckpointMove, ExpectedVersions, RaftGroupId
 
 _MAX_RECORDS: Final = 1000
@@ -228,18 +229,16 @@ class KeyedRecordHandler:
     def _index_of(self, led: LedPartition, topic: str) -> PartitionKeyIndex:
         index = self.indexes.get(led.group)
         if index is None and not self.has_index(topic):
-            raise InvalidArgument(
-                f"topic {topic} has no key index: enable it with "
-                f"`quorumlog topic alter {topic} --key-index on`"
-            )
+            command = command_line("quorumlog topic alter {} --key-index on", topic)
+            raise InvalidArgument(f"topic {topic} has no key index: enable it with `{command}`")
         if index is None or index.replica is not led.replica:
             raise NotLeader("the key index of this partition is being opened")
         if led.machine.transactions.is_used:
             # The first transaction came while the index was enabled, after the check for that.
+            command = command_line("quorumlog topic alter {} --key-index off", topic)
             raise InvalidArgument(
                 f"topic {topic} has had transactions, whose aborted records its key index would "
-                f"show: disable it with `quorumlog topic alter {topic} --key-index off`, and copy "
-                "the records to a new topic"
+                f"show: disable it with `{command}`, and copy the records to a new topic"
             )
         return index
 

@@ -4,10 +4,9 @@ Two replicas look safer than one, and in Kafka they survive a failure. Here each
 majority, which is both. So the failure of either node stops the partition.
 """
 
-import shlex
-
 from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS, is_regrowing, replicas_due
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
+from quorumlog.quoting import command_line
 
 
 def stays_at_two(topic: Topic, partition: PartitionInfo) -> bool:
@@ -67,8 +66,5 @@ def one_replica_warning(topic: Topic, nodes: int) -> tuple[str, str] | None:
 
 def _command_to_grow(topic: Topic, nodes: int) -> str:
     replicas = max(DEFAULT_REPLICAS, min(topic.replicas, nodes))
-    # A name that begins with a dash would be taken for an option.
-    arguments = [topic.name, "--replicas", str(replicas)]
-    if topic.name.startswith("-"):
-        arguments = [*arguments[1:], "--", topic.name]
-    return f"`quorumlog topic alter {shlex.join(arguments)}`"
+    command = command_line("quorumlog topic alter {} --replicas {}", topic.name, replicas)
+    return f"`{command}`"

@@ -14,7 +14,6 @@ A change that passes the check is safe even if a node fails afterwards: the memb
 change only if a majority answers (:mod:`quorumlog.broker.reconcilers.placement.reassignment`).
 """
 
-import shlex
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import field, replace
 from typing import Final
@@ -28,6 +27,7 @@ from quorumlog.broker.reports.replica_states import ReplicaState, ReplicaStates
 from quorumlog.broker.reports.usage import DiskFault
 from quorumlog.errors import UnsafeChange
 from quorumlog.protocol.workers import is_further_worker, machine_of
+from quorumlog.quoting import shell_word
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
 MAX_NAMED: Final = 5
@@ -185,7 +185,7 @@ def names_of(metadata: MetadataState, nodes: Iterable[NodeId]) -> str:
 def argument_for(metadata: MetadataState, node: NodeId) -> str:
     """How a command names ``node``: by its id, unless its name is unique and needs no quotes."""
     known = metadata.node(node)
-    if known is None or shlex.quote(known.name) != known.name:
+    if known is None or shell_word(known.name) != known.name or known.name.startswith("-"):
         return node
     is_unique = sum(other.name == known.name for other in metadata.nodes()) == 1
     return known.name if is_unique else node

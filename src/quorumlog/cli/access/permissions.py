@@ -13,7 +13,7 @@ import click
 
 from quorumlog.cli.access.tokens import change
 from quorumlog.cli.connect import CliContext, Command, client_options, pass_context, with_client
-from quorumlog.cli.output import print_json, print_table
+from quorumlog.cli.output import print_json, print_line, print_table
 
 if TYPE_CHECKING:
     from quorumlog.permissions.rules import Rule
@@ -86,7 +86,7 @@ def _change_rules(context: CliContext, verb: str, rules: "list[Rule]") -> None:
         print_json({verb: [asdict(rule) for rule in rules], **nodes})
         return
     for rule in rules:
-        print(f"{verb}: {rule}")
+        print_line(f"{verb}: {rule}")
 
 
 @click.group()
@@ -234,5 +234,5 @@ def can_i(context: CliContext, operation: str, resource: str, principal: str | N
     if context.json:
         print_json(asdict(decision))
     else:
-        print(f"{'yes' if decision else 'no'}, because {decision.reason}")
+        print_line(f"{'yes' if decision else 'no'}, because {decision.reason}")
     return 0 if decision else 1

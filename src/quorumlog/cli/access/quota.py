@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
-from quorumlog.cli.output import byte_size, print_json, print_note, print_table
+from quorumlog.cli.output import byte_size, print_json, print_line, print_note, print_table
 from quorumlog.protocol import quotas
 from quorumlog.protocol.quotas import NO_LIMIT
 
@@ -99,7 +99,7 @@ def set_quota(context: CliContext, /, subject: str, **limits: int | None) -> Non
     if context.json:
         print_json({"subject": subject})
     else:
-        print(f"set the quota of {subject}")
+        print_line(f"set the quota of {subject}")
 
 
 @quota.command("list")
@@ -136,7 +136,7 @@ def delete_quota(context: CliContext, subject: str) -> None:
     if context.json:
         print_json({"deleted": subject})
     else:
-        print(f"deleted the quota of {subject}")
+        print_line(f"deleted the quota of {subject}")
 
 
 def _shown(name: str, value: int | None) -> str | None:

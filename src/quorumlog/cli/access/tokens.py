@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from quorumlog.cli.connect import CliContext, client_options, json_option, pass_context, with_client
-from quorumlog.cli.output import local_time, print_json, print_table
+from quorumlog.cli.output import local_time, print_json, print_line, print_table
+from quorumlog.quoting import escaped
 
 if TYPE_CHECKING:
     from quorumlog.client.admin.permissions import Permissions
@@ -34,8 +35,8 @@ def change(
     result, nodes = with_client(context, changing)
     if nodes and not context.json:
         print(
-            f"quorumlog: the change has not reached {', '.join(nodes)} yet: a node keeps its old "
-            "permissions until it has caught up",
+            f"quorumlog: the change has not reached {escaped(', '.join(nodes))} yet: a node keeps "
+            "its old permissions until it has caught up",
             file=sys.stderr,
         )
     return result, {"unconfirmed_nodes": nodes}
@@ -122,7 +123,7 @@ def revoke(context: CliContext, name: str) -> None:
     if context.json:
         print_json({"revoked": name, **nodes})
     else:
-        print(f"revoked token {name}")
+        print_line(f"revoked token {name}")
 
 
 @token.command()
@@ -160,6 +161,8 @@ def whoami(context: CliContext) -> None:
         "certificate": f"by the certificate {identity.subject}",
         "node": "by the certificate or the token of the nodes",
     }
-    print(f"{identity.principal}, {how.get(identity.method, 'without a token or a certificate')}")
+    print_line(
+        f"{identity.principal}, {how.get(identity.method, 'without a token or a certificate')}"
+    )
     if not identity.permissions:
         print("permissions are off, so every caller may do everything")

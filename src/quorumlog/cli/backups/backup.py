@@ -10,7 +10,6 @@ that it lacks, such as those in object storage. A restore is *consistent* if con
 and transactions are in a state that the cluster could have had.
 """
 
-import shlex
 from collections.abc import Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Final
@@ -20,6 +19,7 @@ import click
 from quorumlog.cli.connect import CliContext, pass_context
 from quorumlog.cli.logs.commands import json_option
 from quorumlog.cli.output import plural, print_json, print_note
+from quorumlog.quoting import command_line, shell_words
 
 if TYPE_CHECKING:
     from quorumlog.backups import NodeBackup, RestoredNode
@@ -92,7 +92,7 @@ def _way_to_back_up(source: str, target: str, keys: str | None) -> str:
     command = ["quorumlog", "backup", source, target, *(["--keys", keys] if keys else [])]
     advice = (
         "use `quorumlog cluster backup`, which copies all records, or accept this with "
-        f"`{shlex.join(command)} --allow-missing`"
+        f"`{shell_words(command)} --allow-missing`"
     )
     has_bucket = is_node(disk, source) and has_used_bucket(disk, source)
     if has_bucket and identity_in(disk, source).level < LEVEL_0_4:
@@ -117,7 +117,8 @@ def _back_up_node(context: CliContext, source: str, target: str, keys: str | Non
         what += f" (without {', '.join(copied.missing)}, which this node has lost or is recovering)"
     print(f"backed up {what} to {target}: {_sizes_of(copied)}")
     if copied.skipped:
-        print(f"`quorumlog log verify {shlex.quote(source)}` says what is wrong, and what to do")
+        verify = command_line("quorumlog log verify {}", source)
+        print(f"`{verify}` says what is wrong, and what to do")
     print_left_out(copied.left_out)
     return is_complete
 
@@ -240,7 +241,7 @@ def restore(
         keep_expired=keep_expired,
     )
     flags = source_flags(object_storage, keys, allow_missing) + ["--keep-all"] * keep_all
-    command = shlex.join(["quorumlog", "restore", *sources, target, *flags, "--keep-expired"])
+    command = shell_words(["quorumlog", "restore", *sources, target, *flags, "--keep-expired"])
     again = f"remove {target} and run `{command}`"
     print_expired(context, restored.expired, "" if keep_expired else again)
     if context.json:
@@ -384,7 +385,7 @@ def how_to_start(
         flags += ["--keys", keys[-1]]
     if object_storage:
         flags += ["--object-storage", object_storage]
-    advice = f"start the node with `quorumlog serve {shlex.join(flags)}`"
+    advice = f"start the node with `quorumlog serve {shell_words(flags)}`"
     if needs_old_bucket and not object_storage:
         advice += (
             " and the old cluster's `--object-storage`, without which it cannot read those records"

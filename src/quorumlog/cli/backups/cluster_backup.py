@@ -15,7 +15,6 @@ import asyncio
 import os
 import random
 import re
-import shlex
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -66,6 +65,7 @@ from quorumlog.errors import (
     WrongCluster,
 )
 from quorumlog.ports import BucketRefused
+from quorumlog.quoting import command_line, shell_words
 
 if TYPE_CHECKING:
     from quorumlog.backups.cluster.restoring.plan import Plan
@@ -315,7 +315,8 @@ def _active_keys(path: str | None) -> "KeyRing | None":
 
     keys = KeyRing.load(path)
     if not keys.active:
-        raise ConfigError(f"{path} has no active key: add one with `quorumlog log new-key {path}`")
+        command = command_line("quorumlog log new-key {}", path)
+        raise ConfigError(f"{path} has no active key: add one with `{command}`")
     return keys
 
 
@@ -418,7 +419,7 @@ def cluster_backups(context: CliContext, location: str, verify: bool, keys: tupl
         for line in filter(None, dict.fromkeys(lines)):
             print(line)
         if backups and backups[-1]["damage"]:
-            command = f"quorumlog cluster backup {shlex.quote(location)}"
+            command = command_line("quorumlog cluster backup {}", location)
             print(f"the newest backup is damaged: run `{command}` with its usual options")
     if not backups:
         print_note(
@@ -665,7 +666,7 @@ def _way_to_keep(command: list[str], target: str, point: "Point", plan: "Plan") 
     if plan.number > 1:
         return "restore all nodes again, beginning with --keep-expired on the first one"
     flags = [*_point_flags(point, plan.time_ms or None), "--nodes", str(plan.nodes)]
-    again = shlex.join([*command, *flags, "--keep-expired"])
+    again = shell_words([*command, *flags, "--keep-expired"])
     return f"stop this restore or remove {target}, and run `{again}`"
 
 
@@ -722,12 +723,12 @@ def _print_start(
     """Print the commands for the other nodes. This comes before the download, so that all nodes can
     restore at the same time."""
     lines = [
-        f"run on node {other.number}: {shlex.join(command)} --plan {other}" for other in others
+        f"run on node {other.number}: {shell_words(command)} --plan {other}" for other in others
     ]
     if has_objects:
         lines.append(
             "copying records to object storage. If that is interrupted, continue with "
-            f"`{shlex.join(command)} --plan {plan}`"
+            f"`{shell_words(command)} --plan {plan}`"
         )
     for line in lines:
         if context.json:
@@ -804,7 +805,7 @@ def topic_restore(
             point = await Point.find(
                 archive, ring, backup_id, time_ms, bucket=bucket, allow_missing=allow_missing
             )
-            again = shlex.join([*command, *_point_flags(point, time_ms), "--keep-expired"])
+            again = shell_words([*command, *_point_flags(point, time_ms), "--keep-expired"])
             advice = "" if keep_expired else f"run `{again}`"
             async with new_client(context) as client:
                 calls = ClusterCalls(client, context.timeout_s)

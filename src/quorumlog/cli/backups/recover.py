@@ -16,6 +16,7 @@ import click
 from quorumlog.cli.backups.backup import dependence_on, has_everything, print_warnings
 from quorumlog.cli.connect import CliContext, json_option, pass_context
 from quorumlog.cli.output import local_time, plural, print_json
+from quorumlog.quoting import escaped
 from quorumlog.runtime.system import require_posix
 
 if TYPE_CHECKING:
@@ -71,7 +72,12 @@ def recover(
         so the result is False only without a terminal and without ``--yes``."""
         asks = not yes and sys.stdin.isatty()
         if asks or not context.json:
-            print(*_lines(plan), sep="\n", file=sys.stderr if asks else sys.stdout, flush=True)
+            print(
+                *map(escaped, _lines(plan)),
+                sep="\n",
+                file=sys.stderr if asks else sys.stdout,
+                flush=True,
+            )
         question = "Give up the other nodes permanently?"
         return click.confirm(question, abort=True, err=True) if asks else yes
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
-from quorumlog.cli.output import byte_size, plural, print_json, print_table
+from quorumlog.cli.output import byte_size, plural, print_json, print_line, print_table
 from quorumlog.client.admin.member_views import workers_of
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ def balance(context: CliContext) -> None:
         total = byte_size(sum(move.copied_bytes for move in plan.moves))
         print(f"{plural(len(plan.moves), 'partition')} to move, {total} to copy")
     else:
-        print(f"no plan now, because {plan.obstacle}" if plan.obstacle else "nothing to move")
+        print_line(f"no plan now, because {plan.obstacle}" if plan.obstacle else "nothing to move")
     if plan.pinned:
         print(
             f"{plural(plan.pinned, 'partition')} pinned by `cluster move` or `cluster transfer`: "

@@ -10,7 +10,6 @@ ids. While a partition moves, its ``wanted`` has the ids that it moves to. Other
 """
 
 import asyncio
-import shlex
 import sys
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final
@@ -18,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
-from quorumlog.cli.output import plural, print_json, print_note
+from quorumlog.cli.output import plural, print_json, print_line, print_note
 from quorumlog.client.admin.member_views import workers_of
 from quorumlog.errors import (
     InvalidArgument,
@@ -28,6 +27,7 @@ from quorumlog.errors import (
     QuorumlogError,
     UnsafeChange,
 )
+from quorumlog.quoting import command_line, escaped
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
@@ -86,7 +86,9 @@ def add(context: CliContext, node: str, wait_s: float) -> None:
     if context.json:
         print_json({"node": node, "voters": voters})
         return
-    print(f"{node} votes on the cluster's metadata, with {plural(len(voters), 'voter')} in all")
+    print_line(
+        f"{node} votes on the cluster's metadata, with {plural(len(voters), 'voter')} in all"
+    )
     if len(voters) % 2 == 0:
         print(
             "the cluster will soon make the number of voters odd; nodes added with this command "
@@ -132,7 +134,7 @@ def remove(
             context.json,
         )
         if not yes and sys.stdin.isatty():
-            click.confirm(f"Remove {node}?", abort=True, err=True)
+            click.confirm(f"Remove {escaped(node)}?", abort=True, err=True)
 
     async def work(client: "AsyncClient") -> int:
         leaving = _ids_of(await client.cluster_status(), old)
@@ -150,9 +152,9 @@ def remove(
         done = {"node": node, "replacement": replacement, "moving": moving}
         print_json(done | {"lost_deleted_topics": lost})
     elif wait_s:
-        print(f"{node} is removed, {plural(moving, 'partition')} moved")
+        print_line(f"{node} is removed, {plural(moving, 'partition')} moved")
     else:
-        print(f"{node} is being removed, {plural(moving, 'partition')} to move; {_FOLLOW}")
+        print_line(f"{node} is being removed, {plural(moving, 'partition')} to move; {_FOLLOW}")
 
 
 async def _tell_apart(
@@ -241,15 +243,15 @@ def drain(context: CliContext, node: str, replicas: bool, undo: bool, wait_s: fl
     if context.json:
         print_json({"node": node, "undo": undo, "moving": moving, "only_there": alone})
     elif undo:
-        print(f"{node} can lead partitions and receive replicas again")
+        print_line(f"{node} can lead partitions and receive replicas again")
     else:
         what = f"; {plural(moving, 'partition')} to move" if replicas else ""
-        print(
-            f"{node} is transferring its leaderships to other nodes{what}; "
-            f"`quorumlog cluster drain {shlex.quote(node)} --undo` cancels this"
+        cancel = command_line("quorumlog cluster drain {} --undo", node)
+        print_line(
+            f"{node} is transferring its leaderships to other nodes{what}; `{cancel}` cancels this"
         )
         if alone:
-            print(
+            print_line(
                 f"{plural(len(alone), 'partition')} cannot be served without it, because it has "
                 "the only replica: "
                 f"{', '.join(alone[:_MAX_NAMED])}{', ...' * (len(alone) > _MAX_NAMED)}"
@@ -293,7 +295,7 @@ def move(
         print_json({"topic": topic, "partition": partition, "replicas": nodes})
     else:
         verb = "is on" if wait_s else "moves to"
-        print(f"partition {partition} of {topic} {verb} {', '.join(nodes)}")
+        print_line(f"partition {partition} of {topic} {verb} {', '.join(nodes)}")
 
 
 @click.command("cancel-moves")
@@ -352,7 +354,7 @@ def cancel_moves(
         print_json({"cancelled": cancelled})
     elif cancelled:
         named = ", ".join(cancelled[:_MAX_NAMED]) + ", ..." * (len(cancelled) > _MAX_NAMED)
-        print(f"cancelled {plural(len(cancelled), 'move')}: {named}")
+        print_line(f"cancelled {plural(len(cancelled), 'move')}: {named}")
     elif not refusals:
         print("there is no move to cancel")
     if refusals:

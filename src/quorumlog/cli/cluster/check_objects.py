@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
-from quorumlog.cli.output import byte_size, plural, print_json
+from quorumlog.cli.output import byte_size, plural, print_json, print_line
 from quorumlog.protocol.names import ARCHIVED
+from quorumlog.quoting import command_line
 
 if TYPE_CHECKING:
     from quorumlog.client.reports.object_check import LostObject, ObjectReport, PartitionReport
@@ -56,8 +57,8 @@ def check_objects(context: CliContext, wait_s: float) -> int:
 def print_report(report: "ObjectReport") -> None:
     print(f"checked {plural(report.objects, 'object')} ({byte_size(report.size_bytes)})")
     own = {report.cluster_id: f"{report.cluster_id} (this cluster)"}
-    print(f"folders in use: {_counts(report.folders, own)}")
-    print(f"keys in use: {_counts(report.keys, {'': 'not encrypted'})}")
+    print_line(f"folders in use: {_counts(report.folders, own)}")
+    print_line(f"keys in use: {_counts(report.keys, {'': 'not encrypted'})}")
     for partition in report.failures:
         _print_failure(partition)
     if report.is_intact:
@@ -74,14 +75,14 @@ def _counts(counts: Mapping[str, int], labels: Mapping[str, str]) -> str:
 def _print_failure(partition: "PartitionReport") -> None:
     name = f"{partition.topic}/{partition.partition}{' (deleted)' if partition.is_deleted else ''}"
     if partition.error:
-        print(f"{name} could not be checked: {partition.error}")
+        print_line(f"{name} could not be checked: {partition.error}")
     archived = [flawed for flawed in partition.lost if flawed.cause == ARCHIVED]
     lost = [flawed for flawed in partition.lost if flawed.cause != ARCHIVED]
     if lost:
-        print(f"{name} has lost {plural(len(lost), 'object')}:")
+        print_line(f"{name} has lost {plural(len(lost), 'object')}:")
         _print_objects(lost)
     if archived:
-        print(f"{name} has {plural(len(archived), 'archived object')}:")
+        print_line(f"{name} has {plural(len(archived), 'archived object')}:")
         _print_objects(archived)
         # No trim is advised, because it could delete records that are only archived.
         print("  Restore them with the tools of the provider, and run this command again.")
@@ -91,9 +92,9 @@ def _print_failure(partition: "PartitionReport") -> None:
 
 def _print_objects(objects: Sequence["LostObject"]) -> None:
     for flawed in objects[:_MAX_NAMED]:
-        print(f"  {flawed.name} is {flawed.cause}")
+        print_line(f"  {flawed.name} is {flawed.cause}")
     if len(objects) > _MAX_NAMED:
-        print(f"  and {len(objects) - _MAX_NAMED:,} more, which --json names")
+        print_line(f"  and {len(objects) - _MAX_NAMED:,} more, which --json names")
 
 
 def _print_last_resort(partition: "PartitionReport") -> None:
@@ -101,7 +102,13 @@ def _print_last_resort(partition: "PartitionReport") -> None:
     # The offset after the last lost record, or 0 if that is unknown.
     end = max(flawed.next_offset for flawed in partition.lost)
     if partition.is_deleted:
-        print(f"  Put them back, or give up the topic: `quorumlog topic purge {partition.topic}`")
+        purge = command_line("quorumlog topic purge {}", partition.topic)
+        print(f"  Put them back, or give up the topic: `{purge}`")
     elif end and not partition.error:
-        trim = f"topic trim {partition.topic} --partition {partition.partition} --before {end}"
-        print(f"  Put them back, or give up the records before {end:,}: `quorumlog {trim}`")
+        trim = command_line(
+            "quorumlog topic trim {} --partition {} --before {}",
+            partition.topic,
+            partition.partition,
+            end,
+        )
+        print(f"  Put them back, or give up the records before {end:,}: `{trim}`")

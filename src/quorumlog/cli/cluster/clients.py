@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 import click
 
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
-from quorumlog.cli.output import local_time, plural, print_json, print_table
+from quorumlog.cli.output import local_time, plural, print_json, print_line, print_table
 from quorumlog.errors import QuorumlogError
 from quorumlog.protocol.quotas import MAX_LISTED_CLIENTS
 
@@ -47,7 +47,7 @@ def clients(context: CliContext, principal: str | None, limit: int) -> None:
     shown = f", of which {len(info.clients):,} shown" if len(info.clients) < info.total else ""
     print(plural(info.total, "connection") + shown)
     if info.silent_nodes:
-        print(f"no response from {', '.join(info.silent_nodes)}")
+        print_line(f"no response from {', '.join(info.silent_nodes)}")
 
 
 async def count_clients(client: "AsyncClient") -> int | None:

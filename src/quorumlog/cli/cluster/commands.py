@@ -23,7 +23,15 @@ from quorumlog.cli.cluster.check_objects import check_objects
 from quorumlog.cli.cluster.clients import clients, count_clients
 from quorumlog.cli.cluster.recover_partitions import recover_partitions
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
-from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_note, print_table
+from quorumlog.cli.output import (
+    byte_size,
+    local_time,
+    plural,
+    print_json,
+    print_line,
+    print_note,
+    print_table,
+)
 from quorumlog.cli.usage import RATE_HEADERS, rate_cells
 from quorumlog.client.admin.member_views import difference, explanation, workers_of
 from quorumlog.client.reports.documents import members_document
@@ -91,7 +99,7 @@ def status(context: CliContext, workers: bool) -> None:
 def _print_status(info: "ClusterInfo", connections: int | None, by_worker: bool) -> None:
     leader = next((node.name for node in info.nodes if node.id == info.leader), info.leader)
     level = f", feature level {info.feature_level}" if info.feature_level else ""
-    print(
+    print_line(
         f"cluster {info.cluster_id}, metadata leader {leader or 'none'} (term {info.term}){level}"
     )
     if (restored := info.restored) is not None:
@@ -118,14 +126,14 @@ def _print_status(info: "ClusterInfo", connections: int | None, by_worker: bool)
     for node in info.nodes:
         if node.absent_since_ms:
             since = local_time(node.absent_since_ms)
-            print(f"{node.name or node.id} has {node.presence}, and was last seen {since}")
+            print_line(f"{node.name or node.id} has {node.presence}, and was last seen {since}")
         if node.replacement is not None:
-            print(_replacement(node.name or node.id, node.replacement))
+            print_line(_replacement(node.name or node.id, node.replacement))
         if node.lag_records or node.lag_bytes:
             lag = f"{plural(node.lag_records, 'record')} ({byte_size(node.lag_bytes)})"
-            print(f"{node.name or node.id} is about {lag} behind")
+            print_line(f"{node.name or node.id} is about {lag} behind")
         if node.exposed or node.unauthenticated:
-            print(f"{node.name or node.id} {_exposure(node)}")
+            print_line(f"{node.name or node.id} {_exposure(node)}")
     if sum(node.role == "voter" for node in info.nodes) == 2:
         print("two voters survive no failure, because the metadata needs both: add a third node")
     if info.available_feature_level != info.feature_level:
@@ -153,7 +161,8 @@ def _print_problems(info: "ClusterInfo") -> None:
     elif not any(node.exposed or node.unauthenticated for node in info.nodes):
         print("no problems")
     for problem in info.problems:
-        print(f"{problem.severity:<8}  {problem.message}\n{'':<8}  {problem.action}")
+        print_line(f"{problem.severity:<8}  {problem.message}")
+        print_line(f"{'':<8}  {problem.action}")
 
 
 def _no_majority(info: "ClusterInfo") -> Exception:
@@ -221,20 +230,20 @@ def can_stop(context: CliContext, node: str, wait_s: float, allow_unavailable: b
 
 def _print_stop(node: str, found: "StopInfo") -> None:
     if found.can_stop:
-        print(f"{node} can be stopped")
+        print_line(f"{node} can be stopped")
     else:
         partitions = plural(found.obstacle_count, "partition")
-        print(f"{node} cannot be stopped now, because of {partitions}:")
+        print_line(f"{node} cannot be stopped now, because of {partitions}:")
         for name, reason in list(found.obstacles.items())[:MAX_NAMED]:
-            print(f"  {name}: {reason}")
+            print_line(f"  {name}: {reason}")
         if found.obstacle_count > MAX_NAMED:
-            print(f"  and {found.obstacle_count - MAX_NAMED:,} more")
+            print_line(f"  and {found.obstacle_count - MAX_NAMED:,} more")
         for action in found.actions:
-            print(action)
+            print_line(action)
     if found.unavailable_count:
         named = ", ".join(found.unavailable[:MAX_NAMED])
         more = found.unavailable_count - min(len(found.unavailable), MAX_NAMED)
-        print(
+        print_line(
             f"{plural(found.unavailable_count, 'partition')} cannot be used while it is stopped: "
             f"{named}{f' and {more:,} more' if more else ''}"
         )
@@ -364,7 +373,7 @@ def transfer(context: CliContext, topic: str, partition: int, target: str | None
     if context.json:
         print_json({"topic": topic, "partition": partition, "leader": leader, "stays": stays})
     else:
-        print(f"partition {partition} of {topic} is led by {name}")
+        print_line(f"partition {partition} of {topic} is led by {name}")
         if not stays:
             print(
                 "the metadata could not be changed, so the leadership returns to the previous "

@@ -12,6 +12,7 @@ import click
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import local_time, plural, print_json
 from quorumlog.protocol.names import GROUP_TABLE, KAFKA_TRANSACTIONS, QUEUE_TABLE, SHARED_GROUPS
+from quorumlog.quoting import escaped
 
 if TYPE_CHECKING:
     from quorumlog.protocol._pb.quorumlog_pb2 import PartitionRecovery, RecoverPartitionsResponse
@@ -50,7 +51,12 @@ def recover_partitions(
     steps = [step for step in plan.partitions if not step.obstacle]
     asks = bool(steps) and not (yes or dry_run) and sys.stdin.isatty()
     if asks or not context.json:
-        print(*_plan_lines(plan), sep="\n", file=sys.stderr if asks else sys.stdout, flush=True)
+        print(
+            *map(escaped, _plan_lines(plan)),
+            sep="\n",
+            file=sys.stderr if asks else sys.stdout,
+            flush=True,
+        )
     if asks:
         click.confirm(f"Recover {plural(len(steps), 'partition')}?", abort=True, err=True)
     is_confirmed = bool(steps) and not dry_run and (yes or asks)
@@ -67,7 +73,7 @@ def recover_partitions(
         partitions = [_document(step, _name(step) not in remaining) for step in plan.partitions]
         print_json({"partitions": partitions, "omitted": plan.omitted, "done": is_done})
     elif is_confirmed:
-        print(*_outcome_lines(steps, remaining), sep="\n")
+        print(*map(escaped, _outcome_lines(steps, remaining)), sep="\n")
     elif steps:
         print("nothing was changed: to recover, run the command with --yes and without --dry-run")
     return 0 if is_done else 1

@@ -14,9 +14,10 @@ from quorumlog.cli.connect import (
     pass_context,
     with_client,
 )
-from quorumlog.cli.output import escaped, local_time, print_bytes, print_json, print_table
+from quorumlog.cli.output import local_time, print_bytes, print_json, print_table
 from quorumlog.client.reports.documents import change_document, entry_document
 from quorumlog.errors import InvalidArgument, NotFound
+from quorumlog.quoting import escaped
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient

@@ -19,9 +19,10 @@ from quorumlog.cli.connect import (
     server_options,
     with_client,
 )
-from quorumlog.cli.output import escaped, print_error, print_json, print_table
+from quorumlog.cli.output import print_error, print_json, print_table
 from quorumlog.errors import LockBusy, LockLost, NotFound, OutcomeUnknown, Unavailable
 from quorumlog.protocol.names import LOCKS_TABLE
+from quorumlog.quoting import escaped
 from quorumlog.runtime.system import require_posix
 
 if TYPE_CHECKING:

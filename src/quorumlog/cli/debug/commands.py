@@ -6,9 +6,10 @@ from datetime import UTC, datetime
 import click
 
 from quorumlog.cli.connect import CliContext, Seconds, pass_context, run_async, server_options
-from quorumlog.cli.output import byte_size, escaped, plural, print_json
+from quorumlog.cli.output import byte_size, plural, print_json
 from quorumlog.errors import ConfigError
 from quorumlog.net.addresses import parse_address
+from quorumlog.quoting import escaped
 
 
 @click.group()

@@ -5,7 +5,6 @@ one flaw in one file. The commands exit with ``DAMAGED`` if damage is found, or 
 repair.
 """
 
-import shlex
 import sys
 import time
 from dataclasses import asdict
@@ -17,6 +16,7 @@ import click
 
 from quorumlog.cli.connect import CliContext, pass_context
 from quorumlog.cli.output import plural, print_json, print_note, print_table
+from quorumlog.quoting import command_line
 from quorumlog.runtime.system import expand_home
 
 if TYPE_CHECKING:
@@ -347,8 +347,8 @@ def _print_reports(reports: "list[LogReport]") -> None:
     for report in reports:
         flaws = {it.flaw for it in report.findings if it.severity != "note" and not it.advice}
         if flaws - {"locked"}:
-            directory = shlex.quote(report.directory)
-            print(f"`quorumlog log repair {directory}` shows the possible repairs")
+            repair = command_line("quorumlog log repair {}", report.directory)
+            print(f"`{repair}` shows the possible repairs")
 
 
 def _remark(report: "LogReport") -> str:

@@ -12,6 +12,7 @@ from quorumlog.log.format.batch import ENCRYPTED, SPARSE, TRANSACTIONAL, Kind
 from quorumlog.log.format.compression import name_of
 from quorumlog.log.inspection.damage import Finding
 from quorumlog.log.inspection.dump import DumpedBatch
+from quorumlog.quoting import escaped
 from quorumlog.types import Record, given_time_ms
 
 _COLUMNS = "{:>10}  {:>12}  {:>8}  {:>5}  {:<8} {:>13}  {:<14}  {:<5} {:>9}  {:<20} {}"
@@ -195,15 +196,8 @@ def _print_record(record: Record, as_json: bool, is_confirmed: bool) -> None:
             document["unconfirmed"] = True
         print_json(document)
         return
-    key = "-" if record.key is None else _shown(record.key)
-    value = "-" if record.value is None else _shown(record.value)
+    key = "-" if record.key is None else escaped(record.key)
+    value = "-" if record.value is None else escaped(record.value)
     event_time = "" if time_ms is None else f"\tevent_time_ms={time_ms}"
     remark = "" if is_confirmed else "\tunconfirmed"
     print(f"{record.offset:>12}  {record.timestamp_ms:>13}  {key}\t{value}{event_time}{remark}")
-
-
-def _shown(data: bytes) -> str:
-    """Return ``data`` as one line of text, with escapes for control characters and invalid
-    UTF-8."""
-    text = data.decode(errors="backslashreplace")
-    return text if text.isprintable() else text.encode("unicode_escape").decode()

@@ -12,6 +12,7 @@ is committed only at the end.
 """
 
 import asyncio
+import codecs
 import os
 import signal
 import sys
@@ -37,7 +38,7 @@ from quorumlog.cli.connect import (
     topic_id_option,
     with_client,
 )
-from quorumlog.cli.output import print_bytes, print_error, print_note
+from quorumlog.cli.output import escaped_json, print_bytes, print_error, print_note
 from quorumlog.cli.positions import (
     Position,
     absolute,
@@ -51,6 +52,7 @@ from quorumlog.errors import InvalidArgument, OffsetOutOfRange
 from quorumlog.files.export.csv import CsvFieldsOutput, CsvOutput
 from quorumlog.files.export.output import LineOutput, Output
 from quorumlog.files.rows import Notify
+from quorumlog.quoting import command_line, escaped
 
 if TYPE_CHECKING:
     from quorumlog.client.blocking.client import Client
@@ -344,6 +346,9 @@ async def _print_in_format(
         if not (follow or commits):
             cleanup.enter_context(_marked_on_failure(output))
         await _print(consumer, output, count, commits)
+        for piece in output.rest():
+            _print_records(format, piece)
+            await asyncio.sleep(0)  # Ctrl-C takes effect only where the task waits
 
 
 def _open_output(format: _Format, cleanup: ExitStack) -> Output:
@@ -363,9 +368,25 @@ def _open_output(format: _Format, cleanup: ExitStack) -> Output:
 
 def _open_stream(format: _Format) -> CsvOutput | LineOutput:
     """Return an output that writes each record at once."""
+    write = partial(_print_records, format)
     if format.name == "csv":
-        return CsvOutput(print_bytes, format.escapes, format.notify)
-    return LineOutput(print_bytes, format.name, format.notify)
+        return CsvOutput(write, format.escapes, format.notify)
+    return LineOutput(write, format.name, format.notify)
+
+
+def _print_records(format: _Format, data: bytes) -> None:
+    """Write whole records to stdout. A terminal would obey the control characters that a producer
+    has put into them, so it gets escapes, unless the format is raw."""
+    if not sys.stdout.isatty() or format.name == "raw":
+        print_bytes(data)
+    elif format.name == "json":
+        print_bytes(escaped_json(data.decode()).encode())
+    else:
+        lines = data.removeprefix(codecs.BOM_UTF8).replace(b"\r\n", b"\n")
+        shown = escaped(lines, keep="\n\t").encode()
+        if shown != lines:
+            format.notify("a terminal gets escapes for control characters: --output raw has none")
+        print_bytes(shown)
 
 
 @contextmanager
@@ -400,9 +421,6 @@ async def _print(consumer: "Consumer", output: Output, count: int | None, commit
         output.add_page(part)
         if count is not None:
             count -= part.count_records()
-    for piece in output.rest():
-        print_bytes(piece)
-        await asyncio.sleep(0)  # Ctrl-C takes effect only where the task waits
 
 
 def _consume_in_group(
@@ -453,10 +471,13 @@ def _next_records(
     try:
         return consumer.getmany(_GROUP_POLL_S, limit)
     except OffsetOutOfRange as error:
-        error.args = (
-            f"{error.args[0]}. To continue, run `quorumlog group reset {consumer.group} --topic "
-            f"{error.topic} --partition {error.partition} --to earliest`",
+        command = command_line(
+            "quorumlog group reset {} --topic {} --partition {} --to earliest",
+            consumer.group,
+            error.topic,
+            error.partition,
         )
+        error.args = (f"{error.args[0]}. To continue, run `{command}`",)
         raise
 
 

@@ -8,7 +8,6 @@ the start of that file which an earlier command has set aside. An ``Excerpt`` ha
 options with which some rows of a file give the same records in a file of their own.
 """
 
-import shlex
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final
@@ -20,6 +19,7 @@ from quorumlog.cli.records.produce_request import Request
 from quorumlog.errors import InvalidArgument
 from quorumlog.files.importing.rejects import RejectsFile
 from quorumlog.files.rows import BadRow, Excerpt, Notify
+from quorumlog.quoting import command_line
 
 SHOWN_REASONS: Final = 10
 
@@ -77,8 +77,9 @@ def _command_for(request: Request, path: str, format: str, excerpt: Excerpt) -> 
     """Return the command that reads the rejects as this one has read the input."""
     # The bad rows of a Parquet file are stored as lines of JSON.
     format = "jsonl" if format == "parquet" else format
-    arguments = ["quorumlog", "produce", request.topic, path, "--input", format]
+    options = ["--input", format]
     if request.partition is not None:
-        arguments += ["--partition", str(request.partition)]
+        options += ["--partition", str(request.partition)]
     # Of two values of an option, the later one counts.
-    return shlex.join([*arguments, *given_arguments(format), *excerpt.options])
+    options += [*given_arguments(format), *excerpt.options]
+    return command_line("quorumlog produce {} {}", request.topic, path, options=options)

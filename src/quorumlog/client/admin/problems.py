@@ -10,7 +10,6 @@ nodes of earlier releases.
 runs several. The ``state`` of a node or a worker is what gossip says about it.
 """
 
-import shlex
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -19,6 +18,7 @@ from quorumlog.client.admin.member_views import workers_of
 from quorumlog.client.models import ClusterInfo, NodeInfo, ProblemInfo, cluster_info
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.releases import release_of
+from quorumlog.quoting import command_line
 
 MAX_CLOSED: Final = 5
 """This number of closed replicas get a problem each. The others are only counted."""
@@ -79,7 +79,8 @@ def _without_leader(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Fi
         action = "Start a majority of the replicas."
         if status.leaderless:
             topic = status.leaderless[0].rpartition("/")[0]
-            action += f" `quorumlog topic describe {topic}` shows their nodes."
+            describe = command_line("quorumlog topic describe {}", topic)
+            action += f" `{describe}` shows their nodes."
         if info.has_majority:
             action += " If they are lost for good, run `quorumlog cluster recover-partitions`."
         yield _Finding(message, action)
@@ -150,8 +151,8 @@ def _not_running(node: NodeInfo, info: ClusterInfo) -> _Finding:
     # A removal changes the metadata, which needs a majority.
     if info.has_majority:
         is_unique = sum(other.name == node.name for other in info.nodes) == 1
-        name = shlex.quote(_name(node) if is_unique else node.id)
-        action += f", or run `quorumlog cluster remove {name}` if it will not return"
+        remove = command_line("quorumlog cluster remove {}", _name(node) if is_unique else node.id)
+        action += f", or run `{remove}` if it will not return"
     return _Finding(f"{_name(node)} is down: {reason}", f"{action}.", node.id)
 
 
@@ -161,7 +162,8 @@ def _workers_down(node: NodeInfo, status: pb.ClusterStatus) -> Iterator[_Finding
             action = "Its node starts it again: see the log of the node for the reason."
             # Worker 0 has the id of the node, so that command would remove the whole node.
             if worker.id != node.id:
-                action += f" If its directory is lost, run `quorumlog cluster remove {worker.id}`."
+                remove = command_line("quorumlog cluster remove {}", worker.id)
+                action += f" If its directory is lost, run `{remove}`."
             yield _Finding(f"worker {worker.name} does not respond", action, node.id)
 
 

@@ -39,6 +39,7 @@ from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_config import COMPACT
 from quorumlog.protocol.topic_id import parse_topic_id
+from quorumlog.quoting import command_line
 from quorumlog.runtime.calling_thread import enter_loop
 from quorumlog.types import (
     Appended,
@@ -247,9 +248,10 @@ class AsyncTopicLog:
                 "or scavenge"
             )
         if not topic.config.key_index or not await self._uses_one_partition(topic):
+            command = command_line("quorumlog topic alter {} --key-index on", self._topic)
             refusal = InvalidArgument(
                 f"topic {self._topic} cannot hold an event store: it must have one partition and "
-                f"a key index (`quorumlog topic alter {self._topic} --key-index on`)"
+                f"a key index (`{command}`)"
             )
             raise self._client._nodes.advised(refusal)
         return topic.id

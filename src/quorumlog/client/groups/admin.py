@@ -10,7 +10,6 @@ there.
 """
 
 import asyncio
-import shlex
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -64,6 +63,7 @@ from quorumlog.protocol.names import (
 )
 from quorumlog.protocol.table_limits import ALL_TRANSACTIONS
 from quorumlog.protocol.topic_id import first_group_of, text_of
+from quorumlog.quoting import command_line
 from quorumlog.runtime import checks
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.runtime.complete_reads import complete_read
@@ -300,9 +300,10 @@ class Group:
             deletions = [(key, None) for key in stored.keys_of(topics)]
             # In a later attempt, the earlier ones may have deleted all keys.
             if not deletions and attempt == 0:
+                command = command_line("quorumlog group describe {}", self.name)
                 raise InvalidArgument(
                     f"group {self.name!r} does not have topic {topic!r}: see its topics with "
-                    f"`quorumlog group describe {shlex.quote(self.name)}`"
+                    f"`{command}`"
                 )
             if await self._write(table, stored.generation, deletions, kind):
                 return

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.reports.documents import Document
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.quoting import command_line
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +28,7 @@ class TopicDeletion:
             return "it can be brought back only if `quorumlog topic list --deleted` shows it"
         if not response.kept_until_ms:
             return f"it cannot be brought back, except from a backup: {response.reason}"
-        undelete = f"`quorumlog topic undelete {self.name}`"
+        undelete = f"`{command_line('quorumlog topic undelete {}', self.name)}`"
         until = time_text(response.kept_until_ms)
         if response.full_nodes:
             return (

@@ -8,15 +8,16 @@ from typing import Final
 
 from quorumlog.errors import InvalidArgument, NotFound, QuorumlogError, TopicExists
 
+# A name that begins with a dash is at the end of its command.
 _REPLACEMENTS: Final = (
-    (r"`quorumlog topic create ([^\s`]+)`", r'`client.create_topic("\1")`'),
+    (r"`quorumlog topic create (?:-- )?([\w.-]+)`", r'`client.create_topic("\1")`'),
     (
-        r"`quorumlog topic create (\S+) --table on`",
-        r'`client.create_topic("\1", config={"table": True})`',
+        r"`quorumlog topic create (?:([\w.-]+) --table on|--table on -- ([\w.-]+))`",
+        r'`client.create_topic("\1\2", config={"table": True})`',
     ),
     (
-        r"`quorumlog topic alter (\S+) --key-index on`",
-        r'`client.alter_topic("\1", config={"key_index": True})`',
+        r"`quorumlog topic alter (?:([\w.-]+) --key-index on|--key-index on -- ([\w.-]+))`",
+        r'`client.alter_topic("\1\2", config={"key_index": True})`',
     ),
     (r"`quorumlog group list`", "`client.list_groups()`"),
 )

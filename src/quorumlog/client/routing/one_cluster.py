@@ -22,6 +22,7 @@ from quorumlog.errors import (
     WrongCluster,
 )
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.quoting import shell_word
 from quorumlog.runtime.logger import get_logger
 
 SURVEY_TIMEOUT_S: Final = 2.0
@@ -201,7 +202,7 @@ def _conflict_of(answers: Mapping[str, pb.Metadata]) -> str:
         return ""
     clusters = "; ".join(f"cluster {name} at {', '.join(at)}" for name, at in addresses.items())
     commands = " and ".join(
-        f"`quorumlog cluster status --server {at[0]}`" for at in addresses.values()
+        f"`quorumlog cluster status --server {shell_word(at[0])}`" for at in addresses.values()
     )
     return (
         f"the addresses of this client belong to different clusters ({clusters}): compare "

@@ -9,7 +9,6 @@ on its way, so it keeps all its digits.
 """
 
 import re
-import shlex
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import field, replace
@@ -20,6 +19,7 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument
 from quorumlog.files.rows import Notify, ReadOptions, json_string, key_of_number, shown
 from quorumlog.files.times import Time, order_shown_by, parse_time
+from quorumlog.quoting import shell_word
 
 _NULLS: Final = ("NA", "N/A", "n/a", "#N/A", "NULL", "null", "None", "NaN", "nan", "\\N")
 """The spellings of a missing value, unless ``--null`` names others."""
@@ -370,4 +370,4 @@ def _nulls_in_text(
 
 
 def _type_option(survey: Survey, kind: str) -> str:
-    return "--type " + shlex.quote(f"{survey.name}={kind}")
+    return "--type " + shell_word(f"{survey.name}={kind}")

@@ -9,7 +9,6 @@ footer, as its last piece, so a failed export is never a valid file.
 """
 
 import io
-import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from typing import IO, Final
 
@@ -22,6 +21,7 @@ from quorumlog.errors import InvalidArgument
 from quorumlog.files.export.fields import note_renamed, unfit_value
 from quorumlog.files.export.output import Output, Write
 from quorumlog.files.rows import Notify, shown
+from quorumlog.quoting import shell_word
 
 ROW_GROUP_BYTES: Final = 32 * 1024 * 1024
 """Rows are collected until they have this size in memory, and are then encoded together."""
@@ -107,7 +107,7 @@ def _error_of(misfit: MisfitRow, rows: pa.RecordBatch) -> InvalidArgument:
     if misfit.field is None:
         advice = "Leave out --fields"
     else:
-        setting = shlex.quote(f"{misfit.field}=VARCHAR")
+        setting = shell_word(f"{misfit.field}=VARCHAR")
         advice = f"Pass another type: --type {setting} takes any value"
     partition, offset = (rows[name][misfit.row].as_py() for name in ("partition", "offset"))
     return unfit_value(partition, offset, f"{misfit.problem}. {advice}")

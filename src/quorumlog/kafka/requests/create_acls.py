@@ -8,7 +8,6 @@ allows anything new. And a denial for one user at one host is stored for all hos
 that it limits may come in another request. It still gets an error, which says so.
 """
 
-import shlex
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -28,6 +27,7 @@ from quorumlog.kafka.wire.messages.create_acls import (
     CreateAclsResponse,
 )
 from quorumlog.permissions.rules import DENY, WILDCARD, Rule
+from quorumlog.quoting import shell_words
 
 _WITHHELD: Final = (
     "this ACL was not stored, because a denial in the same request was refused: correct that "
@@ -96,10 +96,10 @@ def _for_all_hosts(call: Call, acl: Acl) -> Rule | None:
 
 
 def _was_widened(rule: Rule) -> InvalidArgument:
-    words = shlex.join([rule.principal, rule.operation, rule.resource])
+    words = [rule.principal, rule.operation, rule.resource]
     return InvalidArgument(
         "a rule applies to all hosts, so this denial was stored with the host *. To undo that, run "
-        f"`quorumlog permissions remove --deny -- {words}`"
+        f"`quorumlog permissions remove --deny -- {shell_words(words)}`"
     )
 
 

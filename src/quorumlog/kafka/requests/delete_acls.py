@@ -7,7 +7,6 @@ Nobody may gain by a request more than it says. So if an ACL that allows has to 
 stay too. And a denial on ``*`` stays while it limits a rule on tables, which no ACL shows.
 """
 
-import shlex
 from dataclasses import asdict
 from typing import Final
 
@@ -26,6 +25,7 @@ from quorumlog.kafka.wire.messages.delete_acls import (
 )
 from quorumlog.permissions.policy import Policy
 from quorumlog.permissions.rules import ALL, DENY, DESCRIBE, TABLE, WILDCARD, Rule
+from quorumlog.quoting import shell_words
 
 _MAX_FILTERS: Final = 1000
 _MAX_MATCHES: Final = 100_000
@@ -117,10 +117,10 @@ def _limits(denial: Rule, rule: Rule) -> bool:
 
 def _is_part_of(rule: Rule) -> InvalidArgument:
     flags = ["--deny"] if rule.effect == DENY else []
-    words = shlex.join([*flags, "--", rule.principal, rule.operation, rule.resource])
+    words = [*flags, "--", rule.principal, rule.operation, rule.resource]
     return InvalidArgument(
         f"this ACL is only a part of the rule `{rule}`: remove that with `quorumlog permissions "
-        f"remove {words}`"
+        f"remove {shell_words(words)}`"
     )
 
 

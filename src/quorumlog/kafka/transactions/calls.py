@@ -19,6 +19,7 @@ from quorumlog.kafka.lookups import READ_LIMIT_S, reading_within
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.permissions.rules import TRANSACTIONAL_ID
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
+from quorumlog.quoting import command_line
 
 
 class Codes(NamedTuple):
@@ -100,8 +101,9 @@ async def create_table_if_missing(call: Call) -> None:
             await call.node.groups.client._groups.port(name).open(is_cached=False)
         await wait_for_metadata(metadata, lambda: metadata.has_topic(name), READ_LIMIT_S)
     if not metadata.topic(name).config.table:
+        command = command_line("quorumlog topic delete {}", name)
         raise Refusal(
             Code.INVALID_REQUEST,
             f"transactions need a table with the name of topic {name!r}: copy its records, and "
-            f"delete it with `quorumlog topic delete {name}`",
+            f"delete it with `{command}`",
         )

@@ -15,6 +15,7 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 from quorumlog.errors import ConfigError
+from quorumlog.quoting import shell_word
 from quorumlog.runtime.lifetimes import Lifetime
 
 _NOT_TEXT: Final = bytes([0, *range(128, 256)])
@@ -99,7 +100,8 @@ def key_in(data: bytes, path: str) -> bytes:
     label, body = _blocks(data, path, _KEYS, "a private key", "pkey")[0]
     if label == _ENCRYPTED_KEY or "Proc-Type:" in body:
         raise ConfigError(
-            f"{path} is encrypted: store the key without a password, with `openssl pkey -in {path}`"
+            f"{path} is encrypted: store the key without a password, with "
+            f"`openssl pkey -in {shell_word(path)}`"
         )
     try:
         return _encode(label, _decode(body))
@@ -147,16 +149,17 @@ def _blocks(
 
 
 def _other_format(data: bytes, labels: list[str], path: str, command: str) -> str:
+    word = shell_word(path)
     if "PKCS7" in labels:
-        return f"it is PKCS#7: convert it with `openssl pkcs7 -print_certs -in {path}`"
+        return f"it is PKCS#7: convert it with `openssl pkcs7 -print_certs -in {word}`"
     if labels:
         return f"it has only: {', '.join(dict.fromkeys(labels))}"
     if _PKCS12.match(data):
-        return f"it is PKCS#12: convert it with `openssl pkcs12 -nodes -in {path}`"
+        return f"it is PKCS#12: convert it with `openssl pkcs12 -nodes -in {word}`"
     if _DER.match(data):
-        return f"it is DER: convert it with `openssl {command} -inform DER -in {path}`"
+        return f"it is DER: convert it with `openssl {command} -inform DER -in {word}`"
     if data.lstrip().startswith(base64.b64encode(b"-----BEGI")):
-        return f"it is encoded once more: decode it with `base64 -d < {path}`"
+        return f"it is encoded once more: decode it with `base64 -d < {word}`"
     return "no line begins with -----BEGIN" if data.strip() else "it is empty"
 
 

@@ -37,6 +37,7 @@ from quorumlog.ports import Member, Membership, MemberState
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.releases import Level, level_text, release_of
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.quoting import shell_word
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId
@@ -432,7 +433,7 @@ class Bootstrap:
             return {
                 "hint": "a cluster exists, and takes new nodes only while a majority of it runs: "
                 "start its nodes with their own data directories, or see `quorumlog cluster "
-                f"status --server {self._in_clusters()[0].tags['rpc']}`"
+                f"status --server {shell_word(self._in_clusters()[0].tags['rpc'])}`"
             }
         if not self._expect or self._may_form():
             return {}

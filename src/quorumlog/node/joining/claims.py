@@ -9,13 +9,13 @@ restored cluster never yields, so no stray node can stop it.
 """
 
 import json
-import shlex
 from dataclasses import asdict
 from typing import Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import WrongCluster
 from quorumlog.ports import Disk
+from quorumlog.quoting import command_line, shell_word
 from quorumlog.runtime.durable_files import replace_file
 from quorumlog.types import NodeId
 
@@ -44,13 +44,13 @@ class Claim:
     def how_to_join(self) -> str:
         """Return the flag with which a new node joins that cluster, for use in a sentence."""
         if self.gossip_address:
-            return f"`--join {shlex.quote(self.gossip_address)}`"
+            return f"`--join {shell_word(self.gossip_address)}`"
         return f"the gossip address of the node at {self.address} in --join"
 
     def removal(self) -> str:
         """Return the command that ends the claim."""
-        member, server = shlex.quote(self.member or "NODE"), shlex.quote(self.address)
-        return f"`quorumlog cluster remove {member} --server {server}`"
+        member = self.member or "NODE"
+        return f"`{command_line('quorumlog cluster remove {} --server {}', member, self.address)}`"
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,15 +82,15 @@ class Standing:
 
 def refusal(claim: Claim, directory: str) -> WrongCluster:
     """Return the error of the node in ``directory``, which has yielded to ``claim``."""
-    aside = shlex.quote(f"{directory}.second-cluster")
+    aside = shell_word(f"{directory}.second-cluster")
     return WrongCluster(
         f"this node has formed a new cluster in {directory}, but its address belongs to a member "
         f"of cluster {claim.cluster_id}, which runs at {claim.address}. So it does not serve. "
         "If the member's disk is not mounted, mount it and start the node again. If the member's "
-        f"data is lost, run `mkdir {aside} && mv {shlex.quote(directory)}/* {aside}`, start the "
+        f"data is lost, run `mkdir {aside} && mv {shell_word(directory)}/* {aside}`, start the "
         f"node with {claim.how_to_join()}, and then remove the lost member with {claim.removal()}. "
         "If you want a new cluster at this address, stop all nodes of the other one, run "
-        f"`rm {shlex.quote(f'{directory}/{CLAIM_NAME}')}`, and start the node again"
+        f"`rm {shell_word(f'{directory}/{CLAIM_NAME}')}`, and start the node again"
     )
 
 

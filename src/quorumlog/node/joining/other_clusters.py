@@ -23,6 +23,7 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.node.joining.claims import Claim, Standing
 from quorumlog.ports import Member
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
+from quorumlog.quoting import command_line, shell_word
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.types import NodeId
@@ -204,13 +205,17 @@ class OtherClusters:
         member = self._metadata.node(suspect.occupies) if suspect.occupies else None
         if member is not None:
             name = member.name or member.id
+            remove = command_line(
+                "quorumlog cluster remove {} --server {}", member.id, self._address
+            )
+            join = f"--join {shell_word(self._gossip_address)}"
             return Conflict(
                 f"a node of another cluster, {suspect.cluster_id}, runs at {address}, the address "
                 f"of {name}",
                 f"Stop the node at {address}, and leave the other nodes as they are. If the disk "
                 f"of {name} is not mounted, mount it and start the node again. If its data is "
-                f"lost, start it with an empty data directory and `--join {self._gossip_address}`, "
-                f"and run `quorumlog cluster remove {member.id} --server {self._address}`. If "
+                f"lost, start it with an empty data directory and `{join}`, "
+                f"and run `{remove}`. If "
                 f"{other} is meant to replace this one, stop this one instead.",
             )
         if claim is None:

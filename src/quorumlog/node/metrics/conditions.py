@@ -15,7 +15,6 @@ has their present values, and earlier ones for the families in :data:`OVER_TIME`
 the number of names, a metric has one series with the label ``OTHER`` for all further names.
 """
 
-import shlex
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import field
@@ -31,7 +30,9 @@ from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.history import History
 from quorumlog.node.metrics.limits import LIMITS, NEAR_SHARE
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.names import MAX_GROUP_CHARACTERS
 from quorumlog.protocol.wire_errors import clip
+from quorumlog.quoting import command_line, escaped
 from quorumlog.runtime.lifetimes import Lifetime
 from quorumlog.runtime.metrics import OTHER, Family, Labels
 
@@ -298,7 +299,8 @@ def _moves_wait(node: NodeFacts) -> Iterator[Finding]:
         cancel = "quorumlog cluster cancel-moves"
         if node.waiting_moves:
             name, obstacle = min(node.waiting_moves.items())
-            cancel += f" {name.replace('/', ' ')}"
+            arguments = name.split("/")
+            cancel = command_line(cancel + " {}" * len(arguments), *arguments)
             first = f"the move of {name} waits, because {obstacle}"
             message = first if count == 1 else f"{message}; {first}"
         yield Finding(
@@ -419,7 +421,7 @@ def _aborted_not_purged(node: NodeFacts) -> Iterator[Finding]:
                 "Start the nodes for which it waits, free space on their disks, or replace them."
             )
         else:
-            describe = f"quorumlog topic describe {late.partition.partition('/')[0]}"
+            describe = command_line("quorumlog topic describe {}", late.partition.partition("/")[0])
             action = f"Look for an old open transaction or a move in `{describe}`."
         yield Finding(message, action, of_node=False, topic="" if topic == OTHER else topic)
 
@@ -487,10 +489,10 @@ def _backup_too_old(node: NodeFacts) -> Iterator[Finding]:
 
 def _group_lags(node: NodeFacts) -> Iterator[Finding]:
     for (group, topic), lag_s in _above(_MAX_LAG_S, node.metrics, f.LAG_SECONDS):
+        describe = command_line("quorumlog group describe {}", group)
         yield _of_reader(
-            f"group {group} is {lag_s // 60:,.0f} minutes behind in {topic}",
-            f"See `quorumlog group describe {shlex.quote(group)}`. Check or add members, or "
-            "delete the group if it is not used.",
+            f"group {_shortened(group)} is {lag_s // 60:,.0f} minutes behind in {topic}",
+            f"See `{describe}`. Check or add members, or delete the group if it is not used.",
             node,
             group,
             topic,
@@ -499,10 +501,10 @@ def _group_lags(node: NodeFacts) -> Iterator[Finding]:
 
 def _checkpoint_lags(node: NodeFacts) -> Iterator[Finding]:
     for (name, topic), _ in _above(_MAX_LAG_S, node.metrics, f.CHECKPOINT_LAG_SECONDS):
+        delete = command_line("quorumlog checkpoint delete {} {}", topic, name)
         yield _of_reader(
             f"checkpoint {name} is more than ten minutes behind in {topic}",
-            "Check its consumer, or run `quorumlog checkpoint delete "
-            f"{topic} {shlex.quote(name)}` if it is not used.",
+            f"Check its consumer, or run `{delete}` if it is not used.",
             node,
             name,
             topic,
@@ -511,10 +513,10 @@ def _checkpoint_lags(node: NodeFacts) -> Iterator[Finding]:
 
 def _dead_letters(node: NodeFacts) -> Iterator[Finding]:
     for (group, topic), count in _above(0, node.metrics, f.DEAD_LETTERS):
+        listing = command_line("quorumlog dead-letters list {} --topic {}", group, topic)
         yield _of_reader(
             f"queue {group} has {count:,.0f} dead letter{'s' * (count != 1)} of {topic}",
-            f"See `quorumlog dead-letters list {group} --topic {topic}`, and redrive or delete "
-            "them.",
+            f"See `{listing}`, and redrive or delete them.",
             node,
             group,
             topic,
@@ -523,13 +525,20 @@ def _dead_letters(node: NodeFacts) -> Iterator[Finding]:
 
 def _queue_blocked(node: NodeFacts) -> Iterator[Finding]:
     for (group, topic), _ in _above(0, node.metrics, f.BLOCKED):
+        describe = command_line("quorumlog queue describe {}", group)
         yield _of_reader(
             f"queue {group} has too many unfinished records of {topic}, and later ones wait",
-            f"See `quorumlog queue describe {group}`, and the limits of queues.",
+            f"See `{describe}`, and the limits of queues.",
             node,
             group,
             topic,
         )
+
+
+def _shortened(group: str) -> str:
+    """Return a group id for a message, whose end a long id would push beyond the size limit."""
+    rest = "…" if len(group) > MAX_GROUP_CHARACTERS else ""
+    return escaped(group[:MAX_GROUP_CHARACTERS]) + rest
 
 
 def _above(limit: float, metrics: History, family: Family) -> list[tuple[Labels, float]]:

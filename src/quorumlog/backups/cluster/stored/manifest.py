@@ -27,7 +27,6 @@ a part of the format, which docs/reference/format.md describes.
 import gzip
 import json
 import re
-import shlex
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -45,6 +44,7 @@ from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.log.format.batch import BatchHeader
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot
 from quorumlog.protocol.releases import release_of
+from quorumlog.quoting import command_line
 from quorumlog.types import Index, Offset, RaftGroupId, Term
 
 FORMAT: Final = 3
@@ -77,10 +77,8 @@ DAMAGED: Final = "damaged"
 
 def another_backup(location: str = "LOCATION") -> str:
     """Return the advice for a backup that is damaged."""
-    return (
-        f"Choose another one with --backup: `quorumlog cluster backups {shlex.quote(location)} "
-        "--verify` shows which are intact"
-    )
+    command = command_line("quorumlog cluster backups {} --verify", location)
+    return f"Choose another one with --backup: `{command}` shows which are intact"
 
 
 class Boundary(NamedTuple):

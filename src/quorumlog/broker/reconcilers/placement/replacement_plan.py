@@ -24,6 +24,7 @@ from quorumlog.broker.status.safety import (
 )
 from quorumlog.errors import UnsafeChange
 from quorumlog.ports import MemberState
+from quorumlog.quoting import command_line
 from quorumlog.types import NodeId
 
 _UNKNOWN: Final[LedGroups] = {}
@@ -65,10 +66,9 @@ def find_obstacle(
     """
     if node.status is not MembershipStatus.ACTIVE:
         name = argument_for(metadata, node.id)
-        return (
-            f"an operator has set it to {node.status}: `quorumlog cluster drain {name} --undo` or "
-            f"`quorumlog cluster remove {name}` ends that"
-        )
+        undo = command_line("quorumlog cluster drain {} --undo", name)
+        remove = command_line("quorumlog cluster remove {}", name)
+        return f"an operator has set it to {node.status}: `{undo}` or `{remove}` ends that"
     if others_down:
         return (
             f"{names_of(metadata, others_down)} cannot be reached either, and only one node at a "

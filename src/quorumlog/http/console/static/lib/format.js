@@ -26,6 +26,27 @@ export function duration(seconds) {
 }
 
 /**
+ * Returns a command to paste into a shell. The names of topics and tables need no quotes, but one
+ * that begins with a dash must follow `--`.
+ * @param {string} start
+ * @param {string[]} words the arguments
+ * @param {string[]} options
+ */
+export function commandLine(start, words, ...options) {
+  const hasDash = words.some((word) => word.startsWith("-"));
+  const rest = hasDash ? [...options, "--", ...words] : [...words, ...options];
+  return [start, ...rest.map(plainWord)].join(" ");
+}
+
+/**
+ * A link can put any text in place of a name. Such text must not reach a shell.
+ * @param {string} word
+ */
+export function plainWord(word) {
+  return /^[\w.-]+$/.test(word) ? word : "NAME";
+}
+
+/**
  * Explains the value of a setting of topics, if there is something to explain.
  * @param {string} setting
  * @param {number} value

@@ -2,7 +2,7 @@
 
 import * as api from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { number } from "../lib/format.js";
+import { number, plainWord } from "../lib/format.js";
 import { byPrefix } from "../lib/live.js";
 import { text } from "../lib/payload.js";
 import { empty, heading } from "../lib/widgets.js";
@@ -32,7 +32,7 @@ export function locksView(page) {
  * @param {string} table
  */
 export function lockList(page, table) {
-  const option = table === LOCKS_TABLE ? "" : ` --table ${table}`;
+  const option = table === LOCKS_TABLE ? "" : ` --table ${plainWord(table)}`;
   return byPrefix(page, {
     label: "Locks",
     columns: COLUMNS,

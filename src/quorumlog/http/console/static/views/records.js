@@ -2,7 +2,7 @@
 
 import * as api from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { number, plural } from "../lib/format.js";
+import { commandLine, number, plural } from "../lib/format.js";
 import { once } from "../lib/live.js";
 import { openRecords, partitionField, recordTable, startFields } from "../lib/records.js";
 import { empty, form, pageLink, submitButton } from "../lib/widgets.js";
@@ -134,7 +134,7 @@ function ofSeveral(page, { partitions, cursor, at_end }) {
  */
 function nothing(page, { partitions }) {
   if (partitions.every(({ start, end }) => start === end)) {
-    const command = `echo hello | quorumlog produce ${page.name}`;
+    const command = commandLine("echo hello | quorumlog produce", [page.name]);
     return empty("No records", "Append one, or choose another partition.", command);
   }
   return empty("No records here", "This is the end, or these records were compacted or aborted.");

@@ -4,6 +4,7 @@ import * as api from "../lib/api.js";
 import { confirmButton, showDialog } from "../lib/dialogs.js";
 import { h, update } from "../lib/dom.js";
 import { number, plural } from "../lib/format.js";
+import { printable } from "../lib/payload.js";
 import { startFields } from "../lib/records.js";
 import { failure, field, form, input, notice, select, table } from "../lib/widgets.js";
 
@@ -24,7 +25,7 @@ const COLUMNS = [
  * @param {(message: string) => void} done
  */
 export function showReset(signal, group, topics, done) {
-  const title = `Reset ${group.name}`;
+  const title = `Reset ${printable(group.name)}`;
   if (group.members.length) {
     const members = plural(group.members.length, "member");
     showDialog(

@@ -2,7 +2,7 @@
 
 import * as api from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { duration, number } from "../lib/format.js";
+import { commandLine, duration, number } from "../lib/format.js";
 import { byName, byPrefix, once } from "../lib/live.js";
 import { link } from "../lib/page.js";
 import { text, viewer } from "../lib/payload.js";
@@ -85,7 +85,11 @@ function keyList(page) {
       const { entries, has_more } = await api.entries(page.signal, page.name, { prefix, after });
       return { rows: entries, next: has_more && entries.at(-1)?.key };
     },
-    none: empty("No keys", "This table is empty.", `quorumlog kv put ${page.name} KEY VALUE`),
+    none: empty(
+      "No keys",
+      "This table is empty.",
+      commandLine("quorumlog kv put", [page.name, "KEY", "VALUE"]),
+    ),
   });
 }
 

@@ -2,7 +2,7 @@
 
 import * as api from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
-import { number, plural } from "../lib/format.js";
+import { commandLine, number, plural } from "../lib/format.js";
 import { ApiError } from "../lib/http.js";
 import { sleep, visible } from "../lib/live.js";
 import { openRecords, partitionField, recordTable } from "../lib/records.js";
@@ -157,7 +157,7 @@ class Tail {
     const skipped = `More than ${number(MAX_RECORDS_PER_S)} records arrived in a second, so the tail has skipped some. Records and Search have all of them.`;
     update(this.messages, this.#problem, this.#hasSkipped && notice("neutral", skipped));
     if (pausedAt !== null) return;
-    const command = `echo hello | quorumlog produce ${this.#page.name}`;
+    const command = commandLine("echo hello | quorumlog produce", [this.#page.name]);
     const waiting =
       state !== "ended" &&
       empty("Waiting for records", "New records appear here when they are committed.", command);

@@ -2,7 +2,7 @@
 
 import * as api from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { number, size } from "../lib/format.js";
+import { commandLine, number, size } from "../lib/format.js";
 import { filtered, live } from "../lib/live.js";
 import { link } from "../lib/page.js";
 import { text } from "../lib/payload.js";
@@ -16,7 +16,7 @@ const COLUMNS = [
     title: "Consumer",
     kind: "wide",
     cell: ({ name, kind }) =>
-      kind === "checkpoint" ? text(name) : h("a", { href: link(["groups", name]) }, name),
+      kind === "checkpoint" ? text(name) : h("a", { href: link(["groups", name]) }, text(name)),
   },
   { title: "Kind", cell: ({ kind }) => (kind === "checkpoint" ? kind : KINDS[kind]) },
   {
@@ -52,7 +52,7 @@ export function usageTab(page) {
   const none = empty(
     "No consumers",
     "Checkpoints appear here, and the groups and queues that you may read.",
-    `quorumlog consume ${name} --group billing`,
+    commandLine("quorumlog consume", [name], "--group", "billing"),
   );
   const missing = "Some may be missing: a leader has not responded, or there are too many groups.";
   const list = live(

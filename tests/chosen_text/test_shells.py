@@ -1,0 +1,284 @@
+"""Suggested commands and completions in the real shells: each text arrives as one argument.
+
+A new message with a command is a line in ``ADVICE``. In the shells, ``quorumlog`` is a script that
+only writes down its arguments.
+"""
+
+import ast
+import copy
+import os
+import pty
+import re
+import select
+import shutil
+import signal
+import subprocess
+import threading
+from contextlib import contextmanager, suppress
+
+import click
+import pytest
+
+from chosen_text.texts import ARGUMENTS, LONG, check_terminal_text
+from docs.texts import files
+from quorumlog.broker.table_deletion import refusal as deletion_refusal
+from quorumlog.cli import completion
+from quorumlog.cli.connect import CliContext
+from quorumlog.cli.main import cli
+from quorumlog.cli.output import print_error
+from quorumlog.client.routing.advice import advise_in_python
+from quorumlog.errors import InvalidArgument, UnknownTopic
+from quorumlog.node.metrics import families
+from quorumlog.node.metrics.conditions import OVER_TIME, NodeFacts, problems_of
+from quorumlog.node.metrics.history import History
+from quorumlog.quoting import command_line, shell_word
+from quorumlog.runtime.metrics import Samples
+
+SHELLS = {"bash": ["--norc"], "zsh": ["-f"], "fish": ["--no-config"]}
+
+# A completion is computed by the test's process, because starting Python for each takes too long.
+_SCRIPT = r"""#!/bin/sh
+if [ -n "$_QUORUMLOG_COMPLETE" ]; then
+    printf '%s\0' "$@" >"$HOME/request"
+    cat "$HOME/response"
+else
+    printf '%s\0' "$@" END >>"$HOME/arguments"
+fi
+"""
+
+
+def action_for(family, *labels):
+    history = History(OVER_TIME, 0)
+    history.add(Samples({family: {labels: 1e6}}), 60)
+    [problem] = problems_of(NodeFacts("id", "a", history, 0))
+    check_terminal_text(problem.message if family is families.LAG_SECONDS else "")
+    return problem.action
+
+
+ADVICE = {
+    "GroupLags": lambda text: action_for(families.LAG_SECONDS, text, "orders"),
+    "CheckpointLags": lambda text: action_for(families.CHECKPOINT_LAG_SECONDS, text, "-orders"),
+    "DeadLetters": lambda text: action_for(families.DEAD_LETTERS, text, "-orders"),
+    "DeadLetters of a topic": lambda text: action_for(families.DEAD_LETTERS, "-work", text + "."),
+    "QueueBlocked": lambda text: action_for(families.BLOCKED, text, "orders"),
+    "unknown topic": lambda text: str(UnknownTopic(text)),
+    "table in use": lambda text: str(deletion_refusal(text, "is in use")),
+}
+"""Each returns a message whose last command has the text as a value."""
+
+
+@pytest.fixture(params=SHELLS)
+def shell(request):
+    if shutil.which(request.param) is None:
+        pytest.skip(f"{request.param} is not installed")
+    return request.param
+
+
+@pytest.fixture
+def home(tmp_path, monkeypatch):
+    (tmp_path / "quorumlog").write_text(_SCRIPT)
+    (tmp_path / "quorumlog").chmod(0o700)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    for name in ("HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_CACHE_HOME"):
+        monkeypatch.setenv(name, str(tmp_path))
+    monkeypatch.setenv("LC_ALL", "C.UTF-8")
+    monkeypatch.setenv("TERM", "dumb")
+    monkeypatch.chdir(tmp_path)
+    yield tmp_path
+    assert not (tmp_path / "marker").exists()
+
+
+def calls_in(home):
+    """Return the arguments of each call of the script, and forget them."""
+    path = home / "arguments"
+    data = path.read_bytes() if path.exists() else b""
+    path.unlink(missing_ok=True)
+    return [os.fsdecode(call).split("\0")[:-1] for call in data.split(b"END\0")[:-1]]
+
+
+def values_for(arguments):
+    """Return what the parser of the command makes of ``arguments``."""
+    command = cli
+    while isinstance(command, click.Group):
+        command, arguments = command.commands[arguments[0]], arguments[1:]
+    return command.make_context("quorumlog", arguments, obj=CliContext()).params.values()
+
+
+def in_fish_too(shell, texts):
+    return [text for text in texts if not (shell == "fish" and text.endswith("\n"))]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ADVICE)
+def test_a_printed_command_gets_each_text_as_a_value(name, shell, home, capsys):
+    texts = in_fish_too(shell, ARGUMENTS)
+    for text in texts:
+        print_error(ADVICE[name](text), "FAILED", {}, as_json=False)
+    output = capsys.readouterr().err
+    check_terminal_text(output)
+    commands = [line.split("`")[-2] for line in output.splitlines()]
+    (home / "pasted").write_text("\n".join(commands))
+    subprocess.run([shell, *SHELLS[shell], "pasted"], check=True)
+    for text, arguments in zip(texts, calls_in(home), strict=True):
+        assert {text, text + "."} & {*values_for(arguments)}, text[:50]
+
+
+def test_a_path_that_is_not_utf_8_arrives_whole(shell, home):
+    path = os.fsdecode(b"-\xff\x9b %s")
+    subprocess.run([shell, *SHELLS[shell], "-c", f"quorumlog {shell_word(path)}"], check=True)
+    assert calls_in(home) == [[path]]
+
+
+def test_a_text_that_a_shell_cannot_pass_on_does_not_become_another_name(shell, home):
+    for text in ("billing\0", "billing\n", "billing;touch marker\n"):
+        line = command_line("quorumlog group delete {}", text)
+        subprocess.run([shell, *SHELLS[shell], "-c", line], check=False, capture_output=True)
+    assert ["group", "delete", "billing"] not in calls_in(home)
+
+
+@pytest.mark.parametrize(
+    ("template", "call"),
+    [
+        ("quorumlog topic create {}", 'create_topic("-a")'),
+        ("quorumlog topic create {} --table on", 'create_topic("-a", config={"table": True})'),
+        (
+            "quorumlog topic alter {} --key-index on",
+            'alter_topic("-a", config={"key_index": True})',
+        ),
+    ],
+)
+def test_the_advice_in_python_has_a_name_with_a_dash(template, call):
+    error = InvalidArgument(f"`{command_line(template, '-a')}`")
+    advise_in_python(error)
+    assert str(error) == f"`client.{call}`"
+
+
+@pytest.mark.long
+def test_no_message_puts_a_value_into_a_command_without_quoting():
+    faults = []
+    for path in files():
+        source = path.read_text("utf-8") if path.suffix == ".py" else ""
+        faults += [
+            f"{path}: {it}" for it in re.findall(r"shlex\.(?:quote|join)|from shlex", source)
+        ]
+        if "`quorumlog " not in source:
+            continue
+        for node in ast.walk(ast.parse(source)):
+            if isinstance(node, ast.JoinedStr):
+                text = "".join(map(_outline, node.values))
+                faults += [f"{path}: {it}" for it in re.findall(r"`quorumlog [^`]*\0", text)]
+    assert faults == [], "use quorumlog.quoting.command_line"
+
+
+def _outline(part):
+    """A part of an f-string, with NUL for a value that may be unquoted."""
+    if isinstance(part, ast.Constant):
+        return part.value
+    code = ast.unparse(part.value)
+    is_constant = code.isupper()
+    return "" if is_constant or code.startswith(("shell_word", "argument_for(")) else "\0"
+
+
+@contextmanager
+def completing(shell, home, groups, monkeypatch):
+    """Respond to the script of ``shell`` with ``groups``, which the caller may change."""
+    monkeypatch.setitem(completion._NAMES, "GROUP", lambda context: groups)
+    root = copy.deepcopy(cli)
+    os.mkfifo(home / "request")
+    os.mkfifo(home / "response")
+
+    def respond():
+        while request := (home / "request").read_bytes().decode():
+            lines = []
+            with suppress(Exception):
+                lines = completion._response(root, shell, *request.split("\0")[:-1])
+            (home / "response").write_bytes("\n".join([*lines, ""]).encode())
+
+    thread = threading.Thread(target=respond, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        (home / "request").write_bytes(b"")
+        thread.join()
+
+
+@contextmanager
+def terminal_of(shell, home):
+    """Yield a function that types keys and Enter, and returns the arguments of the command."""
+    (home / "setup").write_text(completion._SCRIPTS[shell])
+    terminal, side = pty.openpty()
+    streams = dict.fromkeys(("stdin", "stdout", "stderr"), side)
+    # Fish needs a controlling terminal, which a new session gets by opening one.
+    command = ["sh", "-c", 'exec "$@" <>"$0"', os.ttyname(side), shell, *SHELLS[shell], "-i"]
+    with subprocess.Popen(command, start_new_session=True, **streams) as process:
+
+        def enter(keys):
+            os.write(terminal, keys.encode() + b"\nprintf 'RE%s\\n' ADY\n")
+            shown = b""
+            while b"READY" not in shown:
+                assert select.select([terminal], [], [], 30)[0], (keys, shown)
+                shown += os.read(terminal, 65_536)
+            return calls_in(home)
+
+        try:
+            enter("autoload compinit; compinit -uD; bindkey -e" if shell == "zsh" else "")
+            enter("source ./setup")
+            yield enter
+        finally:
+            process.send_signal(signal.SIGKILL)
+            os.close(terminal)
+            os.close(side)
+
+
+@pytest.mark.slow
+def test_tab_completes_each_text_as_one_argument_or_not_at_all(shell, home, monkeypatch):
+    groups = []
+    with completing(shell, home, groups, monkeypatch), terminal_of(shell, home) as enter:
+        for text in ARGUMENTS:
+            groups[:] = [text[:300] if text == LONG else text]
+            is_home = shell == "fish" and text.startswith("~")
+            offered = groups if text.isprintable() and not is_home else []
+            as_argument = [] if text.startswith("-") else offered
+            for line, expected in {
+                "group describe \t": ["group", "describe", *as_argument],
+                "group describe -- \t": ["group", "describe", "--", *offered],
+                "consume t --group=\t": ["consume", "t", "--group=" + "".join(offered)],
+            }.items():
+                assert enter(f"quorumlog {line}") == [expected]
+
+
+@pytest.mark.slow
+def test_tab_continues_a_name_that_is_partly_typed(shell, home, monkeypatch):
+    groups = []
+    with completing(shell, home, groups, monkeypatch), terminal_of(shell, home) as enter:
+        for keys, *groups[:] in [
+            ("bil\t", "billing;touch marker"),
+            ("billing\\;t\t", "billing;touch marker"),
+            ("'bil\t", "billing;touch marker $HOME"),
+            ('"bil\t', "billing;touch marker"),
+            ("'a b'\t", "a b;touch marker"),
+            ("team:a\t", "team:app=1;touch marker"),
+            ("user@h\t", "user@host;touch marker"),
+            ("k=\t", "k=v;touch marker"),
+            ("a\t1\t", "a;touch marker 1", "a;touch marker 2"),
+        ]:
+            assert enter(f"quorumlog group describe {keys}") == [["group", "describe", groups[0]]]
+
+
+@pytest.mark.parametrize(
+    ("typed", "replaced", "group", "inserted"),
+    [
+        ("a\\", "a\\", "a;touch marker", ["a\\;touch\\ marker"]),
+        ('"$', "$", "$(touch marker)", []),
+        ('"a', "a", "a$(touch marker)", []),
+        ("'", "", "';touch marker;'", []),
+        ("a", None, "a;touch marker", ["a\\;touch\\ marker"]),
+    ],
+)
+def test_bash_gets_nothing_that_the_typed_text_would_make_a_command(
+    typed, replaced, group, inserted, home, monkeypatch
+):
+    monkeypatch.setitem(completion._NAMES, "GROUP", lambda context: [group])
+    line = f"quorumlog group describe {typed}"
+    assert completion._response(copy.deepcopy(cli), "bash", line, replaced) == ["plain", *inserted]
