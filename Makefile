@@ -195,7 +195,8 @@ streams: setup ## Let the streams of nodes and clients switch, stall and break: 
 .PHONY: gossip
 gossip: SEEDS = 3
 gossip: setup ## Measure gossip in virtual time, tables and plot: SEEDS=3 SIZES=3,5,10,25,50,100,200 HOURS=1 JOBS=2
-	PYTHONPATH=src:tests $(BIN)/python -m sim.gossip.table --seeds $(SEEDS) --sizes $(SIZES) --hours $(HOURS) --jobs $(JOBS) --plot docs/internals/gossip.svg
+	@mkdir -p .cache
+	PYTHONPATH=src:tests $(BIN)/python -m sim.gossip.table --seeds $(SEEDS) --sizes $(SIZES) --hours $(HOURS) --jobs $(JOBS) --plot .cache/gossip.svg
 
 .PHONY: fuzz
 fuzz: setup ## Fuzz every decoder with atheris, which it installs: SECONDS=60

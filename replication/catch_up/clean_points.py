@@ -1,7 +1,7 @@
 """What the leader of a compacted log has to know of other replicas before tombstones are removed.
 
 A replica that has an old record of a key, and then copies a log from which the key's tombstone was
-removed, would keep the record forever. Two rules prevent that (docs/decisions/0024):
+removed, would keep the record forever. Two rules prevent that:
 
 - Tombstones are removed only before the *clean point* of every member: no member has an older
   record of their keys. So no member can pass one on, either.

@@ -2,7 +2,7 @@
 
 A *recovery* makes one replica the only voter of a group that has lost its majority. The old
 majority may return, with committed batches that this replica never had. Raft cannot reconcile the
-two logs, so they must never meet (docs/design/partition-recovery.md).
+two logs, so they must never meet (docs/design/failures.md).
 
 Each recovery therefore begins a *generation*, whose terms and indexes are far above all earlier
 ones. Generation ``g`` has the terms from ``g * 2**20`` on, and its configuration is at index

@@ -813,7 +813,7 @@ class RaftCore:
         self.commit_index = index
         self._configurations.committed(index)
 
-    # -- quiescence: groups without timers (docs/decisions/0003, decision 9, and 0083) ------------
+    # -- quiescence: groups without timers (docs/design/raft.md) ----------------------------------
     # A leader quiesces when its followers keep up, and they quiesce with it. From then on, the
     # heartbeats between nodes (`quorumlog.replication.quiescence`) replace those of the leader, and
     # the driver reports failed nodes here. Batches and reads continue, if the nodes of all members

@@ -132,7 +132,7 @@ def _record_of(kind: type[tuple[Any, ...]], fields: tuple[Any, ...]) -> tuple[An
 
 
 class _Timed(tuple[Any, ...]):
-    """The first base of a record whose producer gave an event time (decision 0044).
+    """The first base of a record whose producer gave an event time.
 
     The time is an attribute and not an item, because programs unpack records. For each class of
     records, :func:`timed_class` makes a subclass with this base and the same name. So the property

@@ -1,4 +1,4 @@
-"""Earlier releases read and keep records with event times (decision 0044)."""
+"""Earlier releases read and keep records with event times."""
 
 import os
 import subprocess

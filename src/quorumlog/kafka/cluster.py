@@ -2,7 +2,7 @@
 
 A client replaces its list of brokers and leaders by what one node tells it, and asks the same node
 again while the connection works. So a node that may know less than the others gives no answer. It
-ends the connection, and the client asks another node (decision 0065).
+ends the connection, and the client asks another node.
 
 Metadata, DescribeCluster and FindCoordinator take their answers from :meth:`Cluster.view`. A
 *broker* is a running node with a Kafka port, whose address the others learn by gossip.

@@ -1,4 +1,4 @@
-"""What clients are told about a partition that ends in a hole (docs/decisions/0066).
+"""What clients are told about a partition that ends in a hole (docs/design/read-path.md).
 
 A hole is a run of offsets whose records compaction has removed. Compaction keeps the last record of
 a partition, but that of release 0.3 and that of embedded logs remove a last tombstone. Programs

@@ -1,4 +1,4 @@
-"""The ids of the workers of a machine (decision 0060).
+"""The ids of the workers of a machine.
 
 To use several cores, a machine runs several processes, its *workers*. Inside a cluster, each worker
 is a node. Worker 0 has the id of the machine. A further worker has ``MACHINE+NUMBER-RANDOM``, so

@@ -1,6 +1,6 @@
 """Recovers partitions that have lost their majority, while the cluster runs.
 
-Any node can do it, and keeps no state (docs/design/partition-recovery.md):
+Any node can do it, and keeps no state (docs/design/failures.md):
 
 1. It asks all nodes for their copies, and plans (``recovery_plan.py``). The operator confirms.
 2. It plans again, and assigns each partition whose plan is unchanged to the node of its best copy.

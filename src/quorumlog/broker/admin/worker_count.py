@@ -1,4 +1,4 @@
-"""Removes the workers that a machine has beyond its configured number (decision 0060).
+"""Removes the workers that a machine has beyond its configured number.
 
 A *worker* is one process of a node, with its own id and replicas. When a node restarts with fewer
 ``--workers``, the surplus ones may hold replicas, so they cannot just vanish. Each takes these

@@ -1,4 +1,4 @@
-"""The deleted topics that can be brought back (decision 0054).
+"""The deleted topics that can be brought back.
 
 A deleted topic is *kept* for a while: it is no longer among the topics, but its files stay on the
 disks. To *purge* it ends that for good. Its name is free at once, so it is identified by its *first

@@ -1,4 +1,4 @@
-"""How many replicas a topic should have, and gets as nodes join; pure (docs/decisions/0039).
+"""How many replicas a topic should have, and gets as nodes join; pure.
 
 A topic that is created with the default in a cluster of one node has one replica, but should have
 three once there are three nodes. That wanted number is its *target*. ``Topic.replicas`` is the

@@ -1,4 +1,4 @@
-"""Confirms that this node's copy of the metadata is up to date (docs/decisions/0003, decision 11).
+"""Confirms that this node's copy of the metadata is up to date.
 
 The copy can be old for any time: after a restart, or while the node cannot reach the metadata's
 leader. So a reconciler asks for a confirmation before it changes members or deletes data. The

@@ -6,7 +6,7 @@ paused process receives nothing.
 
 Gossip reports that a node left or failed. The metadata's leader records this only after it has not
 heard from the node for a while itself, and records the return when it hears from the node again.
-No node loses a vote or a replica because of this record (docs/decisions/0005, section 6).
+No node loses a vote or a replica because of this record.
 """
 
 from collections.abc import Awaitable, Callable

@@ -1,4 +1,4 @@
-"""Ends the time for which deleted topics can be brought back (decision 0054).
+"""Ends the time for which deleted topics can be brought back.
 
 A deleted topic keeps its files for a while, so that an operator can undo the deletion. To *purge*
 it is to end that with a command of the metadata, after which every node deletes the files. There

@@ -1,4 +1,4 @@
-"""Measures the recent traffic of this node and of its topics (decision 0058).
+"""Measures the recent traffic of this node and of its topics.
 
 Each partition counts its traffic. Once in each interval, the meter takes these counts, adds them up
 by topic and for the node, and divides them by the elapsed time. Reports of the node's usage carry

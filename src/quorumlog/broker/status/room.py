@@ -1,4 +1,4 @@
-"""Tells which moves of replicas do not fit on the disks that they go to (decision 0074).
+"""Tells which moves of replicas do not fit on the disks that they go to.
 
 A move copies a whole replica to a new node, and could fill that node's disk. So a move waits unless
 the free space is enough for its own bytes, for the bytes that are *promised* to earlier moves, and

@@ -1,7 +1,7 @@
 """Finds who reads a topic, for its description: consumer groups, queues and checkpoints.
 
 Each comes with its *lag*, the number of records that it has not finished. A topic does not know its
-readers, so this looks into the table of every group (decision 0058). A *checkpoint* is a named
+readers, so this looks into the table of every group. A *checkpoint* is a named
 offset that a reader without a group has stored in a partition. The command line and the HTTP API
 call :func:`consumers_of`.
 

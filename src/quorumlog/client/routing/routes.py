@@ -110,7 +110,7 @@ class Routes:
         self._backup_ms: int | None = None
         """The time of the backup from which the cluster was restored."""
         self.keeps_event_times = False
-        """Whether the cluster is known to have feature level 0.3 (decision 0044)."""
+        """Whether the cluster is known to have feature level 0.3."""
         self._has_warned_of_times = False
 
     async def identify(self, topic: str) -> TopicLayout:

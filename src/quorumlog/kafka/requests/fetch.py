@@ -11,7 +11,7 @@ A request makes passes over the due partitions until it has enough bytes, or its
 pass never waits. What may take long, a read of the bucket or the confirmation of a leader, runs in
 a task, and a later pass takes its result. The tasks end with the request, but their work is not
 lost: a download continues into the cache of the node, and a confirmation renews the leader's lease.
-So the next request gets further (docs/decisions/0066). During a replay, the node also prepares the
+So the next request gets further. During a replay, the node also prepares the
 next batches between two requests (``read_ahead.py``).
 
 A *hole* is a run of offsets whose records are compacted or aborted. If a partition ends in one, a

@@ -5,7 +5,7 @@ cluster. Nodes see each other by gossip, whose *tags* give the id, the address, 
 the expected number of each. *Seeds* are the addresses of ``--join``. A *seat* is the id, name
 and address of one first member, and a *proposal* is a new cluster id with N seats.
 
-A cluster is formed by a two-phase commit with one coordinator (docs/decisions/0001). It begins when
+A cluster is formed by a two-phase commit with one coordinator. It begins when
 N nodes that expect N, and are not in a cluster, see each other. The one with the smallest id is the
 coordinator.
 

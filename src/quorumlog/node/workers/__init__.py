@@ -1,1 +1,1 @@
-"""A node with a process for each core (decision 0060)."""
+"""A node with a process for each core (docs/design/metadata.md)."""

@@ -1,4 +1,4 @@
-"""Runs a node as several processes, so that it can use several cores (decision 0060).
+"""Runs a node as several processes, so that it can use several cores.
 
 Each process is a *worker*, and is a node of its own inside the cluster. The *supervisor* is the
 process of ``quorumlog serve``. It starts the workers, starts them again when they end, and stops

@@ -1,4 +1,4 @@
-"""Decides how far the partitions that this node leads are compacted (docs/decisions/0024).
+"""Decides how far the partitions that this node leads are compacted (docs/design/storage.md).
 
 Each decision is a command, and every replica carries it out (:mod:`.local_compaction`). A key is
 deleted in three steps:
@@ -10,7 +10,7 @@ deleted in three steps:
 
 A partition has one horizon at a time. Otherwise new tombstones would postpone the removal.
 
-The last record of a partition stays, also if it is a tombstone (docs/decisions/0066). The horizon
+The last record of a partition stays, also if it is a tombstone. The horizon
 then remains, so that the tombstone can be removed as soon as another record follows. Only
 committed records count for that. The same loop purges the aborted ones (:mod:`.aborted`).
 

@@ -1,7 +1,7 @@
 """Asks the process at an address for its identity, to confirm what gossip claims about the node.
 
 Any member can spread false gossip about a node. So an address enters the metadata only after the
-process at that address has confirmed it (docs/decisions/0005, section 6).
+process at that address has confirmed it.
 """
 
 import asyncio

@@ -3,7 +3,7 @@
 The metadata's leader checks the voters about once a second. It proposes one change at a time, with
 ``SetVoters``, the command of ``cluster add``. The ``RegistrationReconciler`` carries it out: new
 voters catch up as learners, then one joint configuration replaces the old voters. The reasons are
-in docs/decisions/0013-slow-disks-and-metadata-voters.md.
+in docs/design/metadata.md.
 """
 
 from collections import Counter

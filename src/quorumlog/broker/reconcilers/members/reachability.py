@@ -9,7 +9,7 @@ the nodes that it can reach itself.
 
 A node that more than half of the others cannot reach transfers its leaderships to nodes that can
 take them (:mod:`quorumlog.broker.reconcilers.leaders.drain`). The reasons are in
-docs/decisions/0012.
+docs/design/metadata.md.
 
 A node without free file descriptors does the same. It accepts no connections and cannot ask the
 others for their results, but it detects this itself.

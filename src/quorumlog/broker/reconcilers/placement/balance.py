@@ -1,4 +1,4 @@
-"""Spreads replicas and preferred leaders over the nodes (decision 0050).
+"""Spreads replicas and preferred leaders over the nodes.
 
 The metadata's leader makes a plan, and begins a few of its reassignments at a time. The leaders of
 the partitions carry them out as those of an operator.

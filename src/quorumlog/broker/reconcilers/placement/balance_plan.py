@@ -1,4 +1,4 @@
-"""Plans the moves that spread replicas and preferred leaders over the nodes; pure (decision 0050).
+"""Plans the moves that spread replicas and preferred leaders over the nodes; pure.
 
 The aims have an order, and no move undoes an earlier one: racks, full disks, then the numbers and
 the bytes of replicas, then leaders. Each move brings the cluster closer, so planning ends.

@@ -1,4 +1,4 @@
-"""Adds replicas to partitions that have fewer than their target, as nodes join (decision 0039).
+"""Adds replicas to partitions that have fewer than their target, as nodes join.
 
 It runs at the metadata's leader, and begins a few reassignments at a time. The leaders of the
 partitions carry them out as those of an operator. It never removes or moves a replica.

@@ -1,4 +1,4 @@
-"""Watches the disks that get new replicas of the partitions that this node leads (decision 0074).
+"""Watches the disks that get new replicas of the partitions that this node leads.
 
 :mod:`quorumlog.broker.reconcilers.placement.reassignment` asks it before a new replica begins to
 copy, and for as long as it copies.

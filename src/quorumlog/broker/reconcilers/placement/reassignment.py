@@ -2,13 +2,13 @@
 
 The leader makes learners of the new voters and waits until they have caught up. It changes the
 voters in one step (joint consensus, Raft §6), only if a majority of the new voters is up, and
-reports the change to the metadata once it is committed (docs/decisions/0003, decision 11). It
+reports the change to the metadata once it is committed. It
 stores no state: each call compares the assignment with the configuration in the log. So the next
 leader continues where this one stopped, and a new assignment takes effect during a reassignment.
 Before its first step, a leader confirms that its metadata is not older than that of earlier ones.
 
 A new replica copies only while its disk has room. Otherwise the leader takes it out of the group,
-has its partial copy deleted, and waits (docs/decisions/0074).
+has its partial copy deleted, and waits.
 
 A *configuration* (``Members``) lists the voters and learners of a partition's Raft group. A
 *learner* gets the log, but does not vote. A move from node C to node D has these::
