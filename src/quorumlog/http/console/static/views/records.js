@@ -98,18 +98,21 @@ async function read({ signal, name }, { from, cursor, ...parameters }, count) {
 function ofOne(page, { records, partitions }) {
   const { start = 0, next = 0, end = 0 } = partitions[0] ?? {};
   if (start === end) return [];
-  const { from } = page.query;
+  const { from, before } = page.query;
   const first = records.at(from ? 0 : -1)?.offset ?? (from ? next : start);
   // A link that counts offsets would get stuck among those without a record.
   const followsHole = Number(from) < first || records.length === 0;
   const older =
     from && !followsHole ? { from: Math.max(start, first - PAGE_RECORDS) } : { before: first };
-  const endsInHole = records[0]?.offset !== next - 1;
+  const endsInHole = records[0]?.offset !== Math.min(Number(before), end) - 1;
   const newer = from || endsInHole ? { from: next } : { before: next + PAGE_RECORDS };
   return [
     h("span", { class: "muted" }, `Offsets ${number(start)} to ${number(end - 1)}`),
     pageLink("Older", first > start && page.link({ ...FIRST_PAGE, ...older })),
-    pageLink("Newer", next < end && page.link({ ...FIRST_PAGE, ...newer })),
+    pageLink(
+      "Newer",
+      Boolean(from || before) && next < end && page.link({ ...FIRST_PAGE, ...newer }),
+    ),
   ];
 }
 
