@@ -1,4 +1,4 @@
-"""All services that a node offers to clients, without a transport (decision 0040).
+"""All services that a node offers to clients, without a transport.
 
 Two owners create them: the server of a node with a network (``node/ports/server.py``), and the node
 that a program runs for a ``file:`` address (``local/node/lone_node.py``). For the latter, importing

@@ -8,8 +8,8 @@ again.
 Replicas write through :meth:`SpaceReserve.covering`, and refuse producers while ``is_low`` is true.
 ``space_monitor.py`` owns the reserve, and calls :meth:`SpaceReserve.restore` until it succeeds.
 
-The reserve of a node without a network grows with its data, so that a small directory is small
-(decision 0078). It grows before a batch is accepted. So half of it always covers what is unwritten.
+The reserve of a node without a network grows with its data, so that a small directory is small.
+It grows before a batch is accepted. So half of it always covers what is unwritten.
 
 etcd refuses writes but accepts deletions when its database reaches a quota; Redpanda does the same
 below a number of free bytes. A file also works if other programs fill the disk, and with quotas

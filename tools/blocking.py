@@ -1,4 +1,4 @@
-"""Writes the classes for threads from those for asyncio: `make pages` (decision 0041).
+"""Writes the classes for threads from those for asyncio: `make pages` (docs/design/client.md).
 
 The class for asyncio is the *original*, the class for threads is its *copy*, and the pair is a
 *twin*. A copy begins with the methods that are written by hand. They get the docstring of the

@@ -1,4 +1,4 @@
-"""Refuses requests with fields that this release does not know (decision 0038).
+"""Refuses requests with fields that this release does not know (docs/design/compatibility.md).
 
 Protobuf ignores such fields, so a node would carry out only a part of what a later client asks for.
 Walking through every request in Python would be too slow. So the request is encoded again without

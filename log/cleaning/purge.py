@@ -1,4 +1,4 @@
-"""The purge of one log: gaps replace the batches of aborted transactions (decision 0088).
+"""The purge of one log: gaps replace the batches of aborted transactions.
 
 Unlike compaction, it looks only at headers. It reads only the segments that an aborted range
 reaches into, and rewrites only those that have an aborted batch. The files do not say how far they

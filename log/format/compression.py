@@ -14,7 +14,7 @@ codec           body
 ==============  ================================================================================
 
 All releases read 0 and 1. The others need feature level 0.4, and a node translates them for a
-client that has not named their method in its request (decision 0084).
+client that has not named their method in its request (docs/design/kafka.md).
 
 ``body_crc`` and ``body_length`` in the header are those of the stored body. So batches can be
 stored and forwarded without decompression. A body may come from any client, so :func:`decompress`

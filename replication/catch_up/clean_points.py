@@ -8,7 +8,7 @@ removed, would keep the record forever. Two rules prevent that:
 - A node becomes a member only with an empty log.
 
 Aborted transactions need the same two rules. The partition forgets one only when every member has
-*purged* its batches, because a reader would take a remaining one for committed (decision 0088).
+*purged* its batches, because a reader would take a remaining one for committed.
 
 The messages belong to no term. Each has its type (one byte) and two numbers (u64, little-endian):
 

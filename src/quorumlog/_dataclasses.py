@@ -1,7 +1,7 @@
 """``dataclasses.dataclass``, with methods that are compiled when they are first needed.
 
 The standard decorator compiles up to six methods for each class. That was a third of the time for
-which a short program imported this package, although it calls few of them (decision 0081). The
+which a short program imported this package, although it calls few of them. The
 classes are ordinary dataclasses.
 
 The decorator lets the standard one collect the fields, and write no methods. In their place it puts

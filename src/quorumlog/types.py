@@ -261,7 +261,7 @@ class KeySpan(NamedTuple):
     not say that: old records may have been deleted, and versions can begin again.
 
     A log may also refuse it when it is met, if it cannot be sure, as after a restart of the node.
-    Only the aggregates of event stores use it, to append without reading first (decision 0048).
+    Only the aggregates of event stores use it, to append without reading first.
 
     Attributes:
         first_offset: the key still has this record, and so all later ones.

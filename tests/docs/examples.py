@@ -23,7 +23,7 @@ ROOT: Final = Path(__file__).parents[2]
 PAGES: Final = [
     ROOT / "README.md",
     ROOT / "CONTRIBUTING.md",
-    *(page for page in sorted((ROOT / "docs").rglob("*.md")) if page.parent.name != "decisions"),
+    *sorted((ROOT / "docs").rglob("*.md")),
 ]
 
 STATIC: Final = {"", "ini", "json", "text", "toml", "yaml"}

@@ -1,4 +1,4 @@
-"""The border of the public API (docs/decisions/0042)."""
+"""The border of the public API (docs/design/compatibility.md)."""
 
 import ast
 import inspect

@@ -1,6 +1,6 @@
 """Each call, field and value of an enum that an earlier release lacks has a decision.
 
-Nodes before release 0.3 ignore what they do not know in a request (decision 0038).
+Nodes before release 0.3 ignore what they do not know in a request (docs/design/compatibility.md).
 """
 
 import ast

@@ -1,4 +1,4 @@
-"""A client does not let an older node ignore what it asks for (decision 0038)."""
+"""A client does not let an older node ignore what it asks for (docs/design/compatibility.md)."""
 
 from contextlib import contextmanager
 

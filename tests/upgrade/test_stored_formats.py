@@ -49,7 +49,7 @@ IGNORED_BY_RELEASE_0_2 = {
     "key kafka/type",
     "key kafka/commit/",
 }
-"""Decision 0037 has the reasons."""
+"""docs/design/compatibility.md has the reasons."""
 
 
 APPLY = """

@@ -3,7 +3,7 @@
 ``quorumlog cluster recover`` does this when a majority of the nodes is lost for good, so that no
 Raft group can elect a leader any more. The folder ``groups`` has the log of each Raft group.
 
-This is a restore whose only backup is the stopped node (docs/decisions/0051):
+This is a restore whose only backup is the stopped node (docs/design/backups.md):
 
 1. Each log gets its batches from the node's journal. Then it is *sealed*, so that its files do not
    change any more, and restored to ``groups.recovered`` with hard links. The node can still start

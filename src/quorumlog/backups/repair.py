@@ -17,7 +17,7 @@ Steps 2 to 4 append batches. A transaction is committed in a table, the *sender*
 transaction there. A ``group`` in the code is the number of a Raft group. ``UNKNOWN`` replaces that
 number for a partition that is newer than the restored metadata.
 
-docs/decisions/0008 has the reasons.
+docs/design/backups.md has the reasons.
 """
 
 from collections.abc import Callable, Iterator

@@ -1,4 +1,4 @@
-"""The file with the named contexts of a user (decision 0053).
+"""The file with the named contexts of a user.
 
 It has the paths of tokens and keys, not their contents::
 

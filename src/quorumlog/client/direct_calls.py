@@ -5,7 +5,7 @@ directory, a *direct call* saves these two switches between threads. If it canno
 caller (``local_transport.py``) uses the event loop's connection instead.
 
 Direct calls have their own connection, so an exception of a signal handler can damage nothing but
-that connection, which is then replaced (decision 0079).
+that connection, which is then replaced (docs/design/embedded.md).
 
 The *node* is the process that serves the directory. :meth:`DirectCalls.call` runs in the thread of
 the program, and the other methods run in the event loop.

@@ -14,7 +14,7 @@ The callers are ``directory/connector.py`` and, for a node in this process (``ex
 ``local/in_process/exclusive.py``. The *renewer process* is a helper that renews the client's
 leases. It has its own connection, and gets what the client has seen as JSON.
 
-The client reads the files itself, so this works with the node of any release (decision 0077).
+The client reads the files itself, so this works with the node of any release.
 """
 
 import json

@@ -1,6 +1,6 @@
 """Hides the records of Kafka's open and aborted transactions from embedded logs and followers.
 
-Only a node writes transactions (decision 0088). But a follower can read its replica, and a copy of
+Only a node writes transactions. But a follower can read its replica, and a copy of
 that can become an embedded log. Readers get a GAP for each batch that is not committed.
 
 The outcomes take one pass over the log. It happens only when a batch with the flag TRANSACTIONAL

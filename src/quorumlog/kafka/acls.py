@@ -1,4 +1,4 @@
-"""Translates between Kafka's ACLs and the cluster's rules (decision 0092).
+"""Translates between Kafka's ACLs and the cluster's rules (docs/design/security.md).
 
 Only rules are stored. :func:`rule_of` gives the one rule for an ACL, and :func:`acls_of` gives that
 ACL back. A rule that was added natively may be wider than any ACL, and is then shown as several.

@@ -2,7 +2,7 @@
 
 Kafka's producers send further batches before the first one is answered. If the node refused one and
 accepted the next, the retry would come too late. So the connection waits for an obstacle that
-passes, as it does in Kafka, and TCP slows the producer down (decision 0064).
+passes, as it does in Kafka, and TCP slows the producer down (docs/design/kafka.md).
 
 An *idempotent* producer has an id, and gives each batch a sequence number. Its batches can still be
 refused for other reasons, such as a change of the leader. Those behind a refused batch are then

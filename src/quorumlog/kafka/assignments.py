@@ -1,4 +1,4 @@
-"""What the requests that choose the brokers of partitions have in common (decision 0093).
+"""What the requests that choose the brokers of partitions have in common (docs/design/kafka.md).
 
 An *assignment* lists the broker ids of a partition's replicas, with the preferred leader first.
 Each worker of a node is a broker of its own. CreateTopics and CreatePartitions can have one for

@@ -16,7 +16,7 @@ request        epoch       it names                                  its respons
 
 With the epoch 0, a client asks for a *session*, whose id it needs for incremental requests. The
 partitions of a client that wants none are remembered too. A connection has one session, which ends
-with it. So a session never has two requests at a time (docs/decisions/0085).
+with it. So a session never has two requests at a time (docs/design/kafka.md).
 
 From version 13 on, a request names topics by their ids. A session knows a topic as its client does,
 so a deleted topic and a new one with the same name are different entries.

@@ -3,7 +3,7 @@
 An idempotent producer has up to five batches of a partition in flight. If the first one is refused,
 the others arrive ahead of their turn. They must not be accepted, and they must not get
 OUT_OF_ORDER_SEQUENCE_NUMBER either: librdkafka would begin a new epoch, in which it repeats its
-unanswered batches of all partitions, and so stores them twice (decision 0064).
+unanswered batches of all partitions, and so stores them twice (docs/design/kafka.md).
 
 All clients repeat their oldest unacknowledged batch first. So a batch that arrives again after its
 refusal has nothing before it that could still come, and only then is a gap a real one.

@@ -8,7 +8,7 @@ An address names one of three places::
 
 Programmers who come from SQLite write its addresses, such as ``:memory:`` and
 ``file:data?mode=ro``. Each of these either means here what it means there, or is refused with the
-spelling that works. None is taken for a directory with a strange name (decision 0077).
+spelling that works. None is taken for a directory with a strange name (docs/design/embedded.md).
 
 ``mode`` is as in SQLite: ``ro`` only reads, ``rw`` needs existing data, and ``rwc`` also creates
 it. With ``exclusive``, the node runs in the client's process, and serves no other process.

@@ -9,8 +9,7 @@ ways:
   client, changes no file, and ends as soon as a writer opens the directory.
 
 A process inherits its limits, user and packages, its *surroundings*, from the program that starts
-it. So the writers' node makes way if its clients would start a better one. That is a *hand-over*
-(decision 0043).
+it. So the writers' node makes way if its clients would start a better one. That is a *hand-over*.
 
 A client whose connection ends connects again, starts a node if there is none, and repeats its
 calls. The logs are safe after any crash. So wherever it would be wrong to continue, even to close

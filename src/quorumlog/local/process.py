@@ -2,7 +2,8 @@
 
 A client that finds no such process starts this module (``client/directory/node_process.py``). The
 arguments are the directory and its mode, and the standard input is a connection to that client, the
-*first* one. Errors of the start are sent on that connection. Decision 0043 has the reasons::
+*first* one. Errors of the start are sent on that connection.
+docs/design/embedded.md has the reasons::
 
     client ── starts ──> starter    takes the lock, forks, and ends, so the client can reap it
                            └─ keeper    imports the node, and forks it again if it is killed

@@ -14,7 +14,7 @@ number of its call (u64), and a payload:
     CREDIT   both     u32: this many bytes of a stream were read
     LEAVE    client   none. The node closes the connection when it has released what it can
 
-With these, a node hands its directory over (decision 0043). Release 0.3 ignores them.
+With these, a node hands its directory over (docs/design/embedded.md). Release 0.3 ignores them.
 
     kind       sent by  payload
     TERMS      node     ``Terms``, in one write with the HELLO

@@ -1,6 +1,6 @@
 """The data directory of a node. Only one process can use it at a time.
 
-- ``node.lock``: the lock. It is a directory, so that release 0.1 cannot take it (decision 0037)
+- ``node.lock``: the lock. It is a directory, so that release 0.1 cannot take it
 - ``node.json``: the identity
 - ``claim.json``: only if the node has given way to another cluster (``joining/claims.py``)
 - ``groups/<group>/``: the log of each Raft group

@@ -7,7 +7,7 @@ The cluster never gets a password. A client hashes it with a salt, and a node de
 
 A login reveals the client key to the node, and the verifier does not. So a password is stored as a
 *token* whose secret follows from the client key, plus the verifier. After a login, the connection
-uses that token like any other (decision 0092).
+uses that token like any other (docs/design/security.md).
 """
 
 import hashlib

@@ -16,7 +16,7 @@ MANAGE: Final = "manage"
 GRANT: Final = "grant"
 ALL: Final = "all"
 
-# The operations that only Kafka's ACLs need. With them, each ACL is one rule (decision 0092).
+# The operations that only Kafka's ACLs need. With them, each ACL is one rule.
 DELETE: Final = "delete"
 ALTER: Final = "alter"
 ALTER_CONFIGS: Final = "alter-configs"

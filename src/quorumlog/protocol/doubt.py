@@ -1,8 +1,7 @@
 """Decides what a write may report after an attempt with an unknown outcome.
 
 The rule: a call reports a definite failure only if none of its attempts has taken effect, and none
-can. Otherwise it raises ``OutcomeUnknown``. Clients and forwarding nodes both follow it
-(docs/decisions/0036).
+can. Otherwise it raises ``OutcomeUnknown``. Clients and forwarding nodes both follow it.
 
 A ``Doubt`` follows one write through its attempts. Leader epochs can remove the doubt: an attempt
 is valid only in the epoch that it names, and a later attempt can end that epoch. The leader then

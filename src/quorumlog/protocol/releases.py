@@ -1,4 +1,4 @@
-"""The numbers of releases, which are also those of feature levels (decision 0037)."""
+"""The numbers of releases, which are also those of feature levels."""
 
 import re
 

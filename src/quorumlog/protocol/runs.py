@@ -1,4 +1,4 @@
-"""The file that tells a data directory from an older copy of it (decision 0077).
+"""The file that tells a data directory from an older copy of it (docs/design/embedded.md).
 
 A *run* lasts from the start of the node of a ``file:`` directory to its end. Each run has a slot,
 in which it counts its requests. A copy lacks the later runs, or has a lower count in the last one.

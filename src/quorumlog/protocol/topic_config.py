@@ -225,7 +225,7 @@ def check_table(config: TopicConfig, partitions: int) -> None:
         )
 
 
-# -- the settings as Kafka's clients have given them (decision 0090) -------------------------------
+# -- the settings as Kafka's clients have given them -----------------------------------------------
 # The metadata keeps their names and texts beside the TopicConfig, and knows nothing of their
 # meaning. Messages carry them as *edits*: "name=value" sets one, and "name" removes it. So a change
 # keeps the settings that it does not name.

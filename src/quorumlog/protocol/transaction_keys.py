@@ -1,4 +1,4 @@
-"""The keys in the table of Kafka's transactional ids (decision 0089), and their values.
+"""The keys in the table of Kafka's transactional ids, and their values.
 
 =======================  ========================================================================
 key                      value

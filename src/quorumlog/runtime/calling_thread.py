@@ -1,7 +1,7 @@
 """For coroutines that begin in the thread of their caller, outside of the event loop.
 
 ``BackgroundLoop.run_direct`` runs a coroutine in the calling thread until it awaits
-:func:`enter_loop`, and the rest of it in the event loop (decision 0079). Until then, two rules
+:func:`enter_loop`, and the rest of it in the event loop. Until then, two rules
 apply to its code:
 
 - It uses no object of asyncio, because the event loop runs in another thread.

@@ -1,7 +1,7 @@
 """Keeps the names working that members of public classes had in an earlier release.
 
 Some members were public by accident, and now begin with an underscore. Programs that use the old
-name must keep working, but new programs should not find it (decision 0042)::
+name must keep working, but new programs should not find it (docs/design/compatibility.md)::
 
     class Node(KeepsFormerNames):
         _former_names = ("broker",)    # node.broker is node._broker, and dir(node) lacks it

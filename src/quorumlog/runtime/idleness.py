@@ -1,4 +1,4 @@
-"""Stops the routine timers of a node while it has nothing to do (decision 0078).
+"""Stops the routine timers of a node while it has nothing to do (docs/design/embedded.md).
 
 A program may keep hundreds of directories open, whose nodes would each repeat their checks many
 times a second. So the parts of a node wait with :meth:`Idleness.routine_sleep` in place of

@@ -3,7 +3,7 @@
 A backup does not tell how far the table has come since. But that was less than ``NUMBERS_PER_MS``
 in each millisecond. So each restore continues at the number that this rate gives for its time,
 counted from a fixed day. A later restore then begins above an earlier one, whichever backups they
-use. The log gets a row that says so, and gaps up to that number (docs/decisions/0026).
+use. The log gets a row that says so, and gaps up to that number (docs/design/tables-and-groups.md).
 
 Those numbers are its revisions, and the fencing tokens that are made of them. If a restored table
 gave them out again, a holder from the lost history could have a higher token than the present one.

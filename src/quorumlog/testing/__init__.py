@@ -1,6 +1,9 @@
 """For the tests of programs that use quorumlog: a node in memory, and clusters whose nodes and
 network can fail.
 
+The nodes of a cluster are processes, because a thread cannot be killed or suspended. They reach
+each other through a proxy, because dropping packets in the kernel needs root.
+
 :mod:`quorumlog.testing.plugin` has fixtures for pytest. pytest imports it wherever quorumlog is
 installed, so this package imports its modules only when they are used.
 """

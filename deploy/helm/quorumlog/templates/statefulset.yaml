@@ -168,6 +168,7 @@ spec:
             failureThreshold: 2
           lifecycle:
             # The previous pod of an update is ready before its replicas are in sync. This waits for them.
+            # It needs a timeout, or the last pods would wait for ever when all of them stop.
             preStop:
               exec:
                 command:

@@ -1,4 +1,4 @@
-"""Backs up a whole cluster over the network to a bucket, and restores it (decision 0056).
+"""Backs up a whole cluster over the network to a bucket, and restores it (docs/design/backups.md).
 
 This code runs in the process of the command, and not in a node. In reading order:
 

@@ -1,4 +1,4 @@
-"""Keeps Kafka's transactions whole in a restore (decision 0094).
+"""Keeps Kafka's transactions whole in a restore (docs/design/backups.md).
 
 1. ``traces.py`` notes what one copied log has of them.
 2. ``decisions.py`` chooses from all traces which transactions commit. All others abort.

@@ -1,4 +1,4 @@
-"""New partitions on nodes that are down, or that a caller assigns (decision 0093).
+"""New partitions on nodes that are down, or that a caller assigns (docs/design/kafka.md).
 
 ``topics.py`` calls this for the command that creates a topic or adds partitions. It imports the
 module only then, because the node of a ``file:`` address needs neither.

@@ -1,5 +1,4 @@
-"""The changes of the metadata with which one topic is restored into a running cluster (decision
-0056).
+"""The changes of the metadata with which one topic is restored into a running cluster.
 
 The Backups service calls them. Clients must never see a topic that is half restored. So the topic
 is first *staged*: it is created as a topic that is deleted but kept, under a reserved name. The

@@ -1,4 +1,4 @@
-"""What a node does for backups over the network, and for the restore of a topic (decision 0056).
+"""What a node does for backups over the network, and for the restore of a topic.
 
 The service Backups (``api/backup_service.py``) passes its requests to these modules:
 

@@ -1,4 +1,4 @@
-"""Where a consumer group is stored, and for how long (decision 0091).
+"""Where a consumer group is stored, and for how long (docs/design/kafka.md).
 
 A group has a table of its own, or is a part of the *shared table*. Only groups of Kafka's clients
 begin there. ``shared`` serves that table, ``moving`` takes a group from it to a table of its own,

@@ -1,4 +1,4 @@
 """Consumer groups and work queues, as the leader of a group's table runs them.
 
-Their clients are in :mod:`quorumlog.client.groups`. See docs/decisions/0027.
+Their clients are in :mod:`quorumlog.client.groups`. See docs/design/tables-and-groups.md.
 """

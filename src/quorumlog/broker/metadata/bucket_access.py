@@ -1,4 +1,4 @@
-"""Which nodes can have the partitions that need the bucket; pure (decision 0072).
+"""Which nodes can have the partitions that need the bucket; pure (docs/design/backups.md).
 
 A topic *needs the bucket* if it uploads records to object storage, or has done so. A node that
 cannot read those objects could not serve the old records as a leader. So everything that places

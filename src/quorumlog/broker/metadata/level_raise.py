@@ -1,4 +1,4 @@
-"""What the metadata's leader does before it raises the feature level (decision 0037).
+"""What the metadata's leader does before it raises the feature level.
 
 A node's release in the metadata may be out of date: the node may just have been downgraded. So each
 node first marks its data directory with the level, and earlier releases then refuse that directory.

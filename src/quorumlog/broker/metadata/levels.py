@@ -1,4 +1,4 @@
-"""The feature levels of a cluster, and the level of each metadata command (decision 0037).
+"""The feature levels of a cluster, and the level of each metadata command.
 
 A level has the number of the release that added it. A cluster stores only what the release of its
 level can read, so a node can go back to that release.

@@ -120,7 +120,7 @@ class Topic:
     owner: str = ""
     """The principal that has created it; empty: permissions were off."""
     kafka_settings: Mapping[str, str] = field(default_factory=dict, hash=False)
-    """The settings as Kafka's clients have given them (decision 0090)."""
+    """The settings as Kafka's clients have given them (docs/design/kafka.md)."""
 
 
 @dataclass(frozen=True, slots=True)

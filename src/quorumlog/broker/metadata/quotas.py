@@ -1,4 +1,4 @@
-"""The quotas in the metadata, and the topics that each of them covers (decision 0055).
+"""The quotas in the metadata, and the topics that each of them covers (docs/design/security.md).
 
 A quota has a *subject* and some named *limits*. The subject is a principal, the default for all
 principals, or a prefix of names. They are written ``principal:NAME``, ``principal:*`` and

@@ -31,7 +31,7 @@ the command repeats the client state at its place in the log. Version 1 means th
 It also repeats the state of transactions at that place, if the partition has ever had one.
 
 ``producers`` repeats the batches before ``start_offset`` that the partition still remembers, so
-that it recognises their retries (decision 0064). It forgets all batches before the first of them.
+that it recognises their retries. It forgets all batches before the first of them.
 """
 
 import struct

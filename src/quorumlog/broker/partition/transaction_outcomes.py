@@ -2,7 +2,7 @@
 
 Programs that read the files of a replica use this, because they have no state machine. Whatever
 decides a batch comes after it in the log: the end of its transaction, or, if compaction has removed
-that, a start command that repeats the state (decision 0088). So the batches may begin anywhere.
+that, a start command that repeats the state. So the batches may begin anywhere.
 
 A batch that nothing decides is *undecided*: its transaction is open, or its end was lost to damage.
 It never counts as committed, whatever the later transactions of its producer do.

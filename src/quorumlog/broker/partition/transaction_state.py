@@ -1,4 +1,4 @@
-"""What the replicas of a partition agree on about Kafka's transactions (decision 0088).
+"""What the replicas of a partition agree on about Kafka's transactions.
 
 A transaction *opens* with the first batch of a producer that has the flag TRANSACTIONAL, and ends
 with a command (``log/format/transaction_end.py``). The state has:

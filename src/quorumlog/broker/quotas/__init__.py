@@ -1,1 +1,1 @@
-"""How a node enforces quotas, for all protocols (decision 0055)."""
+"""How a node enforces quotas, for all protocols (docs/design/security.md)."""

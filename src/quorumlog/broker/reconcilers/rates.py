@@ -2,7 +2,8 @@
 
 Each partition counts its traffic. Once in each interval, the meter takes these counts, adds them up
 by topic and for the node, and divides them by the elapsed time. Reports of the node's usage carry
-the results to the command line and the console.
+the results to the command line and the console. They stay in memory: in a topic, an idle cluster
+would write all the time, and one without a majority would show none.
 
 A *series* is a flat array of rates per second: ``WIDTH`` kinds of rates for each interval, the
 oldest interval first, and at most ``KEPT_INTERVALS`` intervals. So ``series[-WIDTH:]`` is the

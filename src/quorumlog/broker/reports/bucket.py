@@ -1,4 +1,4 @@
-"""What a node tells the others about its object storage (decision 0072).
+"""What a node tells the others about its object storage (docs/design/backups.md).
 
 All nodes must use the same bucket, and have the keys of its objects. Their settings cannot prove
 that, because one location can mean different buckets on different machines. So each process writes

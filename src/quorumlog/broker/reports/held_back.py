@@ -1,6 +1,6 @@
 """What the leader of a partition reports about the transaction that holds its readers back.
 
-Readers stop at the first record of the oldest open transaction of Kafka (decision 0088). The
+Readers stop at the first record of the oldest open transaction of Kafka. The
 records from there on are no lag of any consumer, so only this report shows that they wait.
 """
 

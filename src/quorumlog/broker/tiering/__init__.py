@@ -1,4 +1,4 @@
-"""The old records of partitions in object storage (decision 0057).
+"""The old records of partitions in object storage (docs/design/backups.md).
 
 This package has the formats and the reads. What decides to upload, erase or check is in
 ``broker/reconcilers/buckets``. In reading order:

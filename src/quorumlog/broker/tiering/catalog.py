@@ -88,7 +88,7 @@ class Generation(NamedTuple):
 
 class Erasure(NamedTuple):
     """The progress of cleanup ``scavenge`` in the bucket, which removes the records of deleted and
-    truncated streams from the objects (decision 0073).
+    truncated streams from the objects (docs/design/backups.md).
 
     Attributes:
         step: counts the changes of this value, so that the later of two is known.

@@ -1,4 +1,4 @@
-"""The coordinator of Kafka's transactions (decision 0089).
+"""The coordinator of Kafka's transactions (docs/design/transactions.md).
 
 One table has all transactional ids (``protocol/transaction_keys.py``), and its leader is the
 *coordinator*. In reading order:

@@ -3,7 +3,7 @@
 Each part becomes one file. There are three sources: the versions of this program, the cluster
 (status, topics, consumer groups, metrics), and the machine of a node (settings, names of files, log
 output). A bundle is needed when something is broken. So a part that fails is listed as missing, and
-stops no other. Secrets are removed when the file is written (decision 0053).
+stops no other. Secrets are removed when the file is written.
 
 The command (``commands.py``) calls :func:`add_versions`, :func:`add_node` and :func:`add_cluster`.
 They also pass each token and key file that they meet to ``Bundle.redaction``, which later removes

@@ -1,4 +1,4 @@
-"""Appends checked files so that a repeated command continues (docs/decisions/0046).
+"""Appends checked files so that a repeated command continues.
 
 This is the last step of an import (``import_run.py``). The *progress* of a file is the number of
 its records that are imported, and a digest of them. Each transaction appends some records of one

@@ -1,4 +1,4 @@
-"""What the cluster remembers about the imports into a topic (docs/decisions/0046).
+"""What the cluster remembers about the imports into a topic.
 
 An *import* appends the rows of one file to a topic, from the command line. It may take several
 commands: a later one continues an interrupted import, or appends what the file has gained.

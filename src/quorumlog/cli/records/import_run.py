@@ -1,4 +1,4 @@
-"""The course of an import (docs/decisions/0046).
+"""The course of an import.
 
 An *import* appends the rows of a file to a topic, for ``quorumlog produce`` (``produce.py``). The
 cluster stores its *progress*, so a repeated command appends only the rows that the topic lacks.

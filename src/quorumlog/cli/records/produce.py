@@ -4,9 +4,8 @@ Plain lines, and JSON from a pipe, are appended as they come (``sending.py``). E
 *import*, which checks all its files before it appends (``import_run.py``). Several files, and the
 options ``--resume``, ``--dry-run`` and ``--store-rejects``, make an import of those two kinds too.
 
-Scripts rely on plain lines being appended at each run, so by default no progress is stored for them
-(decision 0046). An import reads a pipe to its end first, so it appends nothing while the pipe is
-open.
+Scripts rely on plain lines being appended at each run, so by default no progress is stored for
+them. An import reads a pipe to its end first, so it appends nothing while the pipe is open.
 """
 
 from collections.abc import Sequence

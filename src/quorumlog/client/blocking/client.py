@@ -2,7 +2,7 @@
 
 Each method runs the method of ``AsyncClient`` with the same name in the event loop of a background
 thread, and waits for it. On a shared directory, the most frequent calls run in the calling thread
-instead (decision 0079).
+instead (docs/design/embedded.md).
 """
 
 import os

@@ -18,7 +18,7 @@ it was replaced between two connections. Its mode is ``ro`` (read), ``rw`` (also
 and that waits for the first call (``early_start.py``).
 
 Nothing that a client holds can keep other clients from the directory, so it may be killed or
-suspended at any moment (decision 0043).
+suspended at any moment (docs/design/embedded.md).
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """The system calls with which a client starts, dials and leaves the node of a ``file:`` directory.
 
 ``connector.py`` and ``early_start.py`` decide when. The node is no child of the program, so that it
-can serve other programs when this one has ended (decision 0043)::
+can serve other programs when this one has ended (docs/design/embedded.md)::
 
     program --spawns--> first process    tries to lock the directory, and ends
                           `--forks--> keeper --forks--> node

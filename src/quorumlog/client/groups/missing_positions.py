@@ -7,7 +7,7 @@ partition without one was added later, and is read from its first record.
 Kafka's clients commit only where they have read records. So after them, such a partition may be
 full of old records that they have skipped. There the member's ``start`` applies. But it skips no
 record that was appended after their last commit in the topic, which also covers the partitions that
-are added from then on (decision 0067).
+are added from then on (docs/design/kafka.md).
 
 A commit through Kafka's protocol also writes a *note* with its time (``protocol/commit_notes.py``).
 A position and a note with the same revision are from one commit.

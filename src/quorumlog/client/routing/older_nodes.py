@@ -1,4 +1,4 @@
-"""What a request needs of the node that gets it (decision 0038).
+"""What a request needs of the node that gets it (docs/design/compatibility.md).
 
 Every node refuses a call that it lacks. But nodes before release 0.3 drop a field that they do not
 know, and carry out the rest. So the client asks a node for its release before it sends such a

@@ -1,4 +1,4 @@
-"""Aggregates: commands on the state of a stream, with snapshots as a cache (decision 0048).
+"""Aggregates: commands on the state of a stream, with snapshots as a cache.
 
 The *state* of a stream is what the program's *fold* function makes of its events. A *command*
 decides on that state which events to append. A *snapshot* is a state that is kept, so that the next

@@ -11,7 +11,7 @@ events that it returns. The usual way has three steps:
 If this store has made the last change of the stream, a command skips step 1. It *presumes* that the
 state in memory is the present one, and lets the log check that with the append. Only a successful
 append confirms a presumed state. After any other outcome, also an error of ``decide``, the command
-takes the usual way (decision 0048). So it presumes only if ``decide`` cannot consume its inputs
+takes the usual way. So it presumes only if ``decide`` cannot consume its inputs
 (``inputs.py``).
 
 With a *command id*, the ids of the events are derived from it. The log recognizes known ids, so a

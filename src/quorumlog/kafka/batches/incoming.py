@@ -1,7 +1,7 @@
 """Turns the batch of a Kafka producer into a *draft*: a batch of ours that has no offsets yet.
 
 Produce calls :func:`accept` for each partition. From feature level 0.4 on, the draft keeps Kafka's
-*body*, the part of the batch that its checksum covers (decision 0084). The records are translated
+*body*, the part of the batch that its checksum covers. The records are translated
 into our own body in four cases:
 
 - The cluster has a lower level. The body is then not compressed, as with release 0.3.

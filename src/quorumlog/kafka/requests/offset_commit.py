@@ -12,7 +12,7 @@ is a topic and a partition.
 A client that gets no response in time closes its connection, and sends its next commit on another
 one. The first commit is then dropped, or stored before the second. But a commit has no sequence
 number. So if the network delivers it late, and the end of its connection even later, it replaces
-the second one, as in Kafka (decision 0049, point 7).
+the second one, as in Kafka.
 """
 
 from typing import Final

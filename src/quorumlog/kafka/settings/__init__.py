@@ -1,4 +1,4 @@
-"""Kafka's settings of topics and brokers, and what they are here (decision 0090).
+"""Kafka's settings of topics and brokers, and what they are here (docs/design/kafka.md).
 
 The metadata keeps the *stored* settings of a topic: the texts that Kafka's clients have set. Some
 of them map to fields of the topic's ``TopicConfig``, which native clients can change too. The

@@ -40,7 +40,7 @@ _BEFORE_IDENTITY: Final = {
 without an identity while that start runs, and if it has failed."""
 _LOCK_DIRECTORIES: Final = ("node.lock", "node.lock.new")
 """Each is a file at first, and later a directory that has only the file ``lock``. Release 0.1
-cannot lock a directory, and so cannot start on newer data (decision 0037)."""
+cannot lock a directory, and so cannot start on newer data (docs/design/compatibility.md)."""
 _AFTER_IDENTITY: Final = (
     "groups",
     "groups.committed",

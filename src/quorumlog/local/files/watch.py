@@ -1,4 +1,4 @@
-"""Notices that the path of a running node no longer leads to its data (decision 0077).
+"""Notices that the path of a running node no longer leads to its data (docs/design/embedded.md).
 
 A user may move or delete a ``file:`` directory, or copy a backup over it, while programs use it.
 The node would then write to files that no new client sees, or damage the copy. So it asks its watch

@@ -1,4 +1,4 @@
-"""The exclusive mode of ``file:``: the node of a directory runs in this process (decision 0078).
+"""The exclusive mode of ``file:``: the node of a directory runs in this process.
 
 ``connect`` calls :func:`exclusive_connector` for ``exclusive=1``. The first call of a client then
 starts a node in the thread of ``node_thread.py``, and the last client that leaves stops it. There

@@ -1,4 +1,4 @@
-"""The disk of a node that shares its process with a program: ``exclusive=1`` (decision 0078).
+"""The disk of a node that shares its process with a program: ``exclusive=1``.
 
 To the node, :class:`ExclusiveDisk` and :class:`ExclusiveKeyStores` are an ordinary disk and
 ordinary key indexes. They solve three problems that a node with its own process does not have:

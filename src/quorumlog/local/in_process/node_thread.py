@@ -1,4 +1,4 @@
-"""The thread that runs the nodes of exclusive directories and of ``memory:NAME`` (decision 0078).
+"""The thread that runs the nodes of exclusive directories and of ``memory:NAME``.
 
 One thread serves all of them, because an event loop for each would take seven descriptors. It is
 never a thread of the program, so Ctrl-C cannot interrupt a node in the middle of a step.

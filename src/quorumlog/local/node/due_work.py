@@ -1,4 +1,4 @@
-"""Does the periodic work of a directory's node before it stops (decision 0081).
+"""Does the periodic work of a directory's node before it stops (docs/design/embedded.md).
 
 A node deletes and compacts old records at intervals. The node of a script does not live until its
 first interval is over, so its directory would only ever grow. It therefore does this work when its

@@ -1,4 +1,4 @@
-"""Opens the partitions of a directory when they are first used (decision 0081).
+"""Opens the partitions of a directory when they are first used (docs/design/embedded.md).
 
 Opening and closing a partition costs ten syncs, and a script uses few of them. A client asks for
 the metadata of a topic before it reads or writes, so that call opens the topic. Calls that may look

@@ -1,4 +1,4 @@
-"""Lets the node of a directory, or one in memory, sleep while it has no work (decision 0078).
+"""Lets the node of a directory, or one in memory, sleep while it has no work.
 
 A node repeats about twenty checks each second. Without other nodes, their results change only by a
 write or by the time. So a node that has written nothing for a while does what is due, finds out

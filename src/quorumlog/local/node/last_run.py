@@ -1,4 +1,4 @@
-"""``node.last-run``: what the node of a directory leaves to the next one (decision 0081).
+"""``node.last-run``: what the node of a directory leaves to the next one (docs/design/embedded.md).
 
 A *run* is the life of one node of a ``file:`` directory, from its start to its stop. ``LocalNode``
 reads and writes the file.

@@ -62,7 +62,7 @@ if TYPE_CHECKING:
 
 _OWN_LOOP_FLUSH_S: Final = 0.004
 """Without peers, a flush in the event loop delays no heartbeat. And while the programs keep all
-cores busy, even a flush to a fast disk takes more than the usual limit (decision 0080)."""
+cores busy, even a flush to a fast disk takes more than the usual limit."""
 _SCRUB_AFTER_S: Final = 60.0
 """A node begins to check its files for corruption after this time, so that the node of a short
 script never does."""

@@ -1,4 +1,4 @@
-"""TLS with mutual authentication. docs/decisions/0030-tls.md has the reasons.
+"""TLS with mutual authentication. docs/design/security.md has the reasons.
 
 ``settings`` names the files, ``pem`` decodes them, and ``contexts`` passes them to OpenSSL.
 ``grpc_trial`` tries them with gRPC. ``certificates`` decides which state of them is in use.

@@ -1,4 +1,4 @@
-"""Finds the damaged objects of backups, so that the next backup replaces them (decision 0071).
+"""Finds the damaged objects of backups, so that the next backup replaces them.
 
 New backups use the objects of old ones, possibly for years. So each backup reads a share of them
 again, and ``--verify`` reads all. Both leave a mark in the location for what they find.

@@ -1,4 +1,4 @@
-"""Joins the small parts of a backup into few objects, the packs (decision 0071).
+"""Joins the small parts of a backup into few objects, the packs (docs/design/backups.md).
 
 A backup has a part for each partition that has changed. With an object for each of them, the
 requests to the bucket would grow with partitions and time, however little was written.

@@ -1,4 +1,4 @@
-"""Carries out cleanup ``scavenge`` in the objects of a partition (decision 0073).
+"""Carries out cleanup ``scavenge`` in the objects of a partition (docs/design/backups.md).
 
 That cleanup erases the events of deleted and truncated streams. Compaction does so on the disks,
 for the deletions before the offset ``scavenged_to``. This module does the same for the records that

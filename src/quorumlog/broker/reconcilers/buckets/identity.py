@@ -1,4 +1,4 @@
-"""Keeps track of which nodes can read the cluster's objects (decision 0072).
+"""Keeps track of which nodes can read the cluster's objects (docs/design/backups.md).
 
 A node that was started with a wrong bucket would upload records where no other node finds them. So
 a node changes nothing in a bucket before it knows that it is the cluster's, and the cluster gives

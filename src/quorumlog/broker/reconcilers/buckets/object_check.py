@@ -1,4 +1,4 @@
-"""Finds lost objects before a reader does, and the keys that objects use (decision 0072).
+"""Finds lost objects before a reader does, and the keys that objects use (docs/design/backups.md).
 
 A node checks the partitions that it leads, and those of deleted topics of which it has the newest
 files. It checks a partition quickly when it begins to lead it, which includes every start with

@@ -1,4 +1,4 @@
-"""Finds out whether the bucket of this node is that of the cluster (decision 0072).
+"""Finds out whether the bucket of this node is that of the cluster (docs/design/backups.md).
 
 No setting tells that, because two paths may lead to one folder, and one path to two. Three kinds of
 evidence do, in this order:

@@ -1,4 +1,4 @@
-"""Moves the old records of the partitions that this node leads to the bucket (decision 0057).
+"""Moves the old records of the partitions that this node leads to the bucket.
 
 The *local retention* of a topic says which records need not stay on the disks. For these:
 

@@ -1,4 +1,4 @@
-"""What the leader's side of compaction does about aborted transactions (decision 0088).
+"""What the leader's side of compaction does about aborted transactions.
 
 A partition has to know an aborted transaction for as long as any replica has one of its batches,
 and it can know only ``MAX_ABORTED``. So a partition of any cleanup is *purged* in rounds:

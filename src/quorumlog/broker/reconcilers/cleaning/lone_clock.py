@@ -1,4 +1,4 @@
-"""The time by which a node without other nodes deletes records and topics (decision 0081).
+"""The time by which a node without other nodes deletes records and topics.
 
 No second wall clock can confirm this node's. But the monotonic clock of a machine runs on between
 two processes, and so confirms the time between two starts. After a reboot, a suspension or a step

@@ -1,6 +1,6 @@
 """Decides how much a partition remembers of the batches whose records leave its log.
 
-Every command that deletes, uploads or compacts repeats these batches (decision 0064). So their
+Every command that deletes, uploads or compacts repeats these batches. So their
 number is limited where large commands would do harm.
 
 A partition recognises a producer's repeated batch by its sequence number, which it reads from the
