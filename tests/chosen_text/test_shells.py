@@ -21,6 +21,7 @@ import pytest
 
 from chosen_text.texts import ARGUMENTS, LONG, check_terminal_text
 from docs.texts import files
+from quorumlog.api.admin import open_transactions
 from quorumlog.broker.table_deletion import refusal as deletion_refusal
 from quorumlog.cli import completion
 from quorumlog.cli.connect import CliContext
@@ -61,6 +62,7 @@ ADVICE = {
     "DeadLetters": lambda text: action_for(families.DEAD_LETTERS, text, "-orders"),
     "DeadLetters of a topic": lambda text: action_for(families.DEAD_LETTERS, "-work", text + "."),
     "QueueBlocked": lambda text: action_for(families.BLOCKED, text, "orders"),
+    "TransactionOpenTooLong": open_transactions._action,
     "unknown topic": lambda text: str(UnknownTopic(text)),
     "table in use": lambda text: str(deletion_refusal(text, "is in use")),
 }

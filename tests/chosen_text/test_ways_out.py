@@ -116,6 +116,7 @@ COMMANDS = [
     ("queue describe -- TEXT", None, ""),
     ("topic describe orders", "group", "name"),
     ("topic describe open", "transaction", "transactional_id"),
+    ("transaction list", "transaction", "transactional_id"),
     ("topic describe -- TEXT", None, ""),
     ("consume orders --from earliest", "record", "key value headers"),
     ("dead-letters list work --topic orders", "dead letter", "value"),

@@ -217,7 +217,15 @@ async def test_unusual_group_ids(single, topic):
     async def scenario(system, seen):
         await prepare(system, topic)
         async with system.wire() as wire:
-            for ending in (" x", "/app", ":v2", "$Default", "ü🙂*", "x" * 20_000):
+            for ending in (
+                " x",
+                "/app",
+                ":v2",
+                "$Default",
+                "ü🙂*",
+                "`;\n\x1b\u202e\0",
+                "x" * 20_000,
+            ):
                 member = Member(wire, topic + ending)
                 await member.join()
                 await member.sync()

@@ -89,10 +89,10 @@ def _way_to_back_up(source: str, target: str, keys: str | None) -> str:
     from quorumlog.runtime.system import SystemDisk
 
     disk = SystemDisk()
-    command = ["quorumlog", "backup", source, target, *(["--keys", keys] if keys else [])]
+    options = [*(["--keys", keys] if keys else []), "--allow-missing"]
+    command = command_line("quorumlog backup {} {}", source, target, options=options)
     advice = (
-        "use `quorumlog cluster backup`, which copies all records, or accept this with "
-        f"`{shell_words(command)} --allow-missing`"
+        f"use `quorumlog cluster backup`, which copies all records, or accept this with `{command}`"
     )
     has_bucket = is_node(disk, source) and has_used_bucket(disk, source)
     if has_bucket and identity_in(disk, source).level < LEVEL_0_4:
@@ -241,7 +241,8 @@ def restore(
         keep_expired=keep_expired,
     )
     flags = source_flags(object_storage, keys, allow_missing) + ["--keep-all"] * keep_all
-    command = shell_words(["quorumlog", "restore", *sources, target, *flags, "--keep-expired"])
+    template = "quorumlog restore {} {}" + " {}" * (len(sources) - 1)
+    command = command_line(template, *sources, target, options=[*flags, "--keep-expired"])
     again = f"remove {target} and run `{command}`"
     print_expired(context, restored.expired, "" if keep_expired else again)
     if context.json:

@@ -65,7 +65,7 @@ from quorumlog.errors import (
     WrongCluster,
 )
 from quorumlog.ports import BucketRefused
-from quorumlog.quoting import command_line, shell_words
+from quorumlog.quoting import command_line
 
 if TYPE_CHECKING:
     from quorumlog.backups.cluster.restoring.plan import Plan
@@ -84,6 +84,9 @@ _DEFAULT_MAX_AGE_S: Final = 26 * 3600
 _RETRY_S: Final = 60.0
 """With ``--every``, a failed backup is repeated after at most this time."""
 _THREADS: Final = 4
+
+_Repeat = Callable[[list[str]], str]
+"""Returns the command that is running, with further options."""
 
 
 def _duration(context: click.Context, parameter: click.Parameter, value: str | None) -> int | None:
@@ -561,8 +564,12 @@ def cluster_restore(
     ring = key_files(keys)
     object_storage = _resolved_bucket(object_storage)
     # The running command without its point in time, to which a plan can be added.
-    command = ["quorumlog", "cluster", "restore", location, target]
-    command += source_flags(object_storage, keys, allow_missing) + ["--keep-expired"] * keep_expired
+    options = source_flags(object_storage, keys, allow_missing) + ["--keep-expired"] * keep_expired
+
+    def command(further: list[str]) -> str:
+        template = "quorumlog cluster restore {} {}"
+        return command_line(template, location, target, options=options + further)
+
     shortfalls = _Shortfalls(context, allow_missing)
     print_warnings()
 
@@ -661,12 +668,12 @@ def _print_restored(target: str, point: "Point", plan: "Plan", restored: "Restor
         _print_dependence(point, restored)
 
 
-def _way_to_keep(command: list[str], target: str, point: "Point", plan: "Plan") -> str:
+def _way_to_keep(command: _Repeat, target: str, point: "Point", plan: "Plan") -> str:
     """Return how to repeat the restore of a cluster so that it keeps the expired records."""
     if plan.number > 1:
         return "restore all nodes again, beginning with --keep-expired on the first one"
     flags = [*_point_flags(point, plan.time_ms or None), "--nodes", str(plan.nodes)]
-    again = shell_words([*command, *flags, "--keep-expired"])
+    again = command([*flags, "--keep-expired"])
     return f"stop this restore or remove {target}, and run `{again}`"
 
 
@@ -715,20 +722,18 @@ class _Shortfalls:
 
 def _print_start(
     context: CliContext,
-    command: list[str],
+    command: _Repeat,
     plan: "Plan",
     others: "list[Plan]",
     has_objects: bool,
 ) -> None:
     """Print the commands for the other nodes. This comes before the download, so that all nodes can
     restore at the same time."""
-    lines = [
-        f"run on node {other.number}: {shell_words(command)} --plan {other}" for other in others
-    ]
+    lines = [f"run on node {other.number}: {command(['--plan', str(other)])}" for other in others]
     if has_objects:
         lines.append(
             "copying records to object storage. If that is interrupted, continue with "
-            f"`{shell_words(command)} --plan {plan}`"
+            f"`{command(['--plan', str(plan)])}`"
         )
     for line in lines:
         if context.json:
@@ -790,11 +795,10 @@ def topic_restore(
     context.creates_directory = True
     ring = key_files(keys)
     topic = new_name or name
-    command = ["quorumlog", "topic", "restore", name, location, "--as", f"{topic}-kept"]
-    command += source_flags(object_storage, keys, allow_missing)
-    command += ["--replicas", str(replicas)] if replicas else []
-    command += ["--context", context.context_name] if context.context_name else []
-    command += (word for server in context.servers for word in ("--server", server))
+    options = ["--as", f"{topic}-kept", *source_flags(object_storage, keys, allow_missing)]
+    options += ["--replicas", str(replicas)] if replicas else []
+    options += ["--context", context.context_name] if context.context_name else []
+    options += (word for server in context.servers for word in ("--server", server))
     shortfalls = _Shortfalls(context, allow_missing)
 
     async def main() -> None:
@@ -805,7 +809,8 @@ def topic_restore(
             point = await Point.find(
                 archive, ring, backup_id, time_ms, bucket=bucket, allow_missing=allow_missing
             )
-            again = shell_words([*command, *_point_flags(point, time_ms), "--keep-expired"])
+            flags = [*options, *_point_flags(point, time_ms), "--keep-expired"]
+            again = command_line("quorumlog topic restore {} {}", name, location, options=flags)
             advice = "" if keep_expired else f"run `{again}`"
             async with new_client(context) as client:
                 calls = ClusterCalls(client, context.timeout_s)
