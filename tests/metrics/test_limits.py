@@ -33,7 +33,7 @@ pytestmark = pytest.mark.long
 
 
 def test_the_manual_has_each_limit():
-    manual = (Path(__file__).parents[2] / "docs/operations/monitoring.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs/reference/limits.md").read_text()
     assert [name for name in LIMITS if f"`{name}`" not in manual] == []
     assert f"{limit_use.MAX_CREATED_PARTITIONS:,}" in manual
 

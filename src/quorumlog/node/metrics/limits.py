@@ -2,7 +2,7 @@
 
 ``limit_use.py`` measures them, and the condition ``NearLimit`` (``conditions.py``) reports those
 that are nearly used up. A new limit needs an entry here, its measurement, and a line in
-docs/operations/monitoring.md.
+docs/reference/limits.md.
 """
 
 from typing import Final, NamedTuple
