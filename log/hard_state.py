@@ -26,8 +26,8 @@ from quorumlog.types import NodeId, Term
 MAX_NODE_ID_BYTES: Final = 64
 
 VOTE_LOST: Final = (
-    "Replace this node with a new one. If no other node has its data, create a new cluster from "
-    "it with `quorumlog backup` and `quorumlog restore`"
+    "In a cluster, replace this node with a new one. If this is the only copy, create a new data "
+    "directory from it with `quorumlog backup` and `quorumlog restore`"
 )
 """The way out if term and vote are lost. A repair of the log does not help."""
 

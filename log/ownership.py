@@ -190,8 +190,8 @@ class ReplicaOwner:
             lock = self._disk.lock(self._path)
         except BlockingIOError as error:
             raise LogLocked(
-                f"{self._directory} is open in another process, which used quorumlog.open: "
-                "close it there, because only this node may write to it"
+                f"{self._directory} is open in another process, which used quorumlog.open: close "
+                "it there, then try again"
             ) from error
         try:
             file = self._disk.open_readonly(self._path)

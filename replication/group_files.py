@@ -340,7 +340,7 @@ class GroupFiles:
     def way_out_if_gone(self) -> str:
         return (
             f"{self._directory} was deleted, moved or replaced while it was in use: if you have "
-            "it, put it back and restart the node. Otherwise replace the machine, or restore a "
+            "it, put it back and restart quorumlog. Otherwise replace the machine, or restore a "
             "backup"
         )
 
@@ -359,15 +359,16 @@ class GroupFiles:
         been."""
         bound, path = self.listed.term_bound(group), self.path_of(group)
         if bound is not None:
-            raise Corrupt(path, 0, "the directory of a replica that was here", "none")
+            raise Corrupt(path, 0, "the directory of a partition that was here", "none")
         if self.listed.may_have_lost(group):
             raise Corrupt(
                 path,
                 0,
-                "the directory of a replica that may have been here before the list of groups was "
-                "lost",
+                "the directory of a partition that may have been here before the list of groups "
+                "was lost",
                 "none",
-                "Move the replica to another node, or replace this node with a new one",
+                "In a cluster, move the replica to another node, or replace this node with a new "
+                "one. If this was the only copy, restore it from a backup",
             )
 
 

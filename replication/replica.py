@@ -500,7 +500,7 @@ class Replica:
 
     async def _close(self) -> None:
         self._driver.stop()
-        self._proposals.fail(OutcomeUnknown("this node closed before the batch was committed"))
+        self._proposals.fail(OutcomeUnknown("the log was closed before the batch was committed"))
         # The state machine may continue in another replica.
         self.state_machine.leadership_lost()
         self._barriers.fail(Closed("this replica is closed"))
@@ -523,7 +523,7 @@ class Replica:
         if not self.takes_part:
             self._check_usable()
         if self._config.is_read_only:
-            raise Overloaded("this node only reads its logs")
+            raise Overloaded("the logs are open for reading only")
         if not uses_reserve:
             full = self._driver.persister.full
             if full is not None:
@@ -533,8 +533,8 @@ class Replica:
                 reserve.add_data(HEADER_SIZE + size_bytes)
             if reserve.is_low:
                 raise DiskFull(
-                    "the disk of this node is nearly full: it accepts no records until "
-                    "retention deletes old ones, or space is freed"
+                    "the disk is nearly full: no records are accepted until retention deletes old "
+                    "ones, or space is freed"
                 )
         if not self.serving:
             raise NotLeader()
@@ -545,8 +545,8 @@ class Replica:
         pending_bytes = self._proposals.pending_bytes
         if pending_bytes and pending_bytes + size_bytes > self._config.max_pending_bytes:
             raise Overloaded(
-                f"{pending_bytes} bytes are waiting to be committed on this node, and the limit "
-                f"is {self._config.max_pending_bytes}: try again in a moment"
+                f"{pending_bytes} bytes are waiting to be committed, and the limit is "
+                f"{self._config.max_pending_bytes}: try again in a moment"
             )
 
     def _append(self, proposal: Draft | Members) -> "asyncio.Future[Any]":
@@ -632,7 +632,7 @@ class Replica:
 
 
 def _fenced(error: BaseException) -> LogFenced:
-    return LogFenced(f"this replica is fenced: {_reason_of(error)}")
+    return LogFenced(f"the log is fenced: {_reason_of(error)}")
 
 
 def _reason_of(error: BaseException) -> str:

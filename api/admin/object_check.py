@@ -103,7 +103,7 @@ async def _check_page(
         part.lost.add(name=lost.name, cause=clip(lost.cause), next_offset=lost.next_offset)
     if result.missing_keys:
         part.error = (
-            f"this node lacks the key {min(result.missing_keys)!r}: start it with a key file that "
+            f"the key {min(result.missing_keys)!r} is not in the key ring: use a key file that "
             "has this key"
         )
     elif next_page is not None:

@@ -115,8 +115,8 @@ def start_resync(
     kept = quarantined_directories(disk, directory)
     if len(kept) >= MAX_QUARANTINED:
         raise StorageError(
-            f"{directory} is damaged, and so were {', '.join(kept)}: check the disk, remove "
-            "those directories, and restart the node"
+            f"{directory} is damaged, and so were {', '.join(kept)}: check the disk, remove those "
+            "directories, and restart quorumlog"
         )
     number, target = next_quarantine(disk, directory)
     replace_directory(disk, directory, target, ResyncMarker(now_ms, number, reason), hard_state)
@@ -141,8 +141,9 @@ def only_copy_advice(groups_directory: str, keys: "KeyRing | None") -> str:
     """The way out for the damaged only replica of a group in ``groups_directory``."""
     data_dir = parent_of(groups_directory)
     return (
-        f"{ONLY_COPY}: stop the node and run {repair_command(data_dir, keys, '--yes')}. "
-        "Without --yes, it only shows what would be lost, which you may restore from a backup"
+        f"{ONLY_COPY}: stop all programs that use the directory, and run "
+        f"{repair_command(data_dir, keys, '--yes')}. Without --yes, it only shows what would be "
+        "lost, which you may restore from a backup"
     )
 
 
@@ -225,7 +226,7 @@ def check_not_lost(disk: Disk, directory: str) -> None:
         return
     firsts = first_indexes_of(names)
     if not firsts:
-        raise Corrupt(directory, 0, "the segments of a replica that has voted", "none")
+        raise Corrupt(directory, 0, "the segments of a log that was in use", "none")
     if len(firsts) == 1:
         _check_has_header(disk, f"{directory}/{segment_name(firsts[0])}")
 
@@ -325,9 +326,7 @@ def _hard_state_for(
     try:
         if not has_own_votes:
             path = f"{directory}/{HARD_STATE_NAME}"
-            raise Corrupt(
-                path, 0, "term and vote of this replica", "those of another one", VOTE_LOST
-            )
+            raise Corrupt(path, 0, "term and vote of this log", "those of another one", VOTE_LOST)
         check_hard_state(disk, directory)
         return _load_hard_state(disk, directory)
     except Corrupt:

@@ -206,7 +206,7 @@ class UnknownTopic(NotFound):
     reason = "UNKNOWN_TOPIC"
 
     def __init__(self, topic: str, *, is_restored: bool = False) -> None:
-        where = " in the backup from which the cluster was restored" if is_restored else ""
+        where = " in the backup that was restored" if is_restored else ""
         command = command_line("quorumlog topic create {}", topic)
         super().__init__(f"topic {topic!r} does not exist{where}: create it with `{command}`")
         self.topic = topic
@@ -233,8 +233,8 @@ class TopicRecreated(NotFound):
         # The first part of an id is that of its cluster.
         if self.topic_id.partition("-")[0] != self.current_id.partition("-")[0]:
             return (
-                f"topic {self.topic!r} is in another cluster than before: {ids}. Check the address "
-                "of the cluster. If it is correct, create a new consumer or producer"
+                f"topic {self.topic!r} is in another cluster or directory than before: {ids}. "
+                "Check the address. If it is correct, create a new consumer or producer"
             )
         return (
             f"topic {self.topic!r} was deleted and created again: {ids}. Offsets, checkpoints and "
@@ -260,7 +260,7 @@ class ClusterRestored(TopicRecreated):
     def _message(self, ids: str) -> str:
         made = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(self.backup_ms // 1000))
         return (
-            f"the cluster was restored from a backup of {made}, so topic {self.topic!r} lacks "
+            f"the data was restored from a backup of {made}, so topic {self.topic!r} is missing "
             f"later writes: {ids}. Offsets and revisions from after the backup are not valid, and "
             "locks are lost: restart the program, and let it continue from the restored data"
         )
@@ -981,8 +981,8 @@ class ForeignLog(Corrupt):
 
     def __init__(self, file: str, position: int, expected: str, got: str) -> None:
         way_out = (
-            "The node replaces it with a copy from another replica. If this is the only copy, "
-            f"delete {file}/lock to use it unchanged"
+            "In a cluster, the node replaces it with a copy from another replica. If this is the "
+            f"only copy, delete {file}/lock to use it unchanged"
         )
         super().__init__(file, position, expected, got, way_out)
 

@@ -369,7 +369,7 @@ async def test_a_topic_setting_can_be_used_once_every_node_knows_it(
     alter = pb.AlterTopicRequest(name="new", config=config)
     error = await failure(service.CreateTopic(create, caller))
     assert type(error) is InvalidArgument
-    assert "key_index needs feature level 0.2, but the cluster has 0.1" in str(error)
+    assert "key_index needs feature level 0.2, but the current level is 0.1" in str(error)
     # A client that sends all settings does not ask for a new one.
     config = pb.TopicConfig(key_index=False)
     await service.CreateTopic(pb.CreateTopicRequest(name="new", config=config), caller)

@@ -166,7 +166,7 @@ async def test_a_node_without_the_codec_refuses_a_compressed_batch(
     without_zstd(monkeypatch)
     error = await failure(service.Produce(pb.ProduceRequest(topic="t", batch=sent), caller))
     assert type(error) is CodecUnavailable
-    assert "leader" in str(error)
+    assert "the server cannot check" in str(error)
     assert "pip install 'quorumlog[zstd]'" in str(error)
     assert not error.retryable
     assert cluster.submitted == []

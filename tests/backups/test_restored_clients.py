@@ -24,7 +24,7 @@ from support.http_calls import Api
 from support.local_nodes import config_in, read_all
 from upgrade.release import RELEASE_0_2, source_of
 
-RESTORED = "the cluster was restored from a backup of 20"
+RESTORED = "the data was restored from a backup of 20"
 
 
 class Site:
@@ -100,7 +100,7 @@ async def test_each_kind_of_client_is_told_of_the_restore(site, caplog):
         ]:
             with pytest.raises(ClusterRestored, match=RESTORED):
                 await call
-        with pytest.raises(UnknownTopic, match="in the backup from which the cluster was restored"):
+        with pytest.raises(UnknownTopic, match="in the backup that was restored"):
             await drain(later)
         assert (await producer.send(b"new")).offset == 1
         assert caplog.text.count("cluster_restored") == 1

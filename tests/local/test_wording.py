@@ -1,4 +1,5 @@
-"""Errors of ``file:`` and ``memory:`` do not speak of leaders, nodes or clusters."""
+"""Errors of ``file:`` and ``memory:`` make sense without leaders, nodes or clusters. Only a
+sentence that begins with "In a cluster" may speak of them."""
 
 import ast
 import json
@@ -12,7 +13,8 @@ import pytest
 import quorumlog
 from cli.runner import invoke
 from quorumlog.ports import Space
-from quorumlog.protocol.local_wording import REPLACEMENTS, reworded
+from quorumlog.protocol.advice import advise_locally
+from quorumlog.protocol.wire_errors import SHUTTING_DOWN, error_from, on_wire
 from quorumlog.runtime.system import SystemDisk
 
 _SOURCE = Path(quorumlog.__file__).parent
@@ -50,6 +52,7 @@ _WITHOUT_A_NETWORK = [
     "node/core.py",
     "node/identity.py",
     "node/storage.py",
+    "protocol/advice.py",
     "protocol/doubt.py",
     "protocol/leader_epochs.py",
     "protocol/table_limits.py",
@@ -67,19 +70,37 @@ _WITHOUT_A_NETWORK = [
 _ONLY_IN_A_CLUSTER = (
     *("take over the leadership", "candidates", "replace_failed_after_s", "metadata_voters"),
     *("at least 1 replica", "cannot be placed", "on different nodes", "no other live node"),
-    *("worker", "node X cannot", "node X is", "node X still", "was removed after", "a node id"),
+    *(
+        "worker",
+        "node X cannot",
+        "node X is",
+        "node X still",
+        "was removed after",
+    ),
     *("has continued without", "has not received the batches"),
+    *("this node does not know", "live nodes", "are up: ", "can tell whether this change"),
+    *("has no replica of X/X", "a node id", "was deposed"),
     "only that node may write",  # raised by quorumlog.open
 )
 """Parts of the messages in these modules that need other nodes, or a call that manages nodes."""
+
+_REPLACED_BY_TYPE = ("NotLeader", "Closed")
+"""The client of such a node never shows the messages of these errors."""
 
 
 def cluster_words_in(message):
     """The names of commands and files are no such words."""
     prose = re.sub(r"`[^`]*`|node\.json|node\.lock|/\S*", "", message)
+    prose = re.sub(r"In a cluster, [^.]*|cluster or directory", "", prose)
     return re.findall(
         r"\b(?:leader|leads?\b|nodes?\b|cluster|majority|replica\b)|--data-dir", prose
     )
+
+
+def is_replaced_by_type(node):
+    if isinstance(node, ast.Call):
+        return getattr(node.func, "id", "") in _REPLACED_BY_TYPE
+    return isinstance(node, ast.ClassDef) and node.name in _REPLACED_BY_TYPE
 
 
 def texts_in(tree):
@@ -90,7 +111,7 @@ def texts_in(tree):
         elif isinstance(node, ast.Constant) and isinstance(node.value, str):
             if not isinstance(tree, ast.Expr):
                 yield node.value
-        else:
+        elif not is_replaced_by_type(node):
             yield from texts_in(node)
 
 
@@ -102,31 +123,29 @@ def messages():
     return [text for text in texts if text.count(" ") > 2]
 
 
-def test_each_message_has_other_words():
+def test_each_message_makes_sense_without_a_cluster():
     reachable = [it for it in messages() if not any(part in it for part in _ONLY_IN_A_CLUSTER)]
-    assert [it for it in map(reworded, reachable) if cluster_words_in(it)] == []
-
-
-def test_each_replacement_is_needed():
-    texts, unused = messages(), []
-    for pattern, replacement in REPLACEMENTS:
-        before, texts = texts, [re.sub(pattern, replacement, text) for text in texts]
-        if texts == before:
-            unused.append(pattern)
-    assert unused == []
+    assert [it for it in reachable if cluster_words_in(it)] == [SHUTTING_DOWN]
 
 
 @pytest.mark.parametrize(
-    "message",
-    ["the metadata group has no leader now", "this node does not lead the metadata group"],
+    ("error", "message"),
+    [
+        (quorumlog.NotLeader(leader="a:1"), "the partition is not open"),
+        (quorumlog.NotLeader("the metadata group has no leader now"), "the partition is not open"),
+        (quorumlog.Closed("this replica is closed"), "the store is shutting down"),
+        (quorumlog.NotFound("no table 'this node'"), "no table 'this node'"),
+    ],
 )
-def test_the_messages_of_a_node_of_release_0_3_have_other_words(message):
-    assert reworded(message) == "its metadata is not open"
+def test_the_type_of_an_error_decides_whether_its_message_stays(error, message):
+    sent = on_wire(error)
+    received = error_from(sent.reason, str(sent), sent.details())
+    assert str(advise_locally(received)) == message
 
 
-def test_names_and_keys_stay_as_they_are():
-    message = "this node's replica of the table 'this node' lacks b'the leader'"
-    assert reworded(message) == "the table 'this node' lacks b'the leader'"
+def test_advice_is_given_once():
+    error = advise_locally(advise_locally(quorumlog.KeyMissing("no key")))
+    assert str(error).count("quorumlog.toml") == 1
 
 
 @pytest.fixture(scope="module")
@@ -177,11 +196,11 @@ _TROUBLE = {
     "no logs": (lambda it: shutil.rmtree(it / "groups"), read, "from a backup"),
     "no metadata": (lambda it: shutil.rmtree(it / "groups/0"), read, "from a backup"),
     "damaged metadata": (lambda it: zero(next(it.glob("groups/0/*.log"))), read, "damaged"),
-    "damaged state": (lambda it: zero(it / "groups/0/hard-state"), read, "from a backup"),
+    "damaged state": (lambda it: zero(it / "groups/0/hard-state"), read, "the only copy"),
     "other store": (
         unchanged,
         lambda it: it.fetch("t", 0, 0, topic_id="1234abcd-1"),
-        "another store",
+        "another cluster or directory",
     ),
     "no key file": (settings('keys = "/nonexistent/keys"'), read, "/nonexistent/keys"),
 }
@@ -218,6 +237,14 @@ def test_the_advice_for_a_missing_key_works(tmp_path):
     with quorumlog.connect(path, exclusive=True) as client:
         assert_plain(read, client, "set keys in the quorumlog.toml")
         settings(f'keys = "{keys}"')(path)
+        read(client)
+
+
+def test_the_advice_for_a_damaged_vote_works(path, tmp_path):
+    zero(path / "groups/0/hard-state")
+    assert invoke(None, "backup", str(path), str(tmp_path / "backup")).code == 0
+    assert invoke(None, "restore", str(tmp_path / "backup"), str(tmp_path / "new")).code == 0
+    with quorumlog.connect(tmp_path / "new", exclusive=True) as client:
         read(client)
 
 

@@ -177,7 +177,7 @@ def test_damage_of_every_slot_is_corruption() -> None:
     file.save(state(2, "x"))
     for slot in range(4):
         disk.flip_bit(PATH, slot * SLOT_STRIDE + 12, 0)
-    with pytest.raises(Corrupt, match=r"term and vote.*nothing was changed\. Replace this node"):
+    with pytest.raises(Corrupt, match=r"term and vote.*nothing was changed\..* replace this node"):
         HardStateFile(disk, PATH).load()
 
 

@@ -166,7 +166,7 @@ async def test_an_unknown_metadata_command_stops_the_node(tmp_path):
             await node._controller.replica.propose(Draft.of(b"\xfa\x7f\x00", kind=Kind.COMMAND))
         await until(node.failed.is_set)
         assert type(node.failure) is InvariantViolation
-        assert "upgrade this node" in str(node.failure)
+        assert "upgrade quorumlog" in str(node.failure)
 
 
 def test_a_directory_of_a_higher_level_is_refused_and_not_changed(tmp_path):

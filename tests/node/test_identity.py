@@ -47,16 +47,14 @@ def test_an_identity_that_a_process_has_loaded_is_durable(seed: int, last_change
 @pytest.mark.parametrize("content", [b"", b"{", b"{}", b'{"format": 2}', b"\xff\xfe"])
 def test_a_damaged_identity_is_an_error_and_is_not_changed(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "node.json").write_bytes(content)
-    with pytest.raises(
-        Corrupt, match=r"node\.json.*nothing was changed\. Restore the file, or start"
-    ):
+    with pytest.raises(Corrupt, match=r"node\.json.*nothing was changed\. Restore the file\. In a"):
         DataDirectory.open(SystemDisk(), str(tmp_path))
     assert (tmp_path / "node.json").read_bytes() == content
 
 
 def test_data_without_an_identity_is_an_error(tmp_path: Path) -> None:
     (tmp_path / "groups").mkdir()
-    with pytest.raises(UnusableDirectory, match="the node that owns the data is unknown"):
+    with pytest.raises(UnusableDirectory, match="its owner is unknown"):
         DataDirectory.open(SystemDisk(), str(tmp_path))
 
 
@@ -73,7 +71,7 @@ def test_a_new_node_does_not_use_the_directory_of_a_log_or_another_node(tmp_path
 
 def test_a_node_does_not_use_the_directory_of_a_replicated_state_machine(tmp_path: Path) -> None:
     DataDirectory.open(SystemDisk(), str(tmp_path), "a.").release()
-    with pytest.raises(UnusableDirectory, match=r"node 'a' of a quorumlog\.Replicated"):
+    with pytest.raises(UnusableDirectory, match=r"member 'a' of a quorumlog\.Replicated"):
         DataDirectory.open(SystemDisk(), str(tmp_path))
     DataDirectory.open(SystemDisk(), str(tmp_path), "a.").release()
 

@@ -409,6 +409,6 @@ async def test_a_node_fails_if_it_cannot_store_its_cluster(
     monkeypatch.setattr(DataDirectory, "save", full)
     node = Node(config_in(tmp_path))
     await node.start()
-    with pytest.raises(DiskFull, match="make space"):
+    with pytest.raises(DiskFull, match="free some space"):
         await node.wait_ready(10)
     await node.close()

@@ -263,7 +263,7 @@ def test_rules_and_tokens_have_limits(state, monkeypatch):
     monkeypatch.setattr(permissions, "MAX_RULES", 1)
     monkeypatch.setattr(permissions, "MAX_TOKENS", 1)
     for fields in ({"add_rules": [OPERATOR | {"principal": "a"}]}, {"add_token": token("second")}):
-        with pytest.raises(InvalidArgument, match="a cluster must have at most"):
+        with pytest.raises(InvalidArgument, match="there can be at most"):
             change(state, **fields)
 
 

@@ -131,7 +131,7 @@ def test_a_missing_directory_is_replaced_with_a_term_beyond_all_votes() -> None:
         disk.remove_directory(f"{GROUPS}/7")
         disk.sync_directory(GROUPS)
         files = files_on(disk)
-        with pytest.raises(Corrupt, match="a replica that was here"):
+        with pytest.raises(Corrupt, match="a partition that was here"):
             files.open(SEVEN, LogConfig())
         assert files.start_resync(SEVEN, "gone") is None
         opened = files.open(SEVEN, LogConfig())
@@ -153,7 +153,7 @@ def test_an_emptied_directory_counts_as_missing() -> None:
         vote(disk, SEVEN, 40)
         empty(disk, SEVEN, left)
         files = files_on(disk)
-        with pytest.raises(Corrupt, match="a replica that was here"):
+        with pytest.raises(Corrupt, match="a partition that was here"):
             files.open(SEVEN, LogConfig())
         assert files.start_resync(SEVEN, "emptied") is not None
         opened = files.open(SEVEN, LogConfig())
@@ -325,7 +325,7 @@ def test_after_the_loss_of_the_list_lost_groups_stay_closed(
     assert GroupList(disk, GROUPS).groups() == [RaftGroupId(3)]
     # Others may have been on this node, so they stay closed ...
     for group in (SEVEN, RaftGroupId(8)):
-        with pytest.raises(Corrupt, match=r"may have been here.*Move the replica to another node"):
+        with pytest.raises(Corrupt, match=r"may have been here.*move the replica to another node"):
             files_on(disk).open(group, LogConfig())
         with pytest.raises(Corrupt, match="term and vote"):
             files_on(disk).start_resync(group, "gone")
@@ -446,7 +446,7 @@ async def test_an_only_voter_with_a_missing_directory_stays_closed() -> None:
     cluster, leader = await cluster_of(1)
     node = cluster.node_of(leader)
     lose_directory(cluster, node)
-    with capture_logs() as logs, pytest.raises(Corrupt, match="a replica that was here"):
+    with capture_logs() as logs, pytest.raises(Corrupt, match="a partition that was here"):
         await cluster.open_node(node)
     assert "only_copy_damaged" in [line["event"] for line in logs]
     assert cluster.disks[node].list_directory("groups") == []

@@ -164,7 +164,7 @@ def test_a_deleted_log_is_noticed() -> None:
     disk = damaged_disk()
     check_not_lost(disk, DIRECTORY)
     disk.remove(f"{DIRECTORY}/{1:020}.log")
-    with pytest.raises(Corrupt, match="has voted"):
+    with pytest.raises(Corrupt, match="was in use"):
         check_not_lost(disk, DIRECTORY)
     start_resync(disk, DIRECTORY, "gone", 0)
     check_not_lost(disk, DIRECTORY)

@@ -216,12 +216,14 @@ async def test_objects_that_retention_removes_during_the_check_are_not_lost():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("cause", ["the bucket has failed", "cannot be reached", "lacks the key"])
+@pytest.mark.parametrize(
+    "cause", ["the bucket has failed", "cannot be reached", "is not in the key ring"]
+)
 @simulated
 async def test_what_cannot_be_checked_is_neither_intact_nor_lost(cause):
     async with ChangingBuckets() as cluster:
         await cluster.tiered(on="c")
-        if cause == "lacks the key":
+        if cause == "is not in the key ring":
             await cluster.restart_with("c", keys=None)
         cluster.bucket.is_down = cause == "the bucket has failed"
         cluster.down.update("c" if cause == "cannot be reached" else "")

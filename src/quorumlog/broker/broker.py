@@ -86,6 +86,7 @@ from quorumlog.log.format.batch import CODEC_NONE, Draft
 from quorumlog.log.format.compression import method_of, with_method
 from quorumlog.log.format.libraries import NAMES
 from quorumlog.ports import Membership, MemberState
+from quorumlog.protocol.advice import SLOW_COMMIT
 from quorumlog.protocol.leader_epochs import Admission, LeaderEpochs
 from quorumlog.protocol.topic_config import AS_PRODUCED
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
@@ -195,6 +196,11 @@ class Broker:
         return Staging(self._host, lambda: self.metadata, log_config, storage)
 
     @property
+    def is_alone(self) -> bool:
+        """Whether this node has no network: it serves ``file:`` or ``memory:``."""
+        return self._host.is_alone
+
+    @property
     def object_check(self) -> "ObjectCheck":
         return self._controller.object_check
 
@@ -208,8 +214,8 @@ class Broker:
         if not self._controller.caught_up:
             self._controller.check_is_member()
             raise Unavailable(
-                "this node has not loaded the cluster's metadata yet: try again in a moment; if "
-                "the error persists, check that a majority of the metadata's voters is up"
+                "the metadata is not loaded yet: try again in a moment. In a cluster, check that "
+                "a majority of the metadata's voters is up if the error persists"
             )
         return self._metadata
 
@@ -935,8 +941,7 @@ class Broker:
                     await led.append(draft, uses_reserve=True)
             except TimeoutError:
                 raise OutcomeUnknown(
-                    f"the deletion was not committed within {_COMMIT_TIMEOUT_S:g} s: check that "
-                    "a majority of the partition's replicas is up"
+                    f"the deletion was not committed within {_COMMIT_TIMEOUT_S:g} s: {SLOW_COMMIT}"
                 ) from None
             log_deletion(f"{topic}/{partition}", led.group, start, offset, "trim")
             self._controller.retention_loop.trigger()

@@ -204,7 +204,7 @@ class LeaderRelay:
                 async with asyncio.timeout(limit_s):
                     return await (remotely(address, limit_s) if address else locally())
             except TimeoutError:
-                failure: QuorumlogError = OutcomeUnknown("the leader has not responded")
+                failure: QuorumlogError = OutcomeUnknown("the partition has not responded")
             except QuorumlogError as error:
                 failure = error
             if is_write:
@@ -240,8 +240,8 @@ class LeaderRelay:
             self._producers -= 1
         if self._producers >= _MAX_OWN_PRODUCERS:
             raise Overloaded(
-                f"this node is already processing {_MAX_OWN_PRODUCERS} append requests, which is "
-                "the limit: try again later"
+                f"{_MAX_OWN_PRODUCERS} append requests are already in progress, which is the "
+                "limit: try again later"
             )
         self._producers += 1
         try:
@@ -264,7 +264,7 @@ def _can_retry(error: QuorumlogError) -> bool:
 
 def _unanswered(topic: str, partition: int, error: QuorumlogError) -> Unavailable:
     return Unavailable(
-        f"no leader of {topic}/{partition} answered within {RETRY_BUDGET_S:g} s: {error}"
+        f"partition {topic}/{partition} has not responded within {RETRY_BUDGET_S:g} s: {error}"
     )
 
 

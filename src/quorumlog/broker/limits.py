@@ -103,7 +103,7 @@ class Limits:
                 self.max_batch_bytes,
             )
         except CodecUnavailable as error:
-            raise CodecUnavailable(f"the leader cannot check this batch: {error}") from error
+            raise CodecUnavailable(f"the server cannot check this batch: {error}") from error
         return batch
 
     def response_bytes(self, requested: int) -> int:

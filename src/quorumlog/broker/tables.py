@@ -402,7 +402,7 @@ class NodeTables:
 
     async def fetch(self, source: Source, offset: int, max_bytes: int, wait_s: float) -> Buffer:
         if self._fetch is None:
-            raise Unavailable("this node has not started yet")
+            raise Unavailable("the server has not started yet")
         topic_id = topic_id_of(self._metadata().cluster_id, source.number)
         found = await self._fetch(
             source.topic, source.partition, offset, max_bytes, wait_s, topic_id
@@ -423,7 +423,7 @@ class NodeTables:
 
     async def _find_in(self, source: Source, start: Start) -> int:
         if self._find is None:
-            raise Unavailable("this node has not started yet")
+            raise Unavailable("the server has not started yet")
         topic_id = topic_id_of(self._metadata().cluster_id, source.number)
         return await self._find(source.topic, source.partition, start, topic_id)
 

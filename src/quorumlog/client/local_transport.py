@@ -23,7 +23,7 @@ from quorumlog.client.transport import AddressedConnector, MessageT, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
 from quorumlog.net import local_calls as calls
 from quorumlog.net.local_calls import Link, Messages
-from quorumlog.protocol.local_wording import reword
+from quorumlog.protocol.advice import advise_locally
 from quorumlog.runtime.affinity import forks
 from quorumlog.runtime.calling_thread import enter_loop, is_in_loop
 
@@ -266,7 +266,7 @@ async def _run(attach: _Attach, link: ClientLink) -> None:
                 error.is_definite = True
             else:
                 error._prevents_connection = True
-            link.end(reword(error))
+            link.end(advise_locally(error))
     finally:
         link.abort()
         link.connection_lost(None)

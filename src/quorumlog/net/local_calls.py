@@ -38,7 +38,7 @@ from typing import Final, cast
 
 from quorumlog.errors import InvalidArgument, ProtocolError, QuorumlogError, Unavailable
 from quorumlog.net.tcp_streams.framing import MessageDecoder
-from quorumlog.protocol.local_wording import reword
+from quorumlog.protocol.advice import advise_locally
 from quorumlog.protocol.wire_errors import clip, error_from, metadata_of, on_wire
 from quorumlog.types import MAX_MESSAGE_BYTES
 
@@ -93,7 +93,7 @@ def encode_error(error: QuorumlogError) -> bytes:
 def decode_error(payload: bytes) -> QuorumlogError:
     """Raises ProtocolError."""
     try:
-        return reword(error_from(*json.loads(payload)))
+        return advise_locally(error_from(*json.loads(payload)))
     except (ValueError, TypeError, AttributeError, RecursionError) as error:
         raise ProtocolError("an error of the node cannot be decoded") from error
 

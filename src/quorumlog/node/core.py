@@ -304,7 +304,7 @@ def failure_of(error: BaseException) -> QuorumlogError:
     _log.error("node_failed", error=str(error), exc_info=error if is_bug else None)
     if isinstance(error, QuorumlogError):
         return error
-    failure = InvariantViolation(f"this node cannot continue after {error_text(error)}: restart it")
+    failure = InvariantViolation(f"quorumlog cannot continue after {error_text(error)}: restart it")
     failure.__cause__ = error
     return failure
 

@@ -31,8 +31,8 @@ _FORMAT = 1
 _WITH_LEVEL = 2
 _IN_RECOVERY = 3
 WAY_OUT = (
-    "Restore the file, or start with an empty directory as a new node. If the node has no peers, "
-    "restore a backup instead"
+    "Restore the file. In a cluster, you can instead start with an empty directory as a new node. "
+    "If this is the only copy, you can instead restore it from a backup"
 )
 
 
@@ -118,8 +118,8 @@ class IdentityFile:
         if not self._disk.exists(self._path):
             if self._disk.exists(f"{self._directory}/groups"):
                 raise UnusableDirectory(
-                    f"{self._directory} has data but no {IDENTITY_NAME}, so the node that owns "
-                    f"the data is unknown. {WAY_OUT}"
+                    f"{self._directory} has data but no {IDENTITY_NAME}, so its owner is unknown. "
+                    f"{WAY_OUT}"
                 )
             identity = Identity(NodeId(f"{self._prefix}{self._new_id()}"))
             self.save(identity)
@@ -152,7 +152,7 @@ class IdentityFile:
             OverflowError,
             RecursionError,
         ) as error:
-            expected = f"a node identity of format {_FORMAT} or {_WITH_LEVEL}"
+            expected = f"an identity of format {_FORMAT} or {_WITH_LEVEL}"
             raise Corrupt(self._path, 0, expected, repr(error), WAY_OUT) from error
         # The process that wrote it may have died before this sync. Other nodes will know the
         # identity, so it must be durable.

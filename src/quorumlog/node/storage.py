@@ -42,6 +42,7 @@ LOCK_NAME = "node.lock"
 _INNER_LOCK = "lock"
 """The file in the directory ``node.lock``. It is locked too, because a network file system does not
 show the lock of a directory to other machines."""
+_USE_ANOTHER = "use another directory (the `--data-dir` of a server)"
 _NO_DIRECTORY = (FileExistsError, NotADirectoryError)
 _BUCKET_MARKER = "has-used-object-storage"
 
@@ -80,8 +81,8 @@ class DataDirectory:
         group_node, _, _ = self.identity.node_id.rpartition(".")
         if group_node and not prefix:
             raise UnusableDirectory(
-                f"{path} belongs to node {group_node!r} of a quorumlog.Replicated state machine: "
-                "give this node a directory of its own with --data-dir"
+                f"{path} belongs to member {group_node!r} of a quorumlog.Replicated state "
+                f"machine: {_USE_ANOTHER}"
             )
         is_own = bool(prefix) and self.identity.node_id.startswith(prefix)
         if is_further_worker(prefix or self.identity.node_id) and not is_own:
@@ -92,10 +93,10 @@ class DataDirectory:
         if self.identity.cluster_id and not disk.exists(self.groups):
             # The node has voted, and could vote twice in the same term.
             raise UnusableDirectory(
-                f"{path} holds the identity of node {self.identity.node_id} and no logs: a node "
-                "that lost its data must not rejoin with its old id. Start it with an empty "
-                "directory as a new node, and remove the old node from the cluster. If it has no "
-                "peers, restore a backup instead"
+                f"{path} has an identity ({self.identity.node_id}) and no logs: its folder groups "
+                "is missing. In a cluster, a node that lost its data must not rejoin with its old "
+                "id: start it with an empty directory as a new node, and remove the old node. If "
+                "this was the only copy, restore it from a backup"
             )
         disk.make_directory(self.groups)
         self._ensure_group_list(disk)
@@ -126,8 +127,7 @@ class DataDirectory:
             except BlockingIOError as error:
                 raise LogLocked(
                     f"{path} is in use by another quorumlog process: stop that one, or the "
-                    "programs that have connected to it with file:, "
-                    "or give this node a directory of its own with --data-dir"
+                    f"programs that have connected to it with file:, or {_USE_ANOTHER}"
                 ) from error
             except OSError as error:
                 raise unusable(path, error) from error
@@ -223,24 +223,24 @@ def _check_is_for_a_node(disk: Disk, path: str) -> None:
         names = disk.list_directory(path)
     if IDENTITY_NAME in names:
         return
-    way_out = "give this node a directory of its own with --data-dir"
     if first_indexes_of(names):
         raise UnusableDirectory(
-            f"{path} is the directory of a log: {way_out}. "
+            f"{path} is the directory of a log: {_USE_ANOTHER}. "
             "`quorumlog import` brings the log into such a directory"
         )
     try:
         check_not_owned(disk, path)
     except OwnedByNode as error:
-        raise UnusableDirectory(f"{path} belongs to another quorumlog node: {way_out}") from error
+        raise UnusableDirectory(
+            f"{path} belongs to another data directory: {_USE_ANOTHER}"
+        ) from error
 
 
 def unusable(path: str, error: OSError) -> UnusableDirectory | DiskFull:
     """Convert an ``OSError`` of the data directory."""
     if error.errno == errno.ENOSPC:
-        return DiskFull(f"the disk of {path} is full: make space, then start the node again")
+        return DiskFull(f"the disk of {path} is full: free some space, then try again")
     reason = "it is not a directory" if isinstance(error, _NO_DIRECTORY) else error.strerror
     return UnusableDirectory(
-        f"{path} cannot be used ({reason}): choose another one with --data-dir, or give this "
-        "user write permission"
+        f"{path} cannot be used ({reason}): {_USE_ANOTHER}, or give this user write permission"
     )

@@ -24,8 +24,8 @@ class MayBeForgotten(Exception):
 def forgotten_outcome() -> OutcomeUnknown:
     """The error that a program gets after :class:`MayBeForgotten`."""
     return OutcomeUnknown(
-        "an earlier attempt got no result, and the leader no longer knows all writes of that time: "
-        "read the data to find out whether it has taken effect"
+        "an earlier attempt got no result, and the partition no longer knows all writes of that "
+        "time: read the data to find out whether it has taken effect"
     )
 
 

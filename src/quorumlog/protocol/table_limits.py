@@ -69,7 +69,7 @@ def check_command(command: pb.Command) -> None:
         case "announce":
             _check_lease_value(command.announce.value)
         case None:
-            raise InvalidArgument("the command is empty, or needs a newer release on this node")
+            raise InvalidArgument("the command is empty, or needs a newer release of the server")
 
 
 def _check_transaction(transaction: pb.Transaction) -> None:

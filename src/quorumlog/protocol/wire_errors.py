@@ -44,7 +44,7 @@ MAX_TEXT_BYTES: Final = 1000
 """Limit of a message or metadata value in UTF-8. gRPC limits the whole status to 8 KiB, and has the
 message twice: once with three bytes for each byte that is not printable ASCII."""
 
-_SHUTTING_DOWN: Final = "this node is shutting down"
+SHUTTING_DOWN: Final = "this node is shutting down"
 """The only message of a node's ``Unavailable`` that may follow a change, in all releases."""
 
 
@@ -54,7 +54,7 @@ def on_wire(error: QuorumlogError) -> QuorumlogError:
     When a node shuts down, its code raises ``Closed``. Clients get ``Unavailable``, because they
     can retry at other nodes.
     """
-    return Unavailable(_SHUTTING_DOWN) if isinstance(error, Closed) else error
+    return Unavailable(SHUTTING_DOWN) if isinstance(error, Closed) else error
 
 
 def clip(text: str) -> str:
@@ -81,7 +81,7 @@ def error_from(
     error = _rebuilt(reason, message, metadata, retryable)
     error.is_answer = True
     if isinstance(error, Unavailable):
-        error.is_definite = reason in _BY_REASON and message != _SHUTTING_DOWN
+        error.is_definite = reason in _BY_REASON and message != SHUTTING_DOWN
     return error
 
 

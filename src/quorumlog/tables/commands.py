@@ -122,7 +122,7 @@ class Commands:
         if transaction.parts and len(state.parts) >= limits.MAX_PENDING_TRANSACTIONS:
             raise Overloaded(
                 f"{len(state.parts)} transactions of table {self._name!r} are waiting for other "
-                "partitions, which is the limit: check that those have leaders"
+                "partitions, which is the limit: check that those partitions are available"
             )
         if state.size_bytes > limits.MAX_TABLE_BYTES and (
             transaction.parts or _growth(state, transaction) > 0
@@ -145,9 +145,9 @@ class Commands:
             raise TableFull(self._name, limits.MAX_TABLE_BYTES)
         if self.first_token + changes.revision > limits.MAX_TOKEN:
             raise InvalidArgument(
-                f"table {self._name!r} cannot have leases, because its tokens would exceed "
-                f"2^63 - 1. The limit is {limits.MAX_TOKEN // TOKENS_PER_TABLE} partitions created "
-                "in a cluster: use a table that was created earlier"
+                f"table {self._name!r} cannot have leases, because its tokens would exceed 2^63 - "
+                f"1. The limit is {limits.MAX_TOKEN // TOKENS_PER_TABLE} partitions created in "
+                "total: use a table that was created earlier"
             )
         lease = stored.Lease(
             ttl_ms=grant.ttl_ms,

@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from quorumlog.errors import OutcomeUnknown, Unavailable
 from quorumlog.ports import Clock
+from quorumlog.protocol.advice import SLOW_COMMIT
 from quorumlog.runtime.tasks import shielded
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.clock import TableClock, Writers
@@ -238,5 +239,5 @@ class TableReplica:
                 return
         raise OutcomeUnknown(
             f"a change of table {self._name!r} was not committed within {_COMMIT_TIMEOUT_S:g} s: "
-            "check that a majority of its replicas is up"
+            f"{SLOW_COMMIT}"
         )

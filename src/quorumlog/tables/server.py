@@ -298,7 +298,7 @@ class TableServer:
         if local:
             await self.replica.catch_up()
             if not self.replica.is_whole:
-                raise Unavailable(f"this replica of table {self._name!r} is catching up")
+                raise Unavailable(f"table {self._name!r} is catching up here")
         else:
             await self._log.confirm()
             await self._lead()

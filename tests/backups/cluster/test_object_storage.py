@@ -796,7 +796,7 @@ async def test_a_node_reads_and_writes_only_the_objects_of_the_named_partition(s
         await calls.call("WriteObject", request, pb.WriteObjectResponse)
 
     batches = join_batches([Draft.of(b"", kind=Kind.COMMAND).stamp(1000, 1, 1000, 0)])
-    with pytest.raises(NotFound, match="that is being restored"):
+    with pytest.raises(NotFound, match="is not being restored"):
         await write(group, batches=batches)
     request = pb.StageTopicRequest(name="copy", partitions=1, replicas=3)
     staged = (await calls.call("StageTopic", request, pb.StagedTopic)).first_group

@@ -363,7 +363,7 @@ async def test_only_a_staged_topic_can_be_written_and_only_its_restore_activates
         await calls.call("WriteLog", request, pb.Done)
 
     for group in (0, 1, 2):
-        with pytest.raises(NotFound, match="that is being restored"):
+        with pytest.raises(NotFound, match="is not being restored"):
             await write(group, b"")
     with pytest.raises(InvalidArgument, match="damaged"):
         await write(3, b"no batch")

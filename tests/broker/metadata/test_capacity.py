@@ -83,7 +83,7 @@ def test_a_command_is_refused_unless_its_replicas_fit(
         return {A: 9 + free, B: 9 + free, C: free, D: free}
 
     metadata, before = cluster.metadata, cluster.metadata.snapshot()
-    with pytest.raises(InvalidArgument, match=rf"node node-. .* only {needed - 1} .* LimitNOFILE"):
+    with pytest.raises(InvalidArgument, match=rf"node-. .* only {needed - 1} .* LimitNOFILE"):
         within_capacity(metadata, command, limits(needed - 1))
     fitted = within_capacity(metadata, command, limits(needed))
     assert metadata.snapshot() == before

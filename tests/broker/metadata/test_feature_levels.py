@@ -99,7 +99,7 @@ def test_a_raised_level_never_falls():
 
 def test_an_unknown_level_stops_the_node():
     state = MetadataState()
-    with pytest.raises(InvariantViolation, match=r"upgrade this node.*not '7\.1'"):
+    with pytest.raises(InvariantViolation, match=r"upgrade quorumlog.*not '7\.1'"):
         state.apply(raise_command((7, 1)).SerializeToString(), 1)
 
 

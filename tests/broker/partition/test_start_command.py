@@ -94,7 +94,7 @@ def test_the_bytes_of_a_command_are_those_of_version_1() -> None:
 
 
 def test_a_command_of_another_release_stops_the_replica() -> None:
-    with pytest.raises(InvariantViolation, match="upgrade this node"):
+    with pytest.raises(InvariantViolation, match="upgrade quorumlog"):
         History().add(Draft.of(b"QLS\x03", kind=Kind.COMMAND))
 
 

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 class Act(Enum):
     """What an operator can do without a command from the product, with the words for it."""
 
-    RESTART = r"\b[Rr]estart (the node|it)\b"
+    RESTART = r"\b[Rr]estart (the node|it|quorumlog)\b"
     EMPTY = r"\bwith an empty (data )?directory"
     STORE_EMPTY_OBJECT = r"such as (\S+)\. .*\bstore an empty object with this name"
     GIVE_UP = r"\bstop (\S+) for good"
@@ -43,7 +43,7 @@ class Loss(NamedTuple):
 _COMMAND: Final = re.compile(r"(?<!\bof )(?<!\bthat )(?<!\bwhich )`quorumlog ([^`]+)`")
 """After these words, a command is only mentioned, as in "the output of"."""
 _STOP: Final = re.compile(
-    r"\b[Ss]top (the|this|that|a surviving) (node|process|one)\b|\b[Ss]top it\b"
+    r"\b[Ss]top (the|this|that|a surviving) (node|process|one)\b|\b[Ss]top (it|all programs)\b"
 )
 _AGAIN: Final = re.compile(
     r"\b(?:[Rr]un (?:the command|it) (?:again )?with|nevertheless, use) (--[\w-]+)"

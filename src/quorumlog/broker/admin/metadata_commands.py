@@ -48,8 +48,8 @@ async def apply_command(broker: Broker, command: metadata_pb2.Command) -> int:
         metadata, lambda: metadata.applied_index >= result.index, CATCH_UP_TIMEOUT_S
     ):
         raise OutcomeUnknown(
-            "the change was made, but this node did not receive it in time: check the result "
-            "with `quorumlog topic list` or `quorumlog cluster status`"
+            "the change was made, but was not confirmed in time: check the result with `quorumlog "
+            "topic list` or `quorumlog cluster status`"
         )
     return result.index
 

@@ -36,7 +36,7 @@ async def stage_topic(
     check_topic_name(name)
     check_not_reserved(name)
     if settings.get("table"):
-        raise InvalidArgument("a table cannot be restored alone: restore the whole cluster")
+        raise InvalidArgument("a table cannot be restored alone: restore the whole backup")
     if broker.metadata.has_topic(name):
         raise TopicExists(name)
     await wait_for_workers(broker)

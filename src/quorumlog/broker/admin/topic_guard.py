@@ -104,7 +104,7 @@ class TopicGuard:
         try:
             await apply_command(self._broker, no_change)
         except OutcomeUnknown as error:
-            raise Unavailable("this node's metadata may not be up to date: try again") from error
+            raise Unavailable("the metadata may not be up to date: try again") from error
         self._broker.metadata.partition(name, 0, topic_id)
         return self._broker.metadata.topic_id(name)
 

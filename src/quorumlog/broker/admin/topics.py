@@ -110,8 +110,10 @@ class TopicAdmin:
         counts against the quotas of the principal ``owner``."""
         check_not_reserved(name)
         await self._guard.check_creation(name)
-        if not assignments and not self._broker.metadata.has_topic(name):
-            await wait_for_workers(self._broker)
+        if not self._broker.metadata.has_topic(name):
+            _check_replicas_if_alone(self._broker, replicas)
+            if not assignments:
+                await wait_for_workers(self._broker)
         if _is_tiered(settings):
             # Wait until it is known which nodes can read the bucket: only those are candidates.
             await self._broker.bucket.settled_access()
@@ -150,6 +152,7 @@ class TopicAdmin:
         from quorumlog.broker.admin.cluster import eligible_nodes
 
         config = _config_of(self._broker, settings)
+        _check_replicas_if_alone(self._broker, replicas)
         if (partitions or replicas) and not assignments:
             await wait_for_workers(self._broker)
         if not force:
@@ -255,7 +258,7 @@ class TopicAdmin:
             # The fencing tokens of a table that came back would be below those of its successor.
             return Deletion(reason="tables are not kept")
         if not metadata.has_level(LEVEL_0_3):
-            return Deletion(reason="a cluster below feature level 0.3 keeps no deleted topics")
+            return Deletion(reason="deleted topics are not kept below feature level 0.3")
         keep_s = metadata.settings.keep_deleted_s
         if not keep_s:
             return Deletion(
@@ -351,11 +354,18 @@ def _config_of(broker: Broker, settings: Settings) -> metadata_pb2.TopicConfig:
     name = settings.get("compression")
     if name in NAMES and not is_available(NAMES.index(str(name))):
         raise CodecUnavailable(
-            f"compression {name} needs a library: run `pip install 'quorumlog[kafka]'` on all nodes"
+            f"compression {name} needs a library: run `pip install 'quorumlog[kafka]'` wherever "
+            "quorumlog runs"
         )
     if _is_tiered(settings):
         broker.check_has_bucket()
     return metadata_pb2.TopicConfig(**settings)
+
+
+def _check_replicas_if_alone(broker: Broker, replicas: int) -> None:
+    """The metadata would refuse them too, but would advise to start more nodes."""
+    if replicas > 1 and broker.is_alone:
+        raise InvalidArgument(f"replicas must be 1 for file: and memory:, not {replicas}")
 
 
 def _is_tiered(settings: Settings) -> bool:

@@ -145,12 +145,12 @@ class Staging:
             config = self._log_config(topic.config)
             metadata = self._metadata()
             if self._host.space.is_low:
-                raise DiskFull("the disk of this node is nearly full: free space, then try again")
+                raise DiskFull("the disk is nearly full: free space, then try again")
             try:
                 await self._host.executor.run(partial(write, config))
             except OSError as error:
                 kind = DiskFull if is_full(error) else Unavailable
-                raise kind(f"this node cannot write Raft group {group}: {error}") from error
+                raise kind(f"Raft group {group} cannot be written: {error}") from error
             finally:
                 if not metadata.is_kept(group) and metadata.group(group) is None:
                     await self._host.delete_group(group)  # it was purged during the write
@@ -168,10 +168,7 @@ class Staging:
             for partition in topic.partitions:
                 if partition.group == group and self._host.node_id in partition.replicas:
                     return topic, partition
-        raise NotFound(
-            f"this node has no replica of Raft group {group} that is being restored: it may have "
-            "been purged"
-        )
+        raise NotFound(f"Raft group {group} is not being restored here: it may have been purged")
 
     def _write_files(
         self,

@@ -223,7 +223,7 @@ class QueueServer:
                         last = reader.last
                         content = await reader.read(source, record.offset)
                 except (TimeoutError, StorageError, ConfigError) as error:
-                    cause = str(error) or "its leader or its bucket has not answered"
+                    cause = str(error) or "the partition or its bucket has not responded"
                     _log.warning("queue_not_read", partition=str(source), error=cause)
                     unreadable.append(record)
                     continue
@@ -294,7 +294,7 @@ class QueueServer:
         if any(
             settlement.outcome not in pb.Settlement.Outcome.values() for settlement in settlements
         ):
-            raise InvalidArgument("the outcome of a settlement needs a newer release on this node")
+            raise InvalidArgument("the outcome of a settlement needs a newer release of the server")
         queue = await self._queue_of(request.topic, request.lease)
         self._change(request.topic, partial(self._settle, queue, request))
         queue.wake()
@@ -383,7 +383,7 @@ class QueueServer:
         if layout is None:
             raise UnknownTopic(topic)
         if self._tasks is None:
-            raise Unavailable(f"table {self._table!r} is not open on this node")
+            raise Unavailable(f"table {self._table!r} is not open here")
         settings = value_of(replica.state, f"{keys.SETTINGS}{topic}")
         dead = self._topics.layout(self._dead_letter_topic(topic))
         reset = self._last_reset()

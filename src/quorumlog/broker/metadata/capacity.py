@@ -35,8 +35,8 @@ DESCRIPTORS_PER_KEY_INDEX: Final = 5
 """The database and its WAL for each of two connections, and their shared memory."""
 
 REMEDY: Final = (
-    "raise the limit of open files (`ulimit -n`, LimitNOFILE in a systemd unit) and start the node "
-    "again"
+    "raise the limit of open files (`ulimit -n`, LimitNOFILE in a systemd unit) and restart "
+    "quorumlog"
 )
 
 CHOOSING_NODES: Final = frozenset(
@@ -105,8 +105,9 @@ class PartitionCapacity:
     def refusal(self, used: int, needed: int) -> str:
         """The error of a node whose partitions take ``used`` descriptors, for another partition."""
         return (
-            f"the partition needs {needed} open files, but the others on this node take {used} of "
-            f"its limit of {self.descriptors} open files, and connections need the rest: {REMEDY}"
+            f"the partition needs {needed} open files, but the other partitions here take {used} "
+            f"of the limit of {self.descriptors} open files, and connections need the rest: "
+            f"{REMEDY}"
         )
 
 
@@ -163,8 +164,8 @@ def within_capacity(
     node = min(needed)
     known = metadata.node(node)
     raise InvalidArgument(
-        f"node {known.name if known and known.name else node} would need {needed[node]} more open "
+        f"{known.name if known and known.name else node} would need {needed[node]} more open "
         f"files, but has only {max(before[node], 0)} left for partitions (one takes "
-        f"{DESCRIPTORS_PER_PARTITION}, or {descriptors_of(TopicConfig(key_index=True))} with a key "
-        f"index): {REMEDY}, or add nodes"
+        f"{DESCRIPTORS_PER_PARTITION}, or {descriptors_of(TopicConfig(key_index=True))} with a "
+        f"key index): {REMEDY}. In a cluster, you can also add nodes"
     )

@@ -160,8 +160,9 @@ def too_low(level: Level, feature: str, needed: Level) -> InvalidArgument:
     """The error for a ``feature`` that a cluster at ``level`` does not have."""
     then = ", then run `quorumlog cluster raise-level`" if needed > LEVEL_0_2 else ""
     return InvalidArgument(
-        f"{feature} needs feature level {level_text(needed)}, but the cluster has "
-        f"{level_text(level)}: upgrade every node to release {level_text(needed)} or later{then}"
+        f"{feature} needs feature level {level_text(needed)}, but the current level is "
+        f"{level_text(level)}: upgrade quorumlog everywhere to release {level_text(needed)} or "
+        f"later{then}"
     )
 
 

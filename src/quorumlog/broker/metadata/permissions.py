@@ -71,8 +71,8 @@ def changed(policy: Policy, change: metadata_pb2.ChangePermissions) -> Policy:
         after = replace(after, subject_rules=_subject_rules(change))
     if len(after.rules) > MAX_RULES or len(after.tokens) > MAX_TOKENS:
         raise InvalidArgument(
-            f"a cluster must have at most {MAX_RULES} rules and {MAX_TOKENS} tokens: use prefixes "
-            "in rules, and revoke tokens that have expired"
+            f"there can be at most {MAX_RULES} rules and {MAX_TOKENS} tokens: use prefixes in "
+            "rules, and revoke tokens that have expired"
         )
     # A cluster that has no operator any more must accept the steps to a new one.
     had_operator = not policy.is_on or _has_operator(policy, change)

@@ -79,8 +79,9 @@ class MetadataProposer:
             except (NotLeader, Unavailable) as error:
                 if loop.time() + _RETRY_S > deadline:
                     raise Unavailable(
-                        f"the cluster's metadata has no leader now ({error}): check with "
-                        "`quorumlog cluster status` that a majority of its voters is up"
+                        "the metadata cannot be changed now: check for a failed or full disk. In "
+                        "a cluster, check with `quorumlog cluster status` that a majority of its "
+                        f"voters is up ({error})"
                     ) from error
             await asyncio.sleep(_RETRY_S)
 

@@ -59,7 +59,7 @@ class Quotas:
             changed[subject] = {**changed.get(subject, {}), **_limits_in(message)}
         else:
             raise InvalidArgument(
-                f"a cluster can have {MAX_QUOTAS} quotas: delete one, or use {DEFAULT}"
+                f"there can be at most {MAX_QUOTAS} quotas: delete one, or use {DEFAULT}"
             )
         return Quotas(changed)
 

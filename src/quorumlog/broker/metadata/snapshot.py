@@ -196,8 +196,8 @@ def _check_keys(tree: dict[str, Any], known: Collection[str]) -> None:
     """Raise ProtocolError for a key of a later release, which the next snapshot would drop."""
     if unknown := sorted(set(tree).difference(known)):
         raise ProtocolError(
-            f"the metadata snapshot has {unknown[0]!r}, which this release does not know: "
-            "upgrade this node"
+            f"the metadata snapshot has {unknown[0]!r}, which this release does not know: upgrade "
+            "quorumlog"
         )
 
 

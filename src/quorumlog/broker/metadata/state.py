@@ -367,7 +367,7 @@ class MetadataState:
         except InvalidArgument as error:
             raise InvariantViolation(
                 f"the metadata command at index {index} cannot be applied by this release, "
-                f"upgrade this node: {error}"
+                f"upgrade quorumlog: {error}"
             ) from error
         result = metadata_pb2.Result(index=index)
         changes: list[Change] = []
@@ -729,8 +729,8 @@ class MetadataState:
         total = self._partitions.count
         if total + partitions > MAX_PARTITIONS:
             raise InvalidArgument(
-                f"the cluster has {total} partitions and cannot have {partitions} more: the "
-                f"limit is {MAX_PARTITIONS}"
+                f"there are {total} partitions, and {partitions} more cannot be added: the limit "
+                f"is {MAX_PARTITIONS}"
             )
 
     def _store(self, topics: Iterable[Topic]) -> list[Change]:

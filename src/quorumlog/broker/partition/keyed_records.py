@@ -35,6 +35,7 @@ from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.key_index.joining import NotIndependent, joined, shares_of
 from quorumlog.log.key_index.reading import earlier_versions
 from quorumlog.log.key_index.versions import versions_of
+from quorumlog.protocol.advice import SLOW_COMMIT
 from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.quoting import command_line
@@ -212,8 +213,7 @@ class KeyedRecordHandler:
                 await led.append(command.draft())
         except TimeoutError:
             raise OutcomeUnknown(
-                f"the truncation was not committed within {_COMMIT_TIMEOUT_S:g} s: check that a "
-                "majority of the partition's replicas is up"
+                f"the truncation was not committed within {_COMMIT_TIMEOUT_S:g} s: {SLOW_COMMIT}"
             ) from None
 
     async def _current_index(

@@ -32,6 +32,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.fast_dataclass import fast_dataclass
+from quorumlog.protocol.advice import SLOW_COMMIT
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.tasks import shielded
@@ -257,6 +258,5 @@ class ClientStateHandler:
                 return await shielded(outcome)
         except TimeoutError:
             raise OutcomeUnknown(
-                f"the change was not committed within {_COMMIT_TIMEOUT_S:g} s: check that a "
-                "majority of the partition's replicas is up"
+                f"the change was not committed within {_COMMIT_TIMEOUT_S:g} s: {SLOW_COMMIT}"
             ) from None

@@ -261,7 +261,7 @@ class PartitionMachine:
         except ProtocolError as error:
             raise InvariantViolation(
                 f"the command at index {batch.header.index} cannot be applied by this release, "
-                f"upgrade this node: {error}"
+                f"upgrade quorumlog: {error}"
             ) from error
         self._move_start(batch.header, command)
         self.compaction = self.compaction.merged(command.compaction)

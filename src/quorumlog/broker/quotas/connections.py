@@ -91,7 +91,7 @@ class Connections:
         limit = metadata.quotas.limits_of(subject, metadata.policy).get(CONNECTIONS)
         if limit is not None and self.busy[principal] >= limit:
             raise QuotaExceeded(
-                f"{subject} has {self.busy[principal]} of its {limit} connections to this node: "
+                f"{subject} has {self.busy[principal]} of its {limit} connections to this server: "
                 "close a client, or ask an operator to raise the quota",
                 subject,
                 CONNECTIONS,

@@ -199,7 +199,7 @@ class Turn:
         await self.wait()
         raise Overloaded(
             f"{slowest.subject} is {wait_s:.1f} s ahead of its quota of {slowest.rate} "
-            f"{slowest.name} on this node: send less, or ask an operator to raise the quota"
+            f"{slowest.name} on this server: send less, or ask an operator to raise the quota"
         )
 
     def _take_back(self) -> None:

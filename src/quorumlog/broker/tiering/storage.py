@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 _log = get_logger(__name__)
 
 NOT_CONFIGURED: Final = (
-    "this node has no object storage: start all nodes with the same --object-storage, or for "
-    "a file: address, set object_storage in the quorumlog.toml of its directory"
+    "no object storage is configured: for a file: address, set object_storage in the "
+    "quorumlog.toml of its directory. In a cluster, start all nodes with the same --object-storage"
 )
 
 PATIENCE_S: Final = 60.0

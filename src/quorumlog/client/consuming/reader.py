@@ -20,7 +20,7 @@ from quorumlog.client.consuming.tail import TailLinks
 from quorumlog.client.output_barrier import OutputBarrier
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.nodes import Nodes
-from quorumlog.client.routing.retry import BACKOFF_S, can_retry, unserved
+from quorumlog.client.routing.retry import BACKOFF_S, can_retry
 from quorumlog.client.routing.routes import Routes
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.codec import Codec
@@ -253,8 +253,7 @@ class PartitionReader(Generic[V]):
         """Raise ``error`` if it is final. Otherwise the next attempt may use another node."""
         limit_s = self._options.retry_timeout_s
         if until_s - self._progress_s >= limit_s:
-            unanswered = unserved(self.topic, self.partition, error)
-            raise self._services.nodes.exhausted(unanswered, limit_s)
+            raise self._services.nodes.unserved(self.topic, self.partition, error, limit_s)
         if isinstance(error, ProtocolError):
             self._damaged += 1
             if self._damaged >= DAMAGED_LIMIT:

@@ -26,7 +26,7 @@ from google.protobuf.message import Message
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.routing.loop_clock import LoopClock
 from quorumlog.client.routing.nodes import Nodes, attempt_limit_s
-from quorumlog.client.routing.retry import BACKOFF_S, can_retry, gave_up, unserved
+from quorumlog.client.routing.retry import BACKOFF_S, can_retry, gave_up
 from quorumlog.client.routing.routes import Routes, TopicLayout
 from quorumlog.client.transport import MessageT
 from quorumlog.errors import (
@@ -219,8 +219,10 @@ class LeaderCalls:
             backoff = backoff or Backoff(*BACKOFF_S, self._rng)
             delay_s = backoff.next_s()
             if clock.time() + delay_s >= start_s + self._nodes.retry_budget_s(call.timeout_s):
-                unanswered = unserved(call.topic, call.partition, call.failure)
-                raise self._nodes.exhausted(unanswered, call.timeout_s) from call.failure
+                final = self._nodes.unserved(
+                    call.topic, call.partition, call.failure, call.timeout_s
+                )
+                raise final from call.failure
             await asyncio.sleep(delay_s)
 
     async def _attempt(self, call: _Call[MessageT], address: str, limit_s: float) -> MessageT:

@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.routing.kept_streams import STREAMS, KeptStreams
 from quorumlog.client.routing.loop_clock import LoopClock
-from quorumlog.client.routing.retry import BACKOFF_S, can_retry, gave_up
+from quorumlog.client.routing.retry import BACKOFF_S, can_retry, gave_up, naming
 from quorumlog.client.transport import AddressedConnector, Connection, Connector, MessageT
 from quorumlog.errors import (
     Closed,
@@ -25,8 +25,8 @@ from quorumlog.errors import (
 )
 from quorumlog.net.addresses import parse_address
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.advice import Error, advise_locally
 from quorumlog.protocol.doubt import Doubt
-from quorumlog.protocol.local_wording import Error, reword
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.calling_thread import enter_loop
@@ -317,17 +317,23 @@ class Nodes:
         """Return ``error`` in words that fit the address of this client. Its transport does that
         for the errors of calls, but not for those within responses."""
         self.advised(error)
-        return reword(error) if isinstance(self._connector, AddressedConnector) else error
+        return advise_locally(error) if isinstance(self._connector, AddressedConnector) else error
+
+    def unserved(
+        self, topic: str, partition: int, last_error: QuorumlogError, timeout_s: float
+    ) -> QuorumlogError:
+        """As :meth:`exhausted`, with a message that names the partition."""
+        where = f"partition {partition} of topic {topic!r}"
+        if isinstance(self._connector, AddressedConnector) and isinstance(last_error, NotLeader):
+            return self.exhausted(_not_open(where, self._connector), timeout_s)
+        return self.exhausted(naming(where, last_error), timeout_s)
 
     def exhausted(self, last_error: QuorumlogError, timeout_s: float = 0.0) -> QuorumlogError:
         """Return the error for a call whose attempts have all failed, within ``timeout_s``."""
         if isinstance(self._connector, AddressedConnector):
             last_error = self.worded(last_error)
             if isinstance(last_error, NotLeader) and timeout_s:
-                # There is no other node that could lead, so the partition has failed to open.
-                what = str(last_error).partition(": check")[0]
-                last_error = Unavailable(f"{what}: see {self._connector.messages} for the cause")
-                last_error.is_definite = True
+                last_error = _not_open("the partition", self._connector)
         stranger = self._cluster.stranger if self._cluster is not None else ""
         if stranger not in str(last_error):
             last_error = copy(last_error)
@@ -358,3 +364,11 @@ class Nodes:
             self._streams.popitem()[1].close()
         for connection in connections:
             await connection.close()
+
+
+def _not_open(partition: str, connector: AddressedConnector) -> Unavailable:
+    """The error for a lasting NotLeader at ``file:`` or ``memory:``. No other node could lead, so
+    the partition has failed to open."""
+    error = Unavailable(f"{partition} is not open: see {connector.messages} for the cause")
+    error.is_definite = True
+    return error

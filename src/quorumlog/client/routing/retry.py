@@ -43,9 +43,8 @@ def gave_up(error: QuorumlogError, timeout_s: float) -> QuorumlogError:
     return final
 
 
-def unserved(topic: str, partition: int, error: QuorumlogError) -> QuorumlogError:
-    """Return ``error``, that of the last attempt, with a message that names the partition."""
-    where = f"partition {partition} of topic {topic!r}"
+def naming(where: str, error: QuorumlogError) -> QuorumlogError:
+    """Return the last attempt's ``error`` with a message that names the partition ``where``."""
     if isinstance(error, NotLeader):
         if error.leader is None:
             return NotLeader(f"{where} has no leader: check that a majority of its replicas is up")

@@ -1,0 +1,37 @@
+"""Advice in errors that users of a cluster and users of ``file:`` or ``memory:`` both get.
+
+All of them run the same node, so word a message to be right for all. Advice that needs a cluster
+stands in a sentence that begins with "In a cluster". Where that is not enough,
+:func:`advise_locally` chooses by the type of the error. ``tests/local/test_wording.py`` finds the
+messages that would confuse a user without a cluster.
+"""
+
+from typing import Final, TypeVar
+
+from quorumlog.errors import KeyMissing, NotLeader, QuorumlogError, Unavailable, WrongKey
+from quorumlog.protocol.wire_errors import SHUTTING_DOWN
+
+Error = TypeVar("Error", bound=QuorumlogError)
+
+SLOW_COMMIT: Final = (
+    "check for a slow or full disk. In a cluster, check that a majority of the partition's "
+    "replicas is up"
+)
+"""The advice when a write is not committed in time."""
+
+_NAME_THE_KEY_FILE: Final = ". To name that file, set keys in the quorumlog.toml of the directory"
+
+
+def advise_locally(error: Error) -> Error:
+    """Adapt the message of ``error`` to ``file:`` and ``memory:``, and return the error. It can be
+    called again."""
+    message = str(error)
+    if isinstance(error, NotLeader):
+        # The only node leads every partition that it has opened.
+        message = "the partition is not open"
+    elif isinstance(error, Unavailable) and message == SHUTTING_DOWN:
+        message = "the store is shutting down"
+    elif isinstance(error, KeyMissing | WrongKey):
+        message = message.removesuffix(_NAME_THE_KEY_FILE) + _NAME_THE_KEY_FILE
+    error.args = (message,)
+    return error
