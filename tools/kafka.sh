@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Put the jars of Kafka's broker, tools, Connect and Streams into .cache/kafka, and those of Debezium
-# and Flink into .cache/debezium and .cache/flink, unless they are there. Maven downloads them from
-# Maven Central.
+# Put the jars of Kafka's broker, tools, Connect and Streams into .cache/kafka, and those of Debezium,
+# Flink and MirrorMaker into folders with these names, unless they are there. Maven downloads them
+# from Maven Central.
 # tools/NAME/sha256sums lists every jar: after a change of tools/NAME/pom.xml, write it with
 # `tools/kafka.sh --write-sums NAME`.
 set -euo pipefail
@@ -25,7 +25,7 @@ if [ "${1:-}" = --write-sums ]; then
   sums_of_jars "$name" >"tools/$name/sha256sums"
   exit 0
 fi
-for name in kafka debezium flink; do
+for name in kafka debezium flink mirrormaker; do
   sums=tools/$name/sha256sums
   sums_of_jars "$name" | cmp --silent - "$sums" && continue
   download "$name"

@@ -21,6 +21,9 @@ class Difference(Enum):
         "A listed offset has no leader epoch. Clients need one only to notice that records were "
         "lost in an election, which does not happen here."
     )
+    RECREATED_TOPICS_HIDE_EPOCHS = (
+        "For 15 minutes after a topic was created again, its partitions show no leader epoch."
+    )
     LARGEST_TIME_IS_EXACT = (
         "The search for the largest time also covers the records in object storage. Kafka looks "
         "only at its disk."

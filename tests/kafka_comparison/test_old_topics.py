@@ -1,13 +1,16 @@
 """Each client with topics that have expired, were compacted, uploaded, or created again."""
 
 from dataclasses import replace
+from datetime import timedelta
 
+from kafka_comparison.differences import Difference
 from support.comparison.clients import IDEMPOTENT, with_each_client
 from support.comparison.markers import SCENARIOS
 from support.comparison.requests import OK, WireProducer, code, delete_records, fetched, found
 from support.comparison.system import EARLIEST, LATEST, eventually
 from support.kafka_batches import TIME_MS, Sent, built
-from support.kafka_wire import batch_of, fetch_request
+from support.kafka_clients import CLIENTS
+from support.kafka_wire import batch_of, fetch_request, schema
 
 pytestmark = SCENARIOS
 
@@ -76,6 +79,48 @@ async def test_an_idempotent_producer_goes_on_in_a_topic_that_was_created_again(
     await single.compare(scenario)
 
 
+async def test_librdkafka_goes_on_reading_a_topic_that_was_created_again(single, topic):
+    async def scenario(system, seen):
+        async def epoch():
+            async with system.wire() as wire:
+                return (await wire.metadata([topic])).topics[0].partitions[0].leader_epoch
+
+        async def produce(*values):
+            async with system.wire() as wire:
+                assert code(await wire.produce(topic, batch_of(*values))) == OK
+
+        await system.create_topic(topic)
+        first_epoch = await epoch()
+        # Our node reopens the partition for this setting, which raises its epoch.
+        pb = schema("incremental_alter_configs", 1)
+        size = pb.AlterableConfig(name="segment.bytes", config_operation=0, value=str(1 << 20))
+        resource = pb.AlterConfigsResource(resource_type=2, resource_name=topic, configs=(size,))
+        request = pb.IncrementalAlterConfigsRequest(resources=(resource,), validate_only=False)
+        await system.call(request)
+
+        async def has_later_epoch():
+            return system is single.kafka or await epoch() > first_epoch
+
+        await eventually("a later epoch", has_later_epoch)
+        await system.leader(topic)
+        await produce(b"old", b"old")
+        async with CLIENTS["confluent-kafka"].consumer(system.servers, topic) as consumer:
+            await consumer.take(2)
+            await system.delete_topic(topic)
+            await system.create_topic(topic)
+            await produce(b"new")
+            seen("the running consumer reads", offsets_and_values(await consumer.take(1)), new)
+        seen("the topic has an epoch", await epoch() >= 0, True, without_epochs)
+
+        async def read(client):
+            return offsets_and_values(await client.consume(system.servers, topic, 1))
+
+        await with_each_client(seen, "starts and reads", read, new)
+
+    new, without_epochs = [(0, "new")], Difference.RECREATED_TOPICS_HIDE_EPOCHS.here(False)
+    await single.compare(scenario)
+
+
 async def test_a_group_whose_position_was_deleted_continues_at_the_start(single, topic):
     async def scenario(system, seen):
         async def use(client):
@@ -90,6 +135,18 @@ async def test_a_group_whose_position_was_deleted_continues_at_the_start(single,
             return offsets_and_values(read)
 
         await with_each_client(seen, "reads", use, [(0, "0"), (3, "3")])
+
+    await single.compare(scenario)
+
+
+async def test_a_compacted_topic_gets_more_partitions(single, topic):
+    async def scenario(system, seen):
+        await system.create_topic(topic, settings={"cleanup.policy": "compact"})
+        pb = schema("create_partitions", 3)
+        wanted = (pb.CreatePartitionsTopic(name=topic, count=2, assignments=None),)
+        timeout = timedelta(seconds=30)
+        request = pb.CreatePartitionsRequest(topics=wanted, timeout=timeout, validate_only=False)
+        seen("the result", code((await system.call(request)).results[0]), OK)
 
     await single.compare(scenario)
 

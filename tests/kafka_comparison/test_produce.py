@@ -3,6 +3,7 @@
 import time
 
 from kafka_comparison.differences import Difference
+from support.comparison.clients import with_each_client
 from support.comparison.markers import SCENARIOS
 from support.comparison.requests import (
     OK,
@@ -13,6 +14,8 @@ from support.comparison.requests import (
     init_producer_id,
 )
 from support.kafka_batches import Sent, built, repaired
+from support.kafka_clients import CLIENTS
+from support.kafka_odd_batches import ODD_FORMS, odd_batch
 from support.kafka_wire import batch_of, frame_of, produce_request
 
 pytestmark = SCENARIOS
@@ -192,5 +195,24 @@ async def test_each_setting_of_acks(single, topic):
 
             wire.write(frame_of(produce_request(topic, batch_of(b"2"), partition=1, acks=0)))
             seen("the answer to a failure with acks=0", await wire.reader.read(), b"")
+
+    await single.compare(scenario)
+
+
+async def test_no_unusual_compression_stops_a_consumer(single, topic):
+    async def scenario(system, seen):
+        await system.create_topic(topic)
+        async with system.wire() as wire:
+            # Kafka refuses what Java cannot read, but stores what only other clients cannot.
+            forms = [it for it in ODD_FORMS if system is single.ours or it.startswith("lz4")]
+            for form in forms:
+                await wire.produce(topic, odd_batch([Sent(b"odd")], form))
+            count = appended(await wire.produce(topic, batch_of(b"last"))) + 1
+
+        async def last_value(client):
+            return (await client.consume(system.servers, topic, count))[-1].value
+
+        clients = [CLIENTS[name] for name in ("java", "sarama", "kafka-go", "confluent-kafka")]
+        await with_each_client(seen, "reads up to", last_value, "last", clients)
 
     await single.compare(scenario)

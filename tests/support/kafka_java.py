@@ -27,14 +27,16 @@ DEBEZIUM_JARS = _ROOT / ".cache" / "debezium"
 needs_debezium = _needs_jars(DEBEZIUM_JARS)
 FLINK_JARS = _ROOT / ".cache" / "flink"
 needs_flink = _needs_jars(FLINK_JARS)
+MIRRORMAKER_JARS = _ROOT / ".cache" / "mirrormaker"
+needs_mirrormaker = _needs_jars(MIRRORMAKER_JARS)
 
 # These options shorten the start, which is most of the time of a test.
 _JAVA = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
 
 
-def java(main, *arguments, classes=None, log_level="WARN"):
+def java(main, *arguments, classes=None, log_level="WARN", jars=_JARS):
     """The command for a class of Kafka, or for one in ``classes``, which come before Kafka's."""
-    path = f"{_JARS}/*" if classes is None else f"{classes}:{_JARS}/*"
+    path = f"{jars}/*" if classes is None else f"{classes}:{jars}/*"
     return [*_JAVA, f"-Dlog4j2.level={log_level}", "-cp", path, main, *map(str, arguments)]
 
 
