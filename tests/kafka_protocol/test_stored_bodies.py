@@ -49,7 +49,7 @@ from support.brokers import Brokers
 from support.cluster_backups import at_a_site, restore_node
 from support.events import logged
 from support.kafka_batches import CODECS, Sent, built, finished, methods_in, records_in
-from support.kafka_odd_batches import ODD_FORMS, odd_batch
+from support.kafka_odd_batches import ODD_FORMS, odd_batch, usual_lz4_batch
 from support.kafka_wire import session_of
 from support.virtual_time import simulated
 from tiering.test_reads import Tiered
@@ -142,7 +142,7 @@ async def test_a_form_that_some_consumers_cannot_read_is_compressed_again(form):
 @simulated
 async def test_such_a_form_of_an_earlier_release_is_sent_uncompressed(monkeypatch, form, count):
     async with leading() as (_, wire):
-        usual = built(RECORDS, "lz4")
+        usual = usual_lz4_batch(RECORDS)
         with monkeypatch.context() as patch:
             patch.setattr(kafka_compression, "is_portable", lambda data, method: True)
             for batch in [usual] * count + [odd_batch(RECORDS, form)] + [usual] * count:

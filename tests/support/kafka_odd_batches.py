@@ -31,6 +31,14 @@ ODD_FORMS = {
 
 
 def odd_batch(records, form):
-    method, compress = ODD_FORMS[form]
+    return _compressed(records, *ODD_FORMS[form])
+
+
+def usual_lz4_batch(records):
+    """With one block and no optional field, as Java and librdkafka send a small batch."""
+    return _compressed(records, 3, _lz4_with(b""))
+
+
+def _compressed(records, method, compress):
     plain = built(records)
     return repaired(plain[:22] + bytes([method]) + plain[23:61] + compress(plain[61:]))

@@ -35,7 +35,7 @@ from quorumlog.log.format.batch import (
     verified_header,
 )
 from quorumlog.log.format.kafka import layout
-from quorumlog.log.format.kafka.compression import RECHECKED_METHODS, is_portable_body
+from quorumlog.log.format.kafka.compression import RECHECKED_METHODS, are_portable_bodies
 from quorumlog.log.format.kafka.layout import Encodings, zigzag
 from quorumlog.log.format.kafka.work import HEADER, RECORD, Work
 from quorumlog.log.format.libraries import METHOD_MASK, NAMES, ZSTD
@@ -173,7 +173,7 @@ def _are_portable(run: Run) -> bool:
     codecs = run.table[HEAD_CODEC_AT::HEADER_SIZE]
     if all(codec & METHOD_MASK not in RECHECKED_METHODS for codec in set(codecs)):
         return True
-    return all(map(is_portable_body, run.bodies))
+    return are_portable_bodies(run.bodies)
 
 
 def _kafka_bodies(run: Run, work: Work) -> list[bytes]:
