@@ -43,18 +43,16 @@ class Position:
 
 @click.group()
 def checkpoint() -> None:
-    """Show how far consumers are behind; move and delete their checkpoints."""
+    """List, move and delete consumer checkpoints."""
 
 
 @checkpoint.command("list")
 @click.argument("topic")
-@click.option(
-    "--name", "names", multiple=True, metavar="NAME", help="Restrict to this one. Repeatable."
-)
+@click.option("--name", "names", multiple=True, metavar="NAME", help="Only this one. Repeatable.")
 @client_options
 @pass_context
 def list_checkpoints(context: CliContext, topic: str, names: tuple[str, ...]) -> None:
-    """Show the checkpoints of TOPIC and how many records their consumers have left."""
+    """Show the checkpoints of TOPIC and their consumer lag."""
     found = with_client(context, lambda client: _positions(client, topic))
     positions = [each for each in found if not names or each.name in names]
     if context.json:
@@ -98,14 +96,14 @@ async def _positions(client: "AsyncClient", topic: str) -> list[Position]:
     callback=parse_start,
     required=True,
     metavar="earliest|latest|OFFSET|TIME",
-    help="Continue with this record.",
+    help="The next record to read.",
 )
 @click.option(
     "--partition",
     type=click.IntRange(0),
     metavar="N",
     multiple=True,
-    help="Restrict to this one. Repeatable.",
+    help="Only this one. Repeatable.",
 )
 @topic_id_option
 @client_options

@@ -89,7 +89,7 @@ _SPECIAL_IN_QUOTES: Final = {"'": set("'\\"), '"': set('"\\$`!')}
 @click.command()
 @click.argument("shell", type=click.Choice(list(_SCRIPTS)))
 def completion(shell: str) -> None:
-    """Print the script with which a shell completes commands, options and names."""
+    """Print a shell completion script."""
     print(_SCRIPTS[shell], end="")
 
 

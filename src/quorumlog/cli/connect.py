@@ -41,9 +41,9 @@ DEFAULT_SERVER: Final = "127.0.0.1:7400"
 
 
 TLS_OPTIONS: Final = {
-    "ca": "Use TLS, and trust the authorities in FILE.",
-    "cert": "Show the certificate in FILE to the nodes.",
-    "key": "Read the key of the certificate from FILE.",
+    "ca": "Use TLS, and trust the CA certificates in FILE.",
+    "cert": "Client certificate for mTLS.",
+    "key": "Private key for --tls-cert.",
 }
 
 
@@ -102,8 +102,8 @@ topic_id_option = click.option(
     "--topic-id",
     metavar="ID",
     help=(
-        "Fail unless the topic has this id, shown by `topic describe`. Offsets are "
-        "invalid after a topic was deleted and created again."
+        "Fail unless the topic has this id, shown by `topic describe`. A recreated topic has "
+        "other offsets."
     ),
 )
 
@@ -141,7 +141,7 @@ def _with_options(command: Command, timeout_s: float) -> Command:
         metavar="SECONDS",
         expose_value=False,
         callback=_store("timeout_s"),
-        help="Give up after this time.",
+        help="Timeout.",
     )
     return _server_option(timeout_option(json_option(command)))
 
@@ -174,7 +174,7 @@ def _server_option(command: Command) -> Command:
         metavar="CONTEXT",
         expose_value=False,
         callback=_store("context_name"),
-        help="Use the servers and credentials of this context, and none from the environment. "
+        help="Use the servers and credentials of this context, and ignore the environment. "
         f"[default without a server: ${CONTEXT_VARIABLE}, or the current context]",
     )(command)
     return click.option(

@@ -30,7 +30,7 @@ from quorumlog.runtime.system import absolute_path
 
 @click.group("context")
 def context_group() -> None:
-    """Store the servers and credentials of clusters under names."""
+    """Save the servers and credentials of clusters by name."""
 
 
 @context_group.command()
@@ -53,9 +53,10 @@ def context_group() -> None:
 def add(
     context: CliContext, /, name: str, servers: tuple[str, ...], replace: bool, **files: str | None
 ) -> None:
-    """Add a context. It has the paths of the files, not their contents.
+    """Add a context.
 
-    Commands use it with --context NAME, or after `quorumlog context use NAME`.
+    It stores file paths, not their contents. Use it with --context NAME or `quorumlog context use
+    NAME`.
     """
     paths = {key: absolute_path(key, path) for key, path in files.items() if path is not None}
     try:
@@ -134,7 +135,7 @@ def list_contexts(context: CliContext) -> None:
 @json_option
 @pass_context
 def use(context: CliContext, name: str | None, none: bool) -> None:
-    """Make CONTEXT current: all commands of this user that name no server connect to it."""
+    """Make CONTEXT the default for commands that name no server."""
     if none == (name is not None):
         # Both were given, or neither.
         raise click.UsageError("give either a CONTEXT or --none")
@@ -153,7 +154,7 @@ def use(context: CliContext, name: str | None, none: bool) -> None:
 @json_option
 @pass_context
 def remove(context: CliContext, name: str) -> None:
-    """Remove CONTEXT. The files that it names remain."""
+    """Remove CONTEXT, but not the files that it refers to."""
     with changing_contexts() as contexts:
         contexts.get(name)
         del contexts.by_name[name]

@@ -47,7 +47,7 @@ _COLOURS: Final = ("cyan", "magenta", "yellow", "green", "blue")
     metavar="DIR",
     default="./quorumlog-dev",
     show_default=True,
-    help="Store the data of all nodes in DIR, and keep it when the cluster ends.",
+    help="Directory for the data of all nodes, which is kept after exit.",
 )
 @click.option(
     "--base-port",
@@ -59,7 +59,7 @@ _COLOURS: Final = ("cyan", "magenta", "yellow", "green", "blue")
     f"gossip port {GOSSIP_PORT_ABOVE}, and its Kafka port {KAFKA_PORT_ABOVE} if that is free.",
 )
 def dev(nodes: int, data_dir: str, base_port: int) -> int:
-    """Run a local cluster until Ctrl-C, or until its terminal is closed.
+    """Run a local cluster in one terminal, until Ctrl-C.
 
     Each node is a separate process with its data in DIR. A node that dies is restarted after two
     seconds: try `kill -9`. The next `quorumlog dev` continues with the same data.

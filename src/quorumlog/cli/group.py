@@ -31,7 +31,7 @@ _SHOWN_BYTES: Final = 100
 
 _group_argument = click.argument("name", metavar="GROUP")
 _topic_option = click.option(
-    "--topic", required=True, metavar="TOPIC", help="Use this topic of the group."
+    "--topic", required=True, metavar="TOPIC", help="One of the group's topics."
 )
 
 
@@ -57,9 +57,9 @@ def list_groups(context: CliContext) -> None:
 @client_options
 @pass_context
 def describe_group(context: CliContext, name: str) -> None:
-    """Show the members of GROUP, and its position and lag in each partition.
+    """Show a group's members, committed offsets and consumer lag.
 
-    LAG is the number of records that are not finished, and LAG SECONDS is the age of the oldest.
+    LAG is the number of unfinished records, and LAG SECONDS the age of the oldest.
     """
     _print_group(context, with_client(context, lambda client: client.group(name).describe()))
 
@@ -117,7 +117,7 @@ def _print_group(context: CliContext, info: "GroupInfo") -> None:
     callback=parse_start,
     required=True,
     metavar="earliest|latest|OFFSET|TIME",
-    help="Continue here in each partition, or at the nearest offset that it has.",
+    help="New offset in each partition, or the nearest one that exists.",
 )
 @click.option(
     "--partition",
@@ -126,7 +126,7 @@ def _print_group(context: CliContext, info: "GroupInfo") -> None:
     multiple=True,
     help="Reset only partition N. Repeatable.",
 )
-@click.option("--dry-run", is_flag=True, help="Show the new positions, and change nothing.")
+@click.option("--dry-run", is_flag=True, help="Show the new offsets, and change nothing.")
 @client_options
 @pass_context
 def reset(
@@ -137,7 +137,7 @@ def reset(
     partition: tuple[int, ...],
     dry_run: bool,
 ) -> None:
-    """Move the positions of GROUP in a topic.
+    """Reset a group's committed offsets for a topic.
 
     Stop its members first. A queue also forgets its unfinished records in these partitions.
     """
@@ -161,10 +161,10 @@ def reset(
 @client_options
 @pass_context
 def drop_topic(context: CliContext, name: str, topic: str, yes: bool) -> None:
-    """Make GROUP forget a topic that it no longer reads, with its positions and its lag there.
+    """Delete a group's committed offsets for one topic.
 
     Stop the members that read the topic first. A queue also forgets its unfinished records there.
-    The topic and its dead letters remain.
+    The topic and its dead letters are kept.
     """
     if not yes and sys.stdin.isatty():
         question = f"Delete the positions of group {escaped(name)} in topic {escaped(topic)}?"
@@ -182,9 +182,9 @@ def drop_topic(context: CliContext, name: str, topic: str, yes: bool) -> None:
 @client_options
 @pass_context
 def delete(context: CliContext, name: str, yes: bool) -> None:
-    """Delete GROUP with its positions.
+    """Delete GROUP and its committed offsets.
 
-    Stop its members first. The dead-letter topics of a queue remain.
+    Stop its members first. A queue's dead-letter topics are kept.
     """
     if not yes and sys.stdin.isatty():
         click.confirm(f"Delete the group {escaped(name)} and its positions?", abort=True, err=True)
@@ -205,11 +205,11 @@ def queue() -> None:
 @client_options
 @pass_context
 def describe_queue(context: CliContext, name: str) -> None:
-    """Show the consumers, the lag and the number of dead letters of the queue GROUP.
+    """Show a queue's consumers, lag and dead-letter count.
 
-    LAG is the number of records that are not finished. Its consumers have the DELIVERED ones.
-    The WAITING ones wait for a time, for an earlier record of their key, or for another attempt.
-    A line below the table names each partition that is blocked by a limit of such records.
+    LAG is the number of unfinished records. DELIVERED records are with consumers. WAITING records
+    wait for a time, for an earlier record with their key, or for a retry. Partitions that are
+    blocked by a limit on such records are listed below the table.
     """
     info = with_client(context, lambda client: client.group(name).describe())
     if info.kind != "queue":
@@ -220,7 +220,7 @@ def describe_queue(context: CliContext, name: str) -> None:
 
 @click.group("dead-letters")
 def dead_letters() -> None:
-    """Show the records that a queue has given up, and deliver them again."""
+    """List and redrive the records in a dead-letter queue."""
 
 
 @dead_letters.command("list")
@@ -230,10 +230,10 @@ def dead_letters() -> None:
 @client_options
 @pass_context
 def list_dead_letters(context: CliContext, name: str, topic: str, count: int | None) -> None:
-    """Print the dead letters of the queue GROUP that were not redriven, oldest first.
+    """Print a queue's dead letters, oldest first.
 
-    Each line has the partition and offset of the record, its attempts, the reason, and the first
-    100 bytes of its value. With --json, each line is an object with the whole record.
+    Redriven records are skipped. Each line has the partition, offset, attempts, reason and the
+    first 100 bytes of the value. With --json, each line has the whole record.
     """
 
     async def work(client: "AsyncClient") -> None:
@@ -270,9 +270,9 @@ def _print_letter(context: CliContext, letter: "DeadLetter") -> None:
 @client_options
 @pass_context
 def redrive(context: CliContext, name: str, topic: str, count: int | None) -> None:
-    """Deliver the dead letters of the queue GROUP again, with new attempts.
+    """Redeliver a queue's dead letters, with fresh attempts.
 
-    Other groups of the topic do not get them.
+    Other groups do not receive them.
     """
     redriven = with_client(context, lambda client: client.group(name).redrive(topic, count))
     if context.json:

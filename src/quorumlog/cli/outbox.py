@@ -35,14 +35,13 @@ def outbox() -> None:
     "--database",
     envvar="OUTBOX_DATABASE_URL",
     metavar="URL",
-    help="Connect to this URL of SQLAlchemy, with a driver that does not need asyncio. "
-    "[default: $OUTBOX_DATABASE_URL]",
+    help="SQLAlchemy URL, with a synchronous driver. [default: $OUTBOX_DATABASE_URL]",
 )
 @click.option(
     "--django",
     "settings",
     metavar="SETTINGS",
-    help="Connect to a database in this settings module of Django, instead of --database.",
+    help="Use the database in this Django settings module, instead of --database.",
 )
 @click.option(
     "--django-database",
@@ -58,7 +57,7 @@ def outbox() -> None:
     help="Read the outbox with this name.",
 )
 @click.option(
-    "--once", is_flag=True, help="Exit after the present rows, with code 1 if rows have failed."
+    "--once", is_flag=True, help="Exit after the existing rows, with code 1 if rows have failed."
 )
 @click.option(
     "--database-timeout",
@@ -66,7 +65,7 @@ def outbox() -> None:
     default=10.0,
     show_default=True,
     metavar="SECONDS",
-    help="Give up a call to the database after this time.",
+    help="Timeout for database calls.",
 )
 @client_options
 @pass_context
@@ -79,9 +78,10 @@ def relay(
     once: bool,
     database_timeout: float,
 ) -> int:
-    """Append the rows of an outbox to their topics, each exactly once, until SIGTERM or Ctrl-C.
+    """Append the rows of an outbox to their topics, exactly once.
 
-    Several relays can run for one outbox. One of them works, and the others wait.
+    It runs until SIGTERM or Ctrl-C. Of several relays for one outbox, one is active and the others
+    stand by.
     """
     # First, because it says how to install SQLAlchemy.
     from quorumlog.outbox import AsyncRelay, Outbox  # isort: skip

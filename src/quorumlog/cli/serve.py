@@ -70,12 +70,12 @@ from quorumlog.runtime.system import SystemDisk, require_posix
 @click.option(
     "--kafka",
     metavar="HOST:PORT",
-    help="Serve Kafka's clients at this address. Set it on every node. [default: none]",
+    help="Serve Kafka clients at this address. Set it on every node. [default: none]",
 )
 @click.option(
     "--kafka-advertise",
     metavar="HOST:PORT",
-    help="Tell Kafka's clients to use this address. [default: --kafka]",
+    help="Tell Kafka clients to use this address. [default: --kafka]",
 )
 @click.option(
     "--join",
@@ -91,13 +91,13 @@ from quorumlog.runtime.system import SystemDisk, require_posix
     metavar="FILE",
     help='Encrypt gossip with the keys in FILE, a list like ["BASE64"]; the same on every node.',
 )
-@click.option("--tls-ca", metavar="FILE", help="Use TLS, and trust the authorities in FILE.")
+@click.option("--tls-ca", metavar="FILE", help="Use TLS, and trust the CA certificates in FILE.")
 @click.option(
     "--tls-cert",
     metavar="FILE",
-    help="Show the certificate in FILE to clients and other nodes. `quorumlog certs` creates one.",
+    help="The node's certificate. `quorumlog certs` creates one.",
 )
-@click.option("--tls-key", metavar="FILE", help="Read the key of the certificate from FILE.")
+@click.option("--tls-key", metavar="FILE", help="Private key for --tls-cert.")
 @click.option(
     "--tls-mode",
     metavar="MODE",
@@ -119,11 +119,11 @@ from quorumlog.runtime.system import SystemDisk, require_posix
     "--workers",
     metavar="N",
     type=int,
-    help="Run N processes, to use N cores. Each further one adds 2 to every port except that of "
-    "HTTP. [default: as many as the data directory has, at first 1]",
+    help="Run N processes, to use N cores. Each additional worker adds 2 to every port except the "
+    "HTTP port. [default: as many as the data directory has, at first 1]",
 )
-@click.option("--name", help="Show this name for the node. [default: made from its id]")
-@click.option("--rack", help="Name the rack or zone of this node.")
+@click.option("--name", help="The node's display name. [default: derived from its id]")
+@click.option("--rack", help="The node's rack or availability zone.")
 @click.option(
     "--bootstrap-expect",
     metavar="N",
@@ -137,18 +137,18 @@ from quorumlog.runtime.system import SystemDisk, require_posix
     "--initial-feature-level",
     metavar="LEVEL",
     help="Form a new cluster at this feature level. 0.3: nodes of release 0.3 can join it. "
-    "[default: that of this release]",
+    "[default: this release's level]",
 )
 @click.option(
     "--keys",
     metavar="FILE",
-    help=("Encrypt the logs with the keys in FILE. `quorumlog log new-key FILE` creates a key."),
+    help="Encrypt the logs with the keys in FILE. `quorumlog log new-key FILE` creates a key.",
 )
 @click.option(
     "--object-storage",
     metavar="LOCATION",
-    help="Move the old records of topics with local retention to this bucket or shared folder, "
-    "such as s3://BUCKET/FOLDER. All nodes need the same one.",
+    help="Tiered storage: move the old records of topics with local retention to this bucket or "
+    "shared folder, such as s3://BUCKET/FOLDER. All nodes need the same one.",
 )
 @click.option(
     "--scrub-bytes-s",
@@ -168,12 +168,11 @@ from quorumlog.runtime.system import SystemDisk, require_posix
 def serve(config: str | None, stop_at_eof: bool, **flags: object) -> int:
     """Run a node until SIGTERM or Ctrl-C.
 
-    Without options, this is a durable log on a single node, with its data in ./quorumlog-data.
-    Flags take precedence over the environment (QUORUMLOG_DATA_DIR, ...), and the environment over
-    the configuration file.
+    Without options, this is a durable single node, with its data in ./quorumlog-data. Flags
+    override the environment (QUORUMLOG_DATA_DIR, ...), which overrides the configuration file.
 
-    Exit codes: 0 stopped, 1 failed, 2 wrong settings, 78 not a member of its cluster any more. A
-    supervisor should not restart the node after 2 and 78.
+    Exit codes: 0 stopped, 1 failed, 2 invalid settings, 78 no longer a member of its cluster. A
+    supervisor should not restart the node after 2 or 78.
     """
     require_posix("a node")
     from quorumlog.node.config import load_config

@@ -51,9 +51,7 @@ _SETTING_OPTIONS = (
         "--retention-ms",
         type=_LIMIT,
         metavar="MS",
-        help=(
-            "Keep the records of the last MS milliseconds, and delete older segments. -1: no limit."
-        ),
+        help="Delete segments whose records are older than this. -1: no limit.",
     ),
     click.option(
         "--retention-bytes",
@@ -71,7 +69,7 @@ _SETTING_OPTIONS = (
         "--local-retention-ms",
         type=_LIMIT,
         metavar="MS",
-        help="Move records that are older than MS milliseconds to object storage. -1: no limit.",
+        help="Tiered storage: move records older than this to object storage. -1: no limit.",
     ),
     click.option(
         "--local-retention-bytes",
@@ -86,16 +84,13 @@ _SETTING_OPTIONS = (
         "--segment-bytes",
         type=_LIMIT,
         metavar="BYTES",
-        help=(
-            "Start a new file at this size. Records are deleted by whole files. -1: as "
-            "configured on the nodes."
-        ),
+        help="Segment size. Retention deletes whole segments. -1: as configured on the nodes.",
     ),
     click.option(
         "--key-index",
         type=bool,
         metavar="on|off",
-        help="Keep an index of the keys, which records of one key and conditional appends need.",
+        help="Index the keys, for reads by key and conditional appends.",
     ),
     click.option(
         "--table",
@@ -113,24 +108,24 @@ _SETTING_OPTIONS = (
         "--cleanup",
         type=click.Choice(["delete", "compact", "scavenge"]),
         help=(
-            "Choose what is removed in addition to the retention limits. delete: nothing. compact: "
-            "each record whose key has a newer one. scavenge: the deleted and truncated streams "
-            "of an event store; it cannot be changed again."
+            "What to remove besides retention. delete: nothing. compact: all but the newest "
+            "record of each key. scavenge: the deleted and truncated streams of an event store; "
+            "it cannot be changed again."
         ),
     ),
     click.option(
         "--min-compaction-lag-ms",
         type=_LIMIT,
         metavar="MS",
-        help=("Do not compact the records of the last MS milliseconds. [default: one minute]"),
+        help="Do not compact records younger than this. [default: one minute]",
     ),
     click.option(
         "--max-compaction-lag-ms",
         type=_LIMIT,
         metavar="MS",
         help=(
-            "Compact a partition when a record has waited for MS milliseconds, even if the "
-            "partition is idle. -1: no limit. [default: one day]"
+            "Compact records after this time, even in an idle partition. -1: no limit. [default: "
+            "one day]"
         ),
     ),
     click.option(
@@ -138,8 +133,8 @@ _SETTING_OPTIONS = (
         type=_LIMIT,
         metavar="MS",
         help=(
-            "Keep a tombstone for MS milliseconds after the older records of its key were "
-            "removed. -1: forever. [default: one day]"
+            "Keep a tombstone this long after its key was compacted. -1: forever. [default: one "
+            "day]"
         ),
     ),
     click.option(
@@ -147,8 +142,8 @@ _SETTING_OPTIONS = (
         type=_LIMIT,
         metavar="MS",
         help=(
-            "Keep a tombstone for up to MS milliseconds while a checkpoint has not passed it. "
-            "-1: no limit. [default: seven days]"
+            "Keep a tombstone up to this long while a checkpoint has not passed it. -1: no limit. "
+            "[default: seven days]"
         ),
     ),
     click.option(
@@ -191,8 +186,8 @@ def topic() -> None:
     type=click.IntRange(1),
     metavar="N",
     help=(
-        "Number of replicas of each partition. Two survive no failure. [default: 3; in a smaller "
-        "cluster, the topic gets them as nodes join]"
+        "Replication factor. Two replicas tolerate no failure. [default: 3; in a smaller cluster, "
+        "the topic gets them as nodes join]"
     ),
 )
 @click.option(
@@ -237,11 +232,14 @@ def create(
     is_flag=True,
     help="Include the tables that quorumlog creates for locks, groups, message ids and outboxes.",
 )
-@click.option("--deleted", is_flag=True, help="List the deleted topics that can be brought back.")
+@click.option("--deleted", is_flag=True, help="List the deleted topics that can be undeleted.")
 @client_options
 @pass_context
 def list_topics(context: CliContext, everything: bool, deleted: bool) -> None:
-    """List the topics. With --json, the list always has all of them."""
+    """List the topics.
+
+    --json always lists all of them.
+    """
     topics = with_client(
         context, lambda client: client.list_topics(usage=not deleted, deleted=deleted)
     )
@@ -278,8 +276,7 @@ def list_topics(context: CliContext, everything: bool, deleted: bool) -> None:
 @client_options
 @pass_context
 def describe(context: CliContext, name: str) -> None:
-    """Show a topic: its partitions with leaders, replicas and offsets, its size and its rates, and
-    its groups, queues and checkpoints with their lag."""
+    """Show a topic's partitions, offsets, size and consumer lag."""
     described, names, consumers, of_kafka = with_client(
         context, lambda client: _describe(client, name)
     )
@@ -413,15 +410,14 @@ def _kafka_settings(described: "TopicInfo", stored: Sequence[str]) -> str:
     "--partitions",
     type=click.IntRange(1, 10_000),
     metavar="N",
-    help="Increase the number of partitions to this.",
+    help="Increase the partition count to N.",
 )
-@click.option(
-    "--replicas", type=click.IntRange(1), metavar="N", help="Number of replicas of each partition."
-)
+@click.option("--replicas", type=click.IntRange(1), metavar="N", help="Replication factor.")
 @click.option("--fsync", type=fsync_choice, help="As for `topic create`.")
 @setting_options
 @_force_option(
-    "Also add partitions to a keyed or compacted topic, or change how an event store is kept."
+    "Also add partitions to a keyed or compacted topic, or change an event store's retention or "
+    "cleanup."
 )
 @client_options
 @pass_context
@@ -435,10 +431,10 @@ def alter(
     force: bool,
     **settings: Any,
 ) -> None:
-    """Change the settings of a topic, its number of partitions or of replicas.
+    """Change a topic's settings, partition count or replica count.
 
-    After partitions were added, most keys belong to another partition. Replicas are created and
-    deleted in the background: `topic describe` shows the progress.
+    Adding partitions moves most keys to another partition. Replicas are added and removed in the
+    background: `topic describe` shows the progress.
     """
     if all(value is None for value in (partitions, replicas, fsync, *settings.values())):
         # Those that do not change the topic, such as --server, are not exposed.
@@ -466,8 +462,8 @@ def alter(
 def delete(context: CliContext, name: str, yes: bool, force: bool) -> None:
     """Delete a topic and all of its records.
 
-    `topic undelete` can bring it back within `cluster settings --keep-deleted-s`, unless it is a
-    table. The command prints whether that is possible, and until when.
+    Unless it is a table, `topic undelete` can recover it within `cluster settings
+    --keep-deleted-s`. The command prints the deadline.
     """
     from quorumlog.client.reports.topic_deletion import TopicDeletion
 
@@ -494,7 +490,7 @@ _deleted_id_option = click.option(
 @client_options
 @pass_context
 def undelete(context: CliContext, name: str, topic_id: str | None, new_name: str | None) -> None:
-    """Bring back the newest deleted topic with this name that is kept, with its records."""
+    """Recover the most recently deleted topic with this name."""
     found = with_client(
         context, lambda client: client.undelete_topic(name, topic_id=topic_id, new_name=new_name)
     )
@@ -508,7 +504,7 @@ def undelete(context: CliContext, name: str, topic_id: str | None, new_name: str
 @client_options
 @pass_context
 def purge(context: CliContext, name: str, topic_id: str | None, yes: bool) -> None:
-    """Delete the records of the deleted topics with this name now, and permanently."""
+    """Permanently erase the deleted topics with this name."""
     if not yes and sys.stdin.isatty():
         click.confirm(f"Purge the deleted topic {name} permanently?", abort=True, err=True)
     with_client(context, lambda client: client.purge_topic(name, topic_id=topic_id))
@@ -525,14 +521,14 @@ def purge(context: CliContext, name: str, topic_id: str | None, yes: bool) -> No
     type=click.IntRange(0),
     metavar="N",
     required=True,
-    help="Number of the partition.",
+    help="Partition number.",
 )
 @click.option(
     "--before",
     type=click.IntRange(0, 2**63 - 1),
     required=True,
     metavar="OFFSET",
-    help=("Keep the records from this offset on. At most the END that `topic describe` shows."),
+    help="Keep the records from this offset on. At most the END that `topic describe` shows.",
 )
 @topic_id_option
 @_force_option("Also delete the oldest events of an event store.")
@@ -541,7 +537,7 @@ def purge(context: CliContext, name: str, topic_id: str | None, yes: bool) -> No
 def trim(
     context: CliContext, name: str, partition: int, before: int, topic_id: str | None, force: bool
 ) -> None:
-    """Delete the records of a partition before an offset permanently."""
+    """Permanently delete a partition's records before an offset."""
     start = with_client(
         context,
         lambda client: client.delete_before(

@@ -23,7 +23,7 @@ def transaction() -> None:
 @client_options
 @pass_context
 def list_transactions(context: CliContext) -> None:
-    """Show the open Kafka transactions that you may describe, oldest first."""
+    """List the open Kafka transactions you may see, oldest first."""
     from quorumlog.client.admin.transactions import open_transactions
 
     found = with_client(context, open_transactions)
@@ -51,10 +51,10 @@ def list_transactions(context: CliContext) -> None:
 @client_options
 @pass_context
 def abort(context: CliContext, transactional_id: str, yes: bool) -> None:
-    """Abort the open transaction of the transactional id ID, and fence its producer.
+    """Abort a Kafka transaction, and fence its producer.
 
-    This discards its records in all partitions, and the offsets that it has sent for groups.
-    Readers that waited for it continue. It needs the permission write on the id.
+    ID is the transactional id. The transaction's records and offset commits are discarded, and
+    consumers that waited for it continue. This needs write permission on the id.
     """
     from quorumlog.client.admin.transactions import abort_transaction, open_transactions
 

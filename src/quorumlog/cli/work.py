@@ -54,12 +54,12 @@ _CLEAN_UP_S: Final = 2.0
 
 @click.command()
 @click.argument("name", metavar="MODULE:HANDLER")
-@click.option("--topic", required=True, metavar="TOPIC", help="Get the records of this topic.")
+@click.option("--topic", required=True, metavar="TOPIC", help="Topic to consume.")
 @click.option(
     "--group",
     required=True,
     metavar="GROUP",
-    help="Share them with the other consumers of this queue.",
+    help="Name of the queue.",
 )
 @click.option(
     "--concurrency",
@@ -75,7 +75,7 @@ _CLEAN_UP_S: Final = 2.0
     default=5,
     show_default=True,
     metavar="N",
-    help="Make a record a dead letter after N deliveries.",
+    help="Move a record to the dead-letter queue after N deliveries.",
 )
 @click.option("--ordered", is_flag=True, help="Process the records of each key one after another.")
 @click.option(
@@ -84,7 +84,7 @@ _CLEAN_UP_S: Final = 2.0
     type=Seconds(0),
     default=1.0,
     show_default=True,
-    help="Wait this long after the first failed attempt. The delay doubles with each attempt.",
+    help="Backoff before the first retry. It doubles with each attempt.",
 )
 @click.option(
     "--max-retry-delay",
@@ -92,7 +92,7 @@ _CLEAN_UP_S: Final = 2.0
     type=Seconds(0),
     default=600.0,
     show_default=True,
-    help="Wait no longer than this between two attempts.",
+    help="Maximum backoff between retries.",
 )
 @click.option(
     "--timeout",
@@ -106,7 +106,7 @@ _CLEAN_UP_S: Final = 2.0
     type=Seconds(0),
     default=25.0,
     show_default=True,
-    help="Wait this long for the handlers after a signal, and then give their jobs back.",
+    help="Wait this long for the handlers after a signal, and then release their jobs.",
 )
 @click.option(
     "--ttl",
@@ -114,8 +114,7 @@ _CLEAN_UP_S: Final = 2.0
     type=Seconds(0.2),
     default=10.0,
     show_default=True,
-    help="Let other queue consumers have the jobs this long after this process has died or is cut "
-    "off.",
+    help="Redeliver the jobs this long after this process dies or is disconnected.",
 )
 @click.option(
     "--log-messages",
@@ -163,13 +162,11 @@ def work(
     """Call a Python function for each record of a work queue.
 
     MODULE is imported from the current directory or Python's path. HANDLER gets one argument, the
-    job. An `async def` function runs in the event loop, and another function in threads. The job is
-    accepted when the handler returns, and is tried again if it raises any exception or calls
-    `sys.exit`.
+    job. An `async def` handler runs in the event loop, and a synchronous one in threads. The job is
+    accepted when the handler returns, and retried if it raises an exception or calls `sys.exit`.
 
-    SIGTERM and Ctrl-C let the running handlers finish, and then the command exits with 0. If a job
-    is cut off after `--grace`, that attempt does not count. A second signal ends the command at
-    once.
+    On SIGTERM or Ctrl-C, running handlers finish and the command exits with 0. An attempt that is
+    cancelled after `--grace` does not count. A second signal exits at once.
     """
     from quorumlog.client.groups.job_runner import WorkOptions
 

@@ -36,18 +36,18 @@ _THIS_MACHINE: Final = ("localhost", "127.0.0.1", "::1")
     default=365,
     show_default=True,
     metavar="N",
-    help="Let the certificates expire after N days.",
+    help="Validity in days.",
 )
 @json_option
 @pass_context
 def certs(
     context: CliContext, directory: str, nodes: tuple[str, ...], clients: tuple[str, ...], days: int
 ) -> None:
-    """Create certificates for TLS in DIRECTORY, by default ./certs.
+    """Create certificates for TLS and mTLS.
 
-    The first call also creates an authority there: ca.pem and ca.key. Each certificate is written
-    to NAME.pem and NAME.key, and replaces an older one of that name. Without options, the
-    certificates are `node`, for nodes on this machine, and `client`.
+    DIRECTORY is ./certs by default. The first run also creates a certificate authority there:
+    ca.pem and ca.key. Each certificate is written to NAME.pem and NAME.key, replacing any older
+    one. Without options, it creates `node`, for nodes on this machine, and `client`.
     """
     from quorumlog.net.tls.authority import Authority, check_request
 

@@ -23,20 +23,19 @@ _RULE_PARAMETERS: tuple[Callable[[Any], Any], ...] = (
     click.argument("principal"),
     click.argument("operations", required=False),
     click.argument("resources", nargs=-1),
-    click.option("--producer", metavar="TOPIC", help="Mean the rule for appending to TOPIC."),
+    click.option("--producer", metavar="TOPIC", help="Shorthand for producing to TOPIC."),
     click.option(
         "--consumer",
         metavar="TOPIC",
-        help="Mean the rules for reading TOPIC, also in the consumer group or with the checkpoint "
-        "of --group.",
+        help="Shorthand for consuming TOPIC, including the group or checkpoint --group.",
     ),
     click.option(
         "--worker",
         metavar="TOPIC",
-        help="Mean the rules for a queue consumer of TOPIC in the queue of --group.",
+        help="Shorthand for consuming TOPIC in the queue --group.",
     ),
-    click.option("--group", metavar="GROUP", help="Name the group of --consumer or --worker."),
-    click.option("--operator", is_flag=True, help="Mean the rule for everything."),
+    click.option("--group", metavar="GROUP", help="The group for --consumer or --worker."),
+    click.option("--operator", is_flag=True, help="Shorthand for all permissions."),
 )
 
 
@@ -91,13 +90,13 @@ def _change_rules(context: CliContext, verb: str, rules: "list[Rule]") -> None:
 
 @click.group()
 def permissions() -> None:
-    """Say what each principal may do, and turn these rules on."""
+    """Manage access control rules (ACLs), and turn them on."""
 
 
 @permissions.command()
 @_rule_parameters
 def allow(context: CliContext, **given: Any) -> None:
-    """Allow PRINCIPAL the OPERATIONS on the RESOURCES.
+    """Allow PRINCIPAL to perform OPERATIONS on RESOURCES.
 
     OPERATIONS are separated by commas: describe, read, write, create, manage, grant, or all. A
     resource is topic:NAME, group:NAME, table:NAME, transactional-id:NAME or cluster. A name that
@@ -109,18 +108,19 @@ def allow(context: CliContext, **given: Any) -> None:
 @permissions.command()
 @_rule_parameters
 def deny(context: CliContext, **given: Any) -> None:
-    """Deny PRINCIPAL the OPERATIONS on the RESOURCES, even if another rule allows them.
+    """Deny PRINCIPAL the OPERATIONS on RESOURCES.
 
-    The arguments are those of `allow`. The principal * includes anonymous.
+    This overrides any rule that allows them. The arguments are the same as for `allow`. The
+    principal * includes anonymous.
     """
     _change_rules(context, "added", _rules_of("deny", **given))
 
 
 @permissions.command()
-@click.option("--deny", "denies", is_flag=True, help="Remove rules that deny.")
+@click.option("--deny", "denies", is_flag=True, help="Remove deny rules instead.")
 @_rule_parameters
 def remove(context: CliContext, denies: bool, **given: Any) -> None:
-    """Remove the rules that `allow` has added with the same arguments."""
+    """Remove the rules that `allow` added with the same arguments."""
     _change_rules(context, "removed", _rules_of("deny" if denies else "allow", **given))
 
 
@@ -156,7 +156,7 @@ def list_rules(context: CliContext, principal: str | None) -> None:
 @client_options
 @pass_context
 def subjects(context: CliContext, pairs: tuple[tuple[str, str], ...], clear: bool) -> None:
-    """Show or set the rules that give certificates their principals.
+    """Show or set the rules that map certificates to principals.
 
     Without rules, the principal is the common name. With rules, a certificate that matches none of
     them is refused.
@@ -188,7 +188,7 @@ def _print_subjects(rules: "tuple[SubjectRule, ...]") -> None:
 @client_options
 @pass_context
 def enable(context: CliContext) -> None:
-    """Turn permissions on. Then callers may do only what a rule allows."""
+    """Turn permissions on: only what a rule allows is permitted."""
     _print_state(context, True, change(context, lambda api: api.enable())[1])
 
 
@@ -223,9 +223,9 @@ def _state(is_on: bool) -> str:
 @client_options
 @pass_context
 def can_i(context: CliContext, operation: str, resource: str, principal: str | None) -> int:
-    """Say whether this client may do OPERATION on RESOURCE, such as `read topic:orders`.
+    """Check whether this client has a permission.
 
-    The exit code is 0 if it may, and 1 otherwise.
+    For example: `read topic:orders`. Exits with 0 if it is allowed, and with 1 otherwise.
     """
     (decision,) = with_client(
         context,

@@ -32,9 +32,9 @@ _HELP: Final = {
     "object storage included.",
     quotas.PARTITIONS: "Refuse more partitions than this. A table has one.",
     quotas.GROUPS: "Refuse more consumer groups and queues than this.",
-    quotas.WRITE_BYTES_S: "Slow writes down to this size per second, on each node.",
-    quotas.READ_BYTES_S: "Slow reads down to this size per second, on each node.",
-    quotas.REQUESTS_S: "Slow requests down to this number per second, on each node.",
+    quotas.WRITE_BYTES_S: "Throttle writes to this size per second and node.",
+    quotas.READ_BYTES_S: "Throttle reads to this size per second and node.",
+    quotas.REQUESTS_S: "Throttle requests to this number per second and node.",
     quotas.CONNECTIONS: "Refuse more connections of a principal than this, on each node.",
 }
 
@@ -70,7 +70,7 @@ def _limit_options(command: Callable[..., None]) -> Callable[..., None]:
 
 @click.group()
 def quota() -> None:
-    """Limit what a principal, or the topics with a prefix, can use."""
+    """Set quotas for principals and name prefixes."""
 
 
 @quota.command("set")
@@ -79,11 +79,11 @@ def quota() -> None:
 @client_options
 @pass_context
 def set_quota(context: CliContext, /, subject: str, **limits: int | None) -> None:
-    """Set limits of a quota. Its other limits keep their values.
+    """Set some limits of a quota, and keep the others.
 
-    SUBJECT is principal:NAME, prefix:TEXT for the topics, tables and groups whose names begin with
-    it, or 'principal:*' for the default of each principal. A size is a number of bytes, or such as
-    20MB or 1.5GiB. The value none means no limit.
+    SUBJECT is principal:NAME, prefix:TEXT (the topics, tables and groups with that prefix), or
+    'principal:*' (the default for each principal). A size is in bytes, or has a unit: 20MB, 1.5GiB.
+    The value none means no limit.
     """
 
     # Returns whether the quota has an effect. That of a principal needs permissions to be on.
@@ -106,7 +106,10 @@ def set_quota(context: CliContext, /, subject: str, **limits: int | None) -> Non
 @client_options
 @pass_context
 def list_quotas(context: CliContext) -> None:
-    """Show each limit and its use. Rates and connections are those of the node that has most."""
+    """Show each limit and its usage.
+
+    Rates and connections are shown for the busiest node.
+    """
     infos = with_client(context, lambda client: client.list_quotas())
     if context.json:
         print_json([dataclasses.asdict(info) for info in infos])
@@ -131,7 +134,7 @@ def list_quotas(context: CliContext) -> None:
 @client_options
 @pass_context
 def delete_quota(context: CliContext, subject: str) -> None:
-    """Delete a quota. A principal then has the default again."""
+    """Delete a quota, so that a principal has the default again."""
     with_client(context, lambda client: client.delete_quota(subject))
     if context.json:
         print_json({"deleted": subject})

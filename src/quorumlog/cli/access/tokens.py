@@ -54,7 +54,7 @@ def _lifetime_s(context: click.Context, parameter: click.Parameter, text: str) -
 
 @click.group()
 def token() -> None:
-    """Create, list and revoke the tokens with which clients authenticate."""
+    """Create, list and revoke authentication tokens."""
 
 
 @token.command()
@@ -67,12 +67,12 @@ def token() -> None:
     show_default=True,
     metavar="TIME",
     callback=_lifetime_s,
-    help="Let the token expire after this time, such as 30m, 12h or 365d, or never.",
+    help="Lifetime, such as 30m, 12h or 365d, or never.",
 )
 @client_options
 @pass_context
 def create(context: CliContext, name: str, principal: str | None, ttl_s: int | None) -> None:
-    """Create the token NAME, and print its secret. It cannot be shown again.
+    """Create a token and print its secret, which is shown only once.
 
     To rotate a token, create another one with the same --principal, and revoke the old one later.
     """
@@ -118,7 +118,7 @@ def _expiry(token: "Token") -> str:
 @client_options
 @pass_context
 def revoke(context: CliContext, name: str) -> None:
-    """Delete the token NAME, and end the calls that use it."""
+    """Delete the token NAME, and cancel the calls that use it."""
     _, nodes = change(context, lambda permissions: permissions.revoke_token(name))
     if context.json:
         print_json({"revoked": name, **nodes})
@@ -131,7 +131,7 @@ def revoke(context: CliContext, name: str) -> None:
 @json_option
 @pass_context
 def recover(context: CliContext, gossip_keys: str) -> None:
-    """Print the token of the nodes, from the FILE with their gossip keys.
+    """Derive the nodes' own token from the gossip keys in FILE.
 
     It allows everything on nodes with --auth-mode tokens. Use it only to create a new token for an
     operator: it is valid until the gossip key is replaced.
@@ -150,7 +150,7 @@ def recover(context: CliContext, gossip_keys: str) -> None:
 @client_options
 @pass_context
 def whoami(context: CliContext) -> None:
-    """Show the principal of this client, and how it has authenticated."""
+    """Show this client's principal and authentication method."""
     identity = with_client(context, lambda client: client.whoami())
     if context.json:
         print_json(asdict(identity))

@@ -34,7 +34,7 @@ _MIB = 1024 * 1024
 keep_expired_option = click.option(
     "--keep-expired",
     is_flag=True,
-    help="Turn off the age limits of topics that would delete restored records at once.",
+    help="Turn off time-based retention where it would delete restored records at once.",
 )
 
 
@@ -50,7 +50,7 @@ keep_expired_option = click.option(
 @click.option(
     "--allow-missing",
     is_flag=True,
-    help="Exit with 0 even if the backup lacks records in object storage, or partitions that the "
+    help="Exit with 0 even if the backup omits records in object storage, or partitions that the "
     "node has lost or is recovering.",
 )
 @json_option
@@ -58,15 +58,14 @@ keep_expired_option = click.option(
 def backup(
     context: CliContext, source: str, target: str, keys: str | None, allow_missing: bool
 ) -> int:
-    """Copy the log or the node in DIR to the directory BACKUP, while it is in use.
+    """Back up a log or a node's data directory while in use.
 
-    DIR is the directory of a log, or the data directory of a node. BACKUP contains every record
-    that was acknowledged before the command started. It appears when it is complete, checked and
-    durable. An earlier backup of the same log or node is replaced, unless it has records that DIR
-    has lost. Unchanged files are not copied again. `quorumlog cluster backup` copies all nodes over
-    the network.
+    The directory BACKUP gets every record that was acknowledged in DIR before the command started.
+    It appears once it is complete, verified and durable. It replaces an earlier backup of the same
+    log or node, unless that has records that DIR has lost. Unchanged files are not copied again.
+    For a whole cluster, use `quorumlog cluster backup`.
 
-    Records in object storage are not copied. The command then names them, and exits with 1.
+    Records in object storage are not copied: the command lists them, and exits with 1.
     """
     from quorumlog.backups import is_node
     from quorumlog.runtime.system import SystemDisk, absolute_path
@@ -154,8 +153,8 @@ def _sizes_of(copied: "CopiedLog | NodeBackup") -> str:
     "--keys",
     metavar="FILE",
     multiple=True,
-    help="Read encrypted backups with this key file. Repeat it for nodes with files of their own. "
-    "The new node needs only the last file.",
+    help="Read encrypted backups with this key file. Repeatable. The new node needs only the last "
+    "file.",
 )
 @click.option(
     "--allow-missing",
@@ -190,13 +189,12 @@ def restore(
     keep_all: bool,
     keep_expired: bool,
 ) -> int:
-    """Create the directory DIR from BACKUP, which is not changed.
+    """Create a directory from the backup of a log or of nodes.
 
-    BACKUP is a directory that `quorumlog backup` created. From the backup of a log, DIR becomes the
-    same log. From backups of several nodes of a cluster, DIR becomes the data directory of the
-    first node of a new cluster, in the newest state that the cluster could have had. Start it with
-    `quorumlog serve --data-dir DIR`. For the backups of `quorumlog cluster backup`, use `quorumlog
-    cluster restore`.
+    BACKUP comes from `quorumlog backup`, and is not changed. From a log's backup, DIR becomes the
+    same log. From backups of a cluster's nodes, DIR becomes the first node of a new cluster, in the
+    newest consistent state: start it with `quorumlog serve --data-dir DIR`. For a cluster backup,
+    use `quorumlog cluster restore`.
     """
     from quorumlog.backups import restore_node, restore_partition
     from quorumlog.embedded.backup import restore as restore_log

@@ -128,8 +128,7 @@ _keys_option = click.option(
 _allow_missing_option = click.option(
     "--allow-missing",
     is_flag=True,
-    help="Accept a result that lacks records, such as those from object storage that are in "
-    "neither the backup nor the bucket.",
+    help="Restore even if records are missing from both the backup and the bucket.",
 )
 
 
@@ -259,8 +258,8 @@ def _document(manifest: "Manifest") -> dict[str, Any]:
     "max_age_s",
     metavar="DURATION",
     callback=_duration,
-    help="Let the cluster report a problem when its newest backup is older than this, or never "
-    "with `off`. [default: three times --every, or 26h]",
+    help="Report a cluster problem when the newest backup is older than this. `off`: never. "
+    "[default: three times --every, or 26h]",
 )
 @click.option(
     "--keys",
@@ -272,7 +271,7 @@ def _document(manifest: "Manifest") -> dict[str, Any]:
     "--allow-missing",
     is_flag=True,
     help="Succeed even if a partition is unavailable, or if no node can read some records in "
-    "object storage. The backup names what it lacks.",
+    "object storage. The backup records what is missing.",
 )
 @record_options
 @pass_context
@@ -286,13 +285,13 @@ def cluster_backup(
     full: bool,
     allow_missing: bool,
 ) -> int:
-    """Back up the whole cluster to LOCATION: a folder, s3://BUCKET/FOLDER, gs://… or az://….
+    """Back up the whole cluster while it is running.
 
-    The backup has everything that was acknowledged before it started, and appears when it is
-    complete. It copies only what LOCATION lacks. --timeout limits each wait for a partition or for
-    LOCATION, and not the backup. If no node can read some records in object storage, the backup has
-    all others, and the command exits with 1. A partition without a leader fails the backup, unless
-    it has --allow-missing.
+    LOCATION is a directory, s3://BUCKET/FOLDER, gs://… or az://…. The backup is incremental, has
+    everything that was acknowledged before it started, and appears once it is complete. --timeout
+    applies to each wait for a partition or for LOCATION, not to the whole backup. If no node can
+    read some records in object storage, they are skipped and the command exits with 1. A partition
+    without a leader fails the backup.
     """
     from quorumlog.backups.cluster.taking.backup import Options
 
@@ -385,16 +384,16 @@ async def _back_up(context: CliContext, archive: "Archive", options: "Options") 
     "--keys",
     metavar="FILE",
     multiple=True,
-    help="Find out with this key file what encrypted backups of release 0.3 lack (repeatable).",
+    help="Key file for checking that encrypted backups of release 0.3 are complete (repeatable).",
 )
 @json_option
 @pass_context
 def cluster_backups(context: CliContext, location: str, verify: bool, keys: tuple[str, ...]) -> int:
-    """List the backups in LOCATION, and exit with 1 if one is damaged or lacks records.
+    """List and check the cluster backups in LOCATION.
 
-    This needs no cluster. It finds objects that are missing or have another size, and --verify also
-    those whose content has changed. SIZE includes what a backup shares with others.
-    The next backup replaces the objects that --verify finds damaged.
+    This needs no cluster. It exits with 1 if a backup is corrupt or incomplete. It finds objects
+    that are missing or have the wrong size; --verify also finds changed content, which the next
+    backup replaces. SIZE includes data shared with other backups.
     """
     from quorumlog.embedded.options import key_files
     from quorumlog.log.backup.kinds import check_verifiable
@@ -541,11 +540,11 @@ def cluster_restore(
     allow_missing: bool,
     keep_expired: bool,
 ) -> int:
-    """Create DIR as the data directory of a node of a new cluster, from the backups in LOCATION.
+    """Create a new cluster from a cluster backup.
 
-    LOCATION is not changed. Start the node with `quorumlog serve --data-dir DIR`, and with the last
-    key file and the bucket if there are any. It exits with 1 if the result is not consistent, or
-    may lack records.
+    DIR becomes a node's data directory, and LOCATION is not changed. Start the node with `quorumlog
+    serve --data-dir DIR`, plus the last key file and the bucket, if any. Exits with 1 if the result
+    is inconsistent or records may be missing.
     """
     from quorumlog.backups.cluster.restoring.node import restore_cluster
     from quorumlog.backups.cluster.restoring.point import Point
@@ -759,7 +758,7 @@ def _point_document(point: "Point") -> dict[str, Any]:
 @_at_option
 @_backup_option
 @_keys_option
-@_object_storage_option("Look in this bucket of the old cluster for records that the backup lacks.")
+@_object_storage_option("The old cluster's bucket, for records that are not in the backup.")
 @_allow_missing_option
 @keep_expired_option
 @record_options
@@ -777,11 +776,11 @@ def topic_restore(
     allow_missing: bool,
     keep_expired: bool,
 ) -> int:
-    """Create the topic NAME from the backups of a cluster in LOCATION.
+    """Restore one topic from a cluster backup in LOCATION.
 
-    It keeps its settings, offsets, times, key versions and checkpoints, and gets a new id. It
-    appears when it is complete. No topic may have its name. It exits with 1 if the topic may lack
-    records.
+    The topic keeps its settings, offsets, timestamps, key versions and checkpoints, and gets a new
+    id. Its name must be unused, and it appears once it is complete. Exits with 1 if records may be
+    missing.
     """
     from quorumlog.backups.cluster.calls import ClusterCalls
     from quorumlog.backups.cluster.restoring.point import Point

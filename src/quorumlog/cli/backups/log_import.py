@@ -33,7 +33,7 @@ from quorumlog.cli.output import print_json
     "--tables",
     metavar="PATH",
     multiple=True,
-    help="Import all tables of this directory of `open_tables`. Repeat it for several directories.",
+    help="Import all tables of this directory of `open_tables`. Repeatable.",
 )
 @click.option(
     "--data-dir", metavar="NEW", required=True, help="Create this directory for the new node."
@@ -42,13 +42,13 @@ from quorumlog.cli.output import print_json
     "--keys",
     metavar="FILE",
     multiple=True,
-    help="Read encrypted logs with this key file. Repeat it for logs with files of their own. The "
-    "new node needs only the last file.",
+    help="Read encrypted logs with this key file. Repeatable. The new node needs only the last "
+    "file.",
 )
 @click.option(
     "--allow-missing",
     is_flag=True,
-    help="Exit with 0 even if the copy of a replica lacks records in object storage.",
+    help="Exit with 0 even if a replica's records in object storage are not imported.",
 )
 @json_option
 @pass_context
@@ -61,11 +61,11 @@ def import_(
     keys: tuple[str, ...],
     allow_missing: bool,
 ) -> int:
-    """Create a new cluster from the embedded log or event store in DIR, and from tables.
+    """Create a cluster from embedded logs, stores and tables.
 
-    The records keep their offsets, versions and ids. DIR is not changed, and must not be open. NEW
-    becomes the data directory of the first node of the cluster. Start it with `quorumlog serve
-    --data-dir NEW`, or connect to it at the address `file:NEW`.
+    Records keep their offsets, versions and ids. DIR is an embedded log or event store; it is not
+    changed, and must not be open. NEW becomes the first node's data directory: start it with
+    `quorumlog serve --data-dir NEW`, or connect to `file:NEW`.
     """
     from quorumlog.backups.log_import import import_logs
 

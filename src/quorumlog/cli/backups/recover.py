@@ -34,9 +34,7 @@ if TYPE_CHECKING:
     "--data-dir", metavar="DIR", help="Recover the node in DIR. [default: ./quorumlog-data]"
 )
 @click.option("--keys", metavar="FILE", help="Read encrypted logs with the keys in FILE.")
-@click.option(
-    "--object-storage", metavar="BUCKET", help="Check the records in this bucket of the node."
-)
+@click.option("--object-storage", metavar="BUCKET", help="The node's bucket, to check its records.")
 @click.option(
     "--assume-lost",
     metavar="NODE",
@@ -56,12 +54,12 @@ def recover(
     assume_lost: tuple[str, ...],
     yes: bool,
 ) -> int:
-    """Make a stopped node a new cluster, after a majority of the nodes is lost for good.
+    """Rebuild the cluster from one surviving node.
 
-    Run this on the machine of the node, with its settings. Acknowledged records that only the other
-    nodes had are lost, and these nodes can never return. The command says what may be lost, and
-    asks. Without a terminal and without --yes, it only says so, and exits with 1. If it is
-    interrupted, run it again.
+    Use it after a majority of the nodes is permanently lost. Run it on the stopped node's machine,
+    with its settings. Acknowledged records that only the other nodes had are lost, and those nodes
+    can never rejoin. The command shows what may be lost and asks for confirmation; without a
+    terminal or --yes, it then exits with 1. If it is interrupted, run it again.
     """
     require_posix("a node")
     from quorumlog.backups.recovery import recover_node, unused_path

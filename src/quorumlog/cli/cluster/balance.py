@@ -23,9 +23,10 @@ if TYPE_CHECKING:
 @client_options
 @pass_context
 def balance(context: CliContext) -> None:
-    """Show the moves that would spread replicas and leaders evenly. This changes nothing.
+    """Show the moves that would balance the cluster.
 
-    The cluster makes them by itself while `cluster settings --balance` is on.
+    This changes nothing. The cluster moves replicas and leaders by itself while `cluster settings
+    --balance` is on.
     """
 
     async def work(client: "AsyncClient") -> "tuple[BalanceInfo, ClusterInfo]":

@@ -44,7 +44,7 @@ wait_option = click.option(
     type=click.FloatRange(min=0),
     default=0.0,
     metavar="SECONDS",
-    help=("Wait for completion, at most this time. [default: return when the change is recorded]"),
+    help="Wait up to this long for completion. [default: do not wait]",
 )
 
 
@@ -52,10 +52,10 @@ wait_option = click.option(
 @client_options
 @pass_context
 def raise_level(context: CliContext) -> None:
-    """Let an upgraded cluster use the formats of its new release.
+    """Raise the feature level to finish an upgrade.
 
-    Every node must be up and run that release. This cannot be undone: no node can go back to an
-    earlier release afterwards.
+    Every node must be up and run the new release. This cannot be undone: afterwards, no node can be
+    downgraded.
     """
     level = with_client(context, lambda client: client.raise_feature_level())
     if context.json:
@@ -70,10 +70,10 @@ def raise_level(context: CliContext) -> None:
 @client_options
 @pass_context
 def add(context: CliContext, node: str, wait_s: float) -> None:
-    """Let NODE (name or id) vote on the cluster's metadata.
+    """Make a node a voter of the metadata quorum.
 
-    The cluster keeps an odd number of voters, three or five, and prefers the nodes that were named
-    here. `cluster settings --metadata-voters` changes the number.
+    NODE is a name or id. The cluster keeps three or five voters (`cluster settings
+    --metadata-voters`), and prefers the nodes that were added here.
     """
 
     async def work(client: "AsyncClient") -> tuple[str, ...]:
@@ -111,17 +111,17 @@ def add(context: CliContext, node: str, wait_s: float) -> None:
 def remove(
     context: CliContext, node: str, replacement: str | None, yes: bool, wait_s: float
 ) -> None:
-    """Remove NODE (name or id) from the cluster permanently, whether it is running or not.
+    """Permanently remove a node, running or not.
 
-    Its replicas move to other nodes first, so no partition has fewer replicas meanwhile. To use the
-    machine again, start a node with an empty data directory. `cluster drain --undo` cancels the
-    removal as long as the node is listed.
+    NODE is a name or id. Its replicas move to other nodes first. `cluster drain --undo` cancels the
+    removal while the node is still listed. To reuse the machine, start a node with an empty data
+    directory.
 
-    The replicas of deleted topics do not move. The command names those that then cannot be brought
-    back, and on a terminal asks first.
+    Replicas of deleted topics do not move. The command lists the topics that can then no longer be
+    undeleted, and on a terminal asks first.
 
-    If a new machine has the name of the lost one, NODE means the one that is down, and --replace
-    the one that is up.
+    If a new machine has the lost one's name, NODE means the node that is down, and --replace the
+    one that is up.
     """
     old, new = with_client(context, lambda client: _tell_apart(client, node, replacement))
     lost = with_client(context, lambda client: _lost_without(client, old))
@@ -215,12 +215,15 @@ async def _lost_without(client: "AsyncClient", node: str) -> list[str]:
 @click.command()
 @click.argument("node")
 @click.option("--replicas", is_flag=True, help="Also move its replicas to other nodes.")
-@click.option("--undo", is_flag=True, help="Allow leaderships and replicas on the node again.")
+@click.option("--undo", is_flag=True, help="Allow leaders and replicas on the node again.")
 @wait_option
 @client_options
 @pass_context
 def drain(context: CliContext, node: str, replicas: bool, undo: bool, wait_s: float) -> None:
-    """Keep leaderships and new replicas off NODE (name or id), for maintenance."""
+    """Keep leaders and new replicas off a node.
+
+    Use it before maintenance. NODE is a name or id.
+    """
     if undo and replicas:
         raise click.UsageError("--undo does not move replicas back: omit --replicas")
 
@@ -275,10 +278,10 @@ def drain(context: CliContext, node: str, replicas: bool, undo: bool, wait_s: fl
 def move(
     context: CliContext, topic: str, partition: int, targets: str, no_pin: bool, wait_s: float
 ) -> None:
-    """Move the replicas of a partition to other nodes.
+    """Move a partition's replicas to other nodes.
 
-    The new replicas catch up first. Then the partition switches to them in one step, without a
-    pause. The command is refused if a disk has no room for its new replica.
+    The new replicas catch up first, and the partition then switches to them without downtime. The
+    move is refused if a disk has no room.
     """
     nodes = [name for name in map(str.strip, targets.split(",")) if name]
 
@@ -307,10 +310,11 @@ def move(
 def cancel_moves(
     context: CliContext, topic: str | None, partition: int | None, wait_s: float
 ) -> None:
-    """Give up the moves that are not complete: all, those of TOPIC, or that of one PARTITION.
+    """Cancel unfinished replica moves.
 
-    The partitions stay on their present nodes, and partial copies are deleted. To stop a drain or
-    a removal, first run `quorumlog cluster drain NODE --undo`.
+    Without TOPIC, all moves are cancelled. The partitions stay on their current nodes, and partial
+    copies are deleted. To stop a drain or a removal, first run `quorumlog cluster drain NODE
+    --undo`.
     """
 
     async def find_moving(client: "AsyncClient") -> list[tuple[str, "PartitionInfo"]]:

@@ -32,17 +32,16 @@ _MAX_NAMED: Final = 5
     type=click.FloatRange(min=0),
     default=20.0,
     metavar="SECONDS",
-    help="Wait for this time for partitions that no node can check.",
+    help="Wait this long for partitions that no node can check.",
 )
 @client_options
 @pass_context
 def check_objects(context: CliContext, wait_s: float) -> int:
-    """Check that the bucket has all objects, and name the folders and keys that they use.
+    """Check that object storage has every segment.
 
-    This includes deleted topics that can be brought back. The nodes compare the size of each
-    object and the checksum of its head with their catalogs. They do not download the records.
-
-    The exit code is 1 if an object is lost, or if a partition could not be checked.
+    The nodes compare each object's size and header checksum with their catalogs, without
+    downloading records. Deleted topics that can be undeleted are included. The output lists the
+    folders and keys in use. Exits with 1 if an object is lost or a partition could not be checked.
     """
     from quorumlog.client.reports.object_check import check_all_objects
 

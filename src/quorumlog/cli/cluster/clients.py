@@ -26,9 +26,9 @@ if TYPE_CHECKING:
 @client_options
 @pass_context
 def clients(context: CliContext, principal: str | None, limit: int) -> None:
-    """List the connections of clients to all nodes, with their principals.
+    """List client connections and their principals.
 
-    A connection of gRPC or HTTP is listed until 10 s after its last request or stream.
+    A gRPC or HTTP connection is listed until 10 s after its last request or stream.
     """
     info = with_client(
         context, lambda client: client.list_clients(principal=principal, limit=limit)

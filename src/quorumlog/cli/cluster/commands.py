@@ -59,7 +59,7 @@ _TRANSFER_POLL_S: Final = 0.1
 
 @click.group()
 def cluster() -> None:
-    """Show the cluster, and manage its nodes, leaderships and replicas."""
+    """Show and manage nodes, leaders, replicas and backups."""
 
 
 for command in (add, remove, drain, move, cancel_moves, balance, raise_level, recover, clients):
@@ -73,11 +73,11 @@ cluster.add_command(recover_partitions)
 @client_options
 @pass_context
 def status(context: CliContext, workers: bool) -> None:
-    """Show the nodes of the cluster, and all problems that have an alert.
+    """Show the nodes and any problems.
 
-    The exit code is 1 if no node has a leader of the cluster's metadata. A majority of its voters
-    is then down or unreachable, and the information may be outdated. Other problems do not change
-    the exit code: scripts find them in `problems` of --json.
+    Exits with 1 if the metadata has no leader: a majority of its voters is down or unreachable, and
+    the output may be stale. Other problems do not change the exit code: scripts find them in
+    `problems` of --json.
     """
 
     async def work(client: "AsyncClient") -> "tuple[ClusterInfo, int | None]":
@@ -189,7 +189,7 @@ def _no_majority(info: "ClusterInfo") -> Exception:
     type=click.FloatRange(min=0),
     default=0.0,
     metavar="SECONDS",
-    help="Wait until the node can be stopped, for at most this time.",
+    help="Wait up to this long until the node can be stopped.",
 )
 @click.option(
     "--allow-unavailable",
@@ -199,11 +199,11 @@ def _no_majority(info: "ClusterInfo") -> Exception:
 @client_options
 @pass_context
 def can_stop(context: CliContext, node: str, wait_s: float, allow_unavailable: bool) -> int:
-    """Tell by the exit code whether NODE (name or id) can be stopped now.
+    """Check whether a node can be stopped safely.
 
-    0: every partition, and the cluster's metadata, keeps a majority of replicas that are in sync
-    and can accept records. 1: one would not, or that is unknown. The output says why, and what to
-    do. Use this for rolling restarts and pre-stop hooks, and stop one node at a time.
+    Exits with 0 if every partition and the metadata would keep a majority of in-sync, writable
+    replicas without NODE (name or id). Otherwise, or if that is unknown, it says why and exits with
+    1. Use it in rolling restarts and pre-stop hooks, and stop one node at a time.
     """
 
     async def work(client: "AsyncClient") -> "StopInfo":
@@ -254,13 +254,13 @@ def _print_stop(node: str, found: "StopInfo") -> None:
     "--replace-failed-after-s",
     metavar="SECONDS",
     type=int,
-    help="Create the replicas of a failed node on other nodes after this time. 0: never.",
+    help="Re-replicate a failed node's partitions after this time. 0: never.",
 )
 @click.option(
     "--metadata-voters",
     metavar="N",
     type=click.Choice(["0", "3", "5"]),
-    help=("Number of nodes that vote on the cluster's metadata, 3 or 5. 0: the cluster chooses."),
+    help="Number of nodes that vote on the cluster's metadata, 3 or 5. 0: the cluster chooses.",
 )
 @click.option(
     "--balance",
@@ -272,7 +272,7 @@ def _print_stop(node: str, found: "StopInfo") -> None:
     "--keep-deleted-s",
     metavar="SECONDS",
     type=click.IntRange(0),
-    help="Keep the records of deleted topics for this time, for `topic undelete`.",
+    help="Keep deleted topics this long, for `topic undelete`.",
 )
 @click.option(
     "--expire-groups-after-s",
@@ -283,7 +283,7 @@ def _print_stop(node: str, found: "StopInfo") -> None:
 @client_options
 @pass_context
 def settings(context: CliContext, /, **options: Any) -> None:
-    """Show the settings of the whole cluster, and change those that are given."""
+    """Show or change cluster-wide settings."""
 
     changes = any(value is not None for value in options.values())
     context.creates_directory = changes
@@ -310,9 +310,9 @@ def settings(context: CliContext, /, **options: Any) -> None:
 @client_options
 @pass_context
 def members(context: CliContext) -> None:
-    """List the nodes according to gossip and to the metadata, and the differences.
+    """Compare gossip's member list with the metadata.
 
-    Other members of the gossip network are listed as well: Serf agents and nodes of other clusters.
+    Serf agents and nodes of other clusters in the same gossip network are listed too.
     """
     info = with_client(context, lambda client: client.cluster_status())
     if context.json:
@@ -363,9 +363,9 @@ def members(context: CliContext) -> None:
 @client_options
 @pass_context
 def transfer(context: CliContext, topic: str, partition: int, target: str | None) -> None:
-    """Transfer the leadership of a partition to another node.
+    """Transfer a partition's leadership to another node.
 
-    The node becomes the preferred leader of the partition, so the leadership stays there.
+    The node becomes the preferred leader, so the leadership stays there.
     """
     leader, name, stays = with_client(
         context, lambda client: _transfer(client, topic, partition, target)

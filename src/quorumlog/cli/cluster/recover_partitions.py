@@ -26,7 +26,7 @@ _WAIT_S: Final = 60.0
 @click.option(
     "--allow-missing",
     is_flag=True,
-    help="Give up closed replicas, and continue partitions without any copy as empty ones.",
+    help="Discard closed replicas, and recreate partitions without any copy as empty.",
 )
 @click.option("--dry-run", is_flag=True, help="Only show the plan.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
@@ -35,13 +35,13 @@ _WAIT_S: Final = 60.0
 def recover_partitions(
     context: CliContext, topics: tuple[str, ...], allow_missing: bool, dry_run: bool, yes: bool
 ) -> int:
-    """Continue partitions that have lost their majority for good, from their best surviving copy.
+    """Recover partitions that have lost their majority.
 
-    The cluster keeps running, and partitions that can elect a leader are left alone. The command
-    says what may be lost, and asks. Without a terminal and without --yes, it only says so. If it is
-    interrupted, run it again.
-
-    The exit code is 1 if a partition of these topics is left without a majority.
+    Use it only if the lost replicas will never return. Each partition continues from its best
+    surviving copy while the cluster keeps running; partitions that can elect a leader are skipped.
+    The command shows what may be lost and asks for confirmation; without a terminal or --yes, it
+    changes nothing. If it is interrupted, run it again. Exits with 1 if a partition of these topics
+    still has no majority.
     """
     from quorumlog.client.admin.partition_recovery import Recovery
 

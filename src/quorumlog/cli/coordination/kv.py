@@ -28,7 +28,7 @@ _REVISION = click.IntRange(0, (1 << 63) - 1)
 _local_option = click.option(
     "--local",
     is_flag=True,
-    help="Let any replica answer, also without a majority. The answer may be out of date.",
+    help="Read from any replica, even without a majority. The result may be stale.",
 )
 _ttl_option = click.option(
     "--ttl", "ttl_s", type=Seconds(0.001), help="Delete the key after this time."
@@ -60,10 +60,9 @@ def kv() -> None:
 @client_options
 @pass_context
 def get(context: CliContext, table: str, key: str, raw: bool, local: bool) -> None:
-    """Print the value of KEY. Exit with 1 if the key does not exist.
+    """Print the value of KEY, or exit with 1 if it does not exist.
 
-    Control characters and bytes that are not UTF-8 are printed as escapes. --json also shows the
-    revision.
+    Control characters and invalid UTF-8 are escaped. --json also shows the revision.
     """
     if raw and context.json:
         raise click.UsageError("pass either --raw or --json, not both")
@@ -94,7 +93,10 @@ def put(
     ttl_s: float | None,
     fencing_token: int | None,
 ) -> None:
-    """Set KEY to VALUE, or to the bytes of stdin. Create TABLE if it does not exist."""
+    """Set KEY to VALUE, or to the bytes of stdin.
+
+    TABLE is created if it does not exist.
+    """
     context.creates_directory = True
     data = _value(value)
     revision = with_client(
@@ -126,7 +128,10 @@ def cas(
     ttl_s: float | None,
     fencing_token: int | None,
 ) -> None:
-    """Compare and swap: set KEY as `put` does if a condition is met. Otherwise exit with 1."""
+    """Compare and swap: set KEY only if a condition holds.
+
+    Otherwise the command exits with 1. VALUE is as for `put`.
+    """
     if [if_revision is not None, if_value is not None, if_absent].count(True) != 1:
         raise click.UsageError("pass exactly one of --if-revision, --if-value and --if-absent")
     context.creates_directory = True
@@ -221,7 +226,7 @@ def watch(
     start_revision: int | None,
     count: int | None,
 ) -> None:
-    """Print the changes of the keys that begin with PREFIX, one per line, until Ctrl-C."""
+    """Print changes to the keys with PREFIX, until Ctrl-C."""
     if prefix and key is not None:
         raise click.UsageError("pass either PREFIX or --key, not both")
 
@@ -249,7 +254,10 @@ def watch(
 @client_options
 @pass_context
 def history(context: CliContext, table: str, key: str, count: int | None) -> None:
-    """Show the changes of KEY, newest first, as far as compaction has kept them."""
+    """Show the changes of KEY, newest first.
+
+    Compaction removes older changes.
+    """
 
     async def work(client: "AsyncClient") -> "list[Change]":
         found = []

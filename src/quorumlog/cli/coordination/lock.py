@@ -63,7 +63,7 @@ def _holder_options(command: Command) -> Command:
             "--timeout",
             "timeout_s",
             type=Seconds(0),
-            help="Give up after waiting for this time. 0: do not wait. [default: no limit]",
+            help="Wait at most this long. 0: do not wait. [default: no limit]",
         ),
         click.option(
             "--ttl",
@@ -71,7 +71,7 @@ def _holder_options(command: Command) -> Command:
             type=Seconds(0.1),
             default=10.0,
             show_default=True,
-            help="Let the next process take over this long after the last renewal.",
+            help="Lease duration: the next process takes over this long after the last renewal.",
         ),
         click.argument("command", nargs=-1, metavar="[-- COMMAND...]"),
         click.argument("name"),
@@ -109,11 +109,11 @@ def lock(
     permits: int | None,
     busy_exit_code: int | None,
 ) -> int:
-    """Run COMMAND while the lock NAME is held. Without COMMAND, show the holders.
+    """Run a command while holding a lock, or show its holders.
 
     COMMAND gets the fencing token in QUORUMLOG_FENCING_TOKEN, and its exit code is returned. If the
-    lock is lost, its process group gets SIGTERM, and SIGKILL before the lock can expire. The exit
-    code is then 1.
+    lock is lost, its process group gets SIGTERM, then SIGKILL before the lock can expire, and the
+    exit code is 1.
     """
     _prepare(context, command, timeout_s)
     if shared and permits is not None:
@@ -161,11 +161,11 @@ def elect(
     once: bool,
     follow: bool,
 ) -> int:
-    """Run COMMAND while leading the election NAME. Without COMMAND, show the leader.
+    """Run a command as the elected leader, or show the leader.
 
-    COMMAND runs as with `quorumlog lock`. If the leadership is lost, COMMAND is stopped, and is
-    started again when this process leads again. When COMMAND ends by itself, this process resigns
-    and returns its exit code.
+    COMMAND runs as with `quorumlog lock`. It is stopped if the leadership is lost, and restarted
+    when this process leads again. When COMMAND exits, this process resigns and returns its exit
+    code.
     """
     _prepare(context, command, timeout_s)
     if revoke is not None and follow:

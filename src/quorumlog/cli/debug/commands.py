@@ -30,7 +30,7 @@ def debug() -> None:
 @click.option(
     "--data-dir",
     metavar="DIR",
-    help="Add the names and sizes of the files in DIR. [default: that of --config]",
+    help="Add the names and sizes of the files in DIR. [default: from --config]",
 )
 @click.option(
     "--log",
@@ -70,9 +70,9 @@ def bundle(
 ) -> None:
     """Write a ZIP file for a bug report, without records or secrets.
 
-    It has versions, the status, topics, groups and metrics. The command lists what it could not
-    get. The exit code is 0 if it has written FILE, even if the cluster is down. The default name
-    is quorumlog-debug-TIME.zip.
+    It has versions, status, topics, groups and metrics. The command lists what it could not
+    collect, and exits with 0 once FILE is written, even if the cluster is down. The default name is
+    quorumlog-debug-TIME.zip.
     """
     from quorumlog.cli.debug.bundle import Bundle, add_cluster, add_node, add_versions
 

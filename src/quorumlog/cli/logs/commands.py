@@ -66,12 +66,11 @@ def log() -> None:
 @json_option
 @pass_context
 def verify(context: CliContext, directory: str, keys: str | None, fast: bool) -> int:
-    """Check all data in DIR for damage, without changing anything.
+    """Check DIR for corruption, without changing anything.
 
-    DIR is a log, or a directory that contains logs, such as the data directory of a node. A node
-    or a backup is also compared with what it should contain. A log that is in use is checked up to
-    its last sync. The exit code is 1 if something is damaged or missing. Records in object storage
-    are named, and not checked.
+    DIR is a log or contains logs, as a node's data directory does. A node or a backup is also
+    checked for missing files. A log in use is checked up to its last sync. Records in object
+    storage are listed, not checked. Exits with 1 if anything is corrupt or missing.
     """
     from quorumlog.backups.one_replica import uploaded_records
     from quorumlog.backups.verifying import verify_directory
@@ -128,7 +127,10 @@ def dump(
     batches: bool,
     keys: str | None,
 ) -> int:
-    """Print the batches or the records of the log in DIR, including those after damaged parts."""
+    """Print the batches or records of the log in DIR.
+
+    It continues past corrupt data.
+    """
     from quorumlog.backups.one_replica import listed_records
     from quorumlog.cli.logs.dump_lines import print_dump
     from quorumlog.log.inspection.dump import dump as dump_log
@@ -147,9 +149,7 @@ def dump(
 
 @log.command()
 @directory_argument
-@click.option(
-    "--yes", is_flag=True, help="Carry out the repair. Without this, only show what would be done."
-)
+@click.option("--yes", is_flag=True, help="Perform the repair instead of only showing it.")
 @click.option(
     "--last-resort",
     is_flag=True,
@@ -162,11 +162,11 @@ def dump(
 def repair(
     context: CliContext, directory: str, yes: bool, last_resort: bool, keys: str | None
 ) -> int:
-    """Show how damage in DIR can be repaired; with --yes, repair it.
+    """Show how to repair corruption in DIR, or repair it with --yes.
 
-    DIR is as for verify, and must not be in use. Offsets never change: records that cannot be read
-    become a gap. Data that is removed or overwritten is kept in DIR/removed-TIME. The exit code is
-    0 if there is no damage, or none is left.
+    DIR is as for `verify`, and must not be in use. Offsets never change: unreadable records become
+    a gap. Removed or overwritten data is kept in DIR/removed-TIME. Exits with 0 if no corruption is
+    left.
     """
     from quorumlog.backups.one_replica import unlisted_records
     from quorumlog.cli.logs.repair_lines import document_of, notes_on_transactions, print_repair
@@ -234,11 +234,10 @@ def is_repaired(report: "RepairReport") -> bool:
 @click.argument("file")
 @click.argument("name", required=False)
 def new_key(file: str, name: str | None) -> None:
-    """Add a key to FILE, creating the file if necessary, and make it the active key.
+    """Add an encryption key to FILE, and make it the active key.
 
-    NAME is today's date and a random part by default. New segments are encrypted with the new key.
-    Existing segments need the key that they were written with: remove a key from FILE only when no
-    segment and no backup uses it.
+    FILE is created if necessary. NAME defaults to today's date and a random suffix. Only new
+    segments use the new key: remove an old key only when no segment or backup needs it.
     """
     from datetime import UTC, datetime
 

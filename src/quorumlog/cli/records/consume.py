@@ -103,7 +103,7 @@ class _Format:
     show_default=True,
     metavar="earliest|latest|OFFSET|TIME|-N|-AGE",
     help="Begin here, in each partition. -10: the last 10 records. -1h: the last hour. Times are "
-    "those of the append.",
+    "append times.",
 )
 @click.option(
     "--until",
@@ -139,7 +139,7 @@ class _Format:
     metavar="N",
     help="Exit after N records, waiting for them if necessary.",
 )
-@click.option("--follow", is_flag=True, help="Wait for new records instead of ending.")
+@click.option("--follow", is_flag=True, help="Wait for new records instead of exiting.")
 @click.option(
     "--output",
     type=click.Choice(["value", "json", "raw", "csv", "parquet"]),
@@ -164,19 +164,19 @@ class _Format:
 @click.option(
     "--no-escape",
     is_flag=True,
-    help="Write the text in CSV as it is, for programs. A spreadsheet may run it as a formula.",
+    help="Do not escape CSV text that a spreadsheet would run as a formula.",
 )
 @click.option(
     "--checkpoint",
     metavar="NAME",
-    help="Continue at the checkpoint NAME, and commit it every second and at the end.",
+    help="Resume from the checkpoint NAME, and commit it every second and at the end.",
 )
 @click.option(
     "--group",
     metavar="GROUP",
     help=(
-        "Share the partitions with the other members of this consumer group, and commit the "
-        "printed records. --from applies only if the group has never read the topic."
+        "Join this consumer group, and commit the printed records. --from applies only if the "
+        "group has no committed offsets for the topic."
     ),
 )
 @fencing_token_option
@@ -204,10 +204,9 @@ def consume(
 ) -> None:
     """Print the records of TOPIC.
 
-    The records of one partition are printed in order. Without --follow and --count, the command
-    exits at the end of the log. With --group, it then exits when the group has read the records
-    that the topic had at the start of the command. At SIGTERM, a member of a group commits, leaves
-    the group, and exits with 0.
+    Each partition is printed in order. Without --follow or --count, the command exits at the end of
+    the log; with --group, once the group has read the records that existed when the command
+    started. On SIGTERM, a group member commits, leaves the group and exits with 0.
     """
     if context.json and output not in ("csv", "parquet"):
         output = "json"

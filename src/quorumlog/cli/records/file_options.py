@@ -185,8 +185,8 @@ _OPTIONS: Final = (
     click.option(
         "--ambiguous-time",
         type=click.Choice(["earliest", "latest"]),
-        help="Take this occurrence of a time in the hour that --time-zone repeats, if the order of "
-        "the rows does not show it.",
+        help="How to read a time that occurs twice when daylight saving ends, if the row order "
+        "does not tell.",
     ),
     click.option(
         "--encoding",
@@ -198,14 +198,13 @@ _OPTIONS: Final = (
         "--separator",
         metavar="C",
         callback=_parsed(_separator),
-        help="Split CSV at this character. Comma, semicolon, tab and bar are detected.",
+        help="CSV delimiter. Comma, semicolon, tab and bar are detected.",
     ),
     click.option(
         "--quote",
         metavar="C",
         callback=_parsed(_quote),
-        help="Read CSV cells between two of this character as quoted. '': quotes are ordinary "
-        "characters, which is detected for files with tabs or bars.",
+        help="CSV quote character. '': no quoting, which is detected for files with tabs or bars.",
     ),
     click.option(
         "--decimal",
@@ -216,7 +215,7 @@ _OPTIONS: Final = (
         "--header-line",
         type=click.IntRange(0),
         metavar="N",
-        help="Take the names of CSV columns from line N, and skip the lines above. 0: no header.",
+        help="Read the CSV header from line N, and skip the lines above. 0: no header.",
     ),
     click.option(
         "--null",

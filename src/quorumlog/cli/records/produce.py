@@ -46,8 +46,7 @@ if TYPE_CHECKING:
 @click.option(
     "--dry-run",
     is_flag=True,
-    help="Check the files, and show their columns, their first records and how many records would "
-    "be appended. Write nothing.",
+    help="Only validate the files, and show their columns, first records and record count.",
 )
 @click.option(
     "--store-rejects",
@@ -58,8 +57,8 @@ if TYPE_CHECKING:
 @click.option(
     "--resume/--no-resume",
     default=None,
-    help="Store the progress, so that a repeated command skips the records that are imported. "
-    "[default: except for lines, and for JSON from a pipe]",
+    help="Save progress, so that a rerun skips the imported records. [default: except for lines, "
+    "and for JSON from a pipe]",
 )
 @click.option("--again", is_flag=True, help="Import a finished or changed file from its start.")
 @click.option(
@@ -81,15 +80,15 @@ if TYPE_CHECKING:
 @record_options
 @pass_context
 def produce(context: CliContext, /, paths: tuple[str, ...], **given: Any) -> int:
-    """Append the lines or rows of each FILE (or stdin) to TOPIC as records.
+    """Append lines or rows from files or stdin to a topic.
 
-    Without options, each line of plain text is a record. The format is detected for Parquet, for
+    By default, each line of plain text is a record. The format is detected for Parquet, for
     compressed files (gzip, bz2, xz, zstd, zip), and with an option such as --key-field. A directory
-    is read as the parts of one Parquet table. All rows of all files are checked before the first is
-    appended, except for plain lines and for JSON from a pipe.
+    is read as one Parquet dataset. All rows are validated before the first is appended, except for
+    plain lines and piped JSON.
 
-    Each record is stored exactly once, even if nodes fail meanwhile. When the command fails or is
-    interrupted, it prints how many were acknowledged. Repeat it to continue an import.
+    Each record is stored exactly once, even if nodes fail. A failed or interrupted command prints
+    how many records were acknowledged. Run it again to resume an import.
     """
     # The options that say how to read a file become `ReadOptions`, and the others the `Request`.
     reading = {
