@@ -14,6 +14,8 @@ from typing import Final
 import grpc
 
 from bench.figures import Figure, Scale
+from bench.markdown import markdown_table
+from bench.readme import QUOTED_PARTS, summary
 from quorumlog import __version__
 
 PAGE: Final = Path("docs/benchmarks.md")
@@ -29,8 +31,6 @@ class Report:
     """SVG."""
     goals: str = ""
     """For the terminal only: the goals of developers, and the rows that the page leaves out."""
-    summary: str = ""
-    """Markdown for the README."""
 
 
 def heading(scale: Scale) -> str:
@@ -86,16 +86,6 @@ def machine() -> str:
     return f"{processor}, {os.cpu_count()} CPUs, {memory:.0f} GiB, Linux {kernel}"
 
 
-def markdown_table(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """The lines of a table, each with its line end."""
-    lines = [_row(titles), "|" + "---|" * len(titles), *map(_row, rows)]
-    return "\n".join(lines) + "\n"
-
-
-def markdown_list(items: Sequence[str]) -> str:
-    return "".join(f"- {item}\n" for item in items)
-
-
 def say(text: str) -> None:
     """Show the progress of a long run."""
     print(f"bench: {time.strftime('%X')} {text}", file=sys.stderr, flush=True)
@@ -108,15 +98,11 @@ def replace_text(path: Path, text: str) -> None:
     new.replace(path)
 
 
-def _row(cells: Sequence[str]) -> str:
-    return f"| {' | '.join(cells)} |"
-
-
 def publish(part: str, report: Report, page: Path = PAGE) -> None:
     """Put ``report`` in the place of the one of ``part`` in ``page``.
 
-    Its plot is written beside the page, as ``PART.svg``, and its summary into the README in the
-    directory above.
+    Its plot is written beside the page, as ``PART.svg``. If the README in the directory above
+    quotes the part, its table is written again.
 
     Raises:
         ValueError: the markers of a place are missing. Nothing was written.
@@ -127,9 +113,9 @@ def publish(part: str, report: Report, page: Path = PAGE) -> None:
         texts[page.with_name(f"{part}.svg")] = report.plot
         text += f"\n![The figures of the table as bars]({part}.svg)\n"
     texts[page] = _with_part(page, part, text)
-    if report.summary:
+    if part in QUOTED_PARTS:
         readme = page.parent.with_name("README.md")
-        texts[readme] = _with_part(readme, part, report.summary)
+        texts[readme] = _with_part(readme, "summary", summary(texts[page]))
     for path, content in texts.items():
         path.write_text(content, encoding="utf-8")
 

@@ -15,10 +15,11 @@ from bench.figures import Scale, percentile, three_digits
 from bench.loads import clients
 from bench.loads.systems import killed_at_the_end
 from bench.loads.traffic import Schedule, Traffic, TrafficFailed, connected
+from bench.markdown import markdown_list, markdown_table
 from bench.metrics import http_get
 from bench.peers import processes
 from bench.peers.system import NODES
-from bench.report import Report, machine, markdown_list, markdown_table, say
+from bench.report import Report, machine, say
 from examples.local_cluster import LocalCluster, Place, free_address
 from quorumlog import AsyncClient, __version__
 

@@ -1,4 +1,4 @@
-"""The results as Markdown for docs/benchmarks.md and the README, and the goals for the terminal."""
+"""The results as Markdown for docs/benchmarks.md, and the goals for the terminal."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
@@ -9,9 +9,9 @@ from bench.loads.compressed import ToolFigures, ToolLoad
 from bench.loads.results import Load, Result, Results
 from bench.loads.steady import SteadyFigures, SteadyLoad
 from bench.loads.systems import KAFKA, NATIVE, PORT, SYSTEMS, System
-from bench.report import Report, markdown_list, markdown_table
+from bench.markdown import markdown_list, markdown_table
+from bench.report import Report
 
-_IN_README: Final = (steady.ONE_PARTITION, steady.MANY_PARTITIONS, steady.HIGH_RATE)
 _FAILED: Final = "failed"
 _STEADY_TITLES: Final = (
     "ran for",
@@ -49,7 +49,6 @@ def steady_report(results: Results) -> Report:
     return Report(
         f"{table}\n{_origins(results, steady.LOADS)}",
         goals=markdown_list(list(_steady_goals(results))),
-        summary=_steady_summary(results),
     )
 
 
@@ -73,7 +72,6 @@ def compressed_report(results: Results) -> Report:
     return Report(
         "\n".join(parts),
         goals=markdown_list(list(_tool_goals(results))),
-        summary=_tool_summary(results),
     )
 
 
@@ -152,11 +150,6 @@ def _period(results: Sequence[Result]) -> str:
     return f"{first} to {last.removeprefix(f'{day} ')} UTC"
 
 
-def _machines(results: Results, loads: Sequence[Load]) -> str:
-    measured = [result for system in SYSTEMS for result in _measured(results, system, loads)]
-    return " and ".join(sorted({result.machine for result in measured}))
-
-
 def _steady_figures(results: Results, system: System, load: SteadyLoad) -> SteadyFigures | None:
     result = results.get(system.name, load.name)
     return result.steady if result else None
@@ -165,45 +158,6 @@ def _steady_figures(results: Results, system: System, load: SteadyLoad) -> Stead
 def _carried(results: Results, system: System, load: SteadyLoad) -> SteadyFigures | None:
     figures = _steady_figures(results, system, load)
     return figures if figures and figures.is_carried else None
-
-
-def _steady_summary(results: Results) -> str:
-    """The same rows whichever system leads in them, and all systems that were measured."""
-    systems = [system for system in SYSTEMS if _measured(results, system, _IN_README)]
-    rows, lengths_s = [], set()
-    for load in _IN_README:
-        carried = [figures for system in systems if (figures := _carried(results, system, load))]
-        lengths_s |= {round(figures.seconds) for figures in carried}
-        cells = [_summary_cell(results.get(system.name, load.name), carried) for system in systems]
-        rows.append([load.title, *cells])
-    lengths = " or ".join(f"{seconds} s" for seconds in sorted(lengths_s)) or "some seconds"
-    titles = ["p50; p99 to delivery", *(system.title for system in systems)]
-    return (
-        f"Keyed records of 1 KiB at a steady rate for {lengths}, while a consumer group reads "
-        "them. Each system acknowledges a record when it is on disk. Three nodes and the clients "
-        f"share one machine ({_machines(results, _IN_README)}). The client of Kafka and of the "
-        "Kafka port holds a record for up to 5 ms by default. The best figures are bold:\n\n"
-        f"{markdown_table(titles, rows)}"
-    )
-
-
-def _summary_cell(result: Result | None, rivals: Sequence[SteadyFigures]) -> str:
-    if result is None:
-        return "not measured"
-    figures = result.steady
-    if figures is None:
-        return _FAILED
-    if not figures.is_carried:
-        return f"only {_rate(figures.delivered_per_s)}"
-    p50 = _bold_if_best(figures.delivered_p50_ms, min(each.delivered_p50_ms for each in rivals))
-    p99 = _bold_if_best(figures.delivered_p99_ms, min(each.delivered_p99_ms for each in rivals))
-    return f"{p50}; {p99} ms"
-
-
-def _bold_if_best(figure: float, best: float) -> str:
-    """As far as the shown digits tell."""
-    shown = three_digits(figure)
-    return f"**{shown}**" if shown == three_digits(best) else shown
 
 
 def _steady_goals(results: Results) -> Iterator[str]:
@@ -275,30 +229,6 @@ def _tool_ratios(results: Results) -> list[list[str]]:
         ]
         for pair in _pairs(results)
     ]
-
-
-def _tool_summary(results: Results) -> str:
-    """All loads, so that no choice of rows flatters quorumlog."""
-    rows = []
-    for load in compressed.LOADS:
-        pair = _pair(results, load)
-        if pair is None:
-            rows.append([load.title, "no comparison", "", ""])
-            continue
-        produce = _both_rates(pair.ours.produced_per_s, pair.theirs.produced_per_s)
-        consume = _both_rates(pair.ours.consumed_per_s, pair.theirs.consumed_per_s)
-        rows.append([load.title, produce, consume, f"{pair.size_ratios['on disk']:.2f} x"])
-    titles = ["records/s: quorumlog; Kafka", "produce", "consume", "bytes on disk, against Kafka"]
-    return (
-        f"Kafka's own performance tools, with {compressed.PARTITIONS} partitions, against the "
-        "Kafka port and Kafka with `flush.messages=1`. A record in JSON has about 225 B:\n\n"
-        f"{markdown_table(titles, rows)}"
-    )
-
-
-def _both_rates(ours: float, theirs: float) -> str:
-    best = max(ours, theirs)
-    return f"{_bold_if_best(ours, best)}; {_bold_if_best(theirs, best)}"
 
 
 def _tool_goals(results: Results) -> Iterator[str]:

@@ -17,11 +17,12 @@ from typing import Any, Final, NamedTuple
 from bench.figures import Scale, percentile, three_digits
 from bench.loads.steady import settle
 from bench.loads.systems import KAFKA, PORT
+from bench.markdown import markdown_table
 from bench.peers import kafka
 from bench.peers.kafka_clients import JavaProgram
 from bench.peers.processes import server_pids
 from bench.peers.system import Variant, package_version
-from bench.report import Report, machine, markdown_table, say
+from bench.report import Report, machine, say
 
 PARTITIONS: Final = 3
 

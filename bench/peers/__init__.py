@@ -33,5 +33,4 @@ def report_of(comparison: Comparison) -> Report:
         table.render(comparison, SYSTEMS),
         plot.draw(comparison),
         goals=table.ratios(comparison, quorumlog.SYSTEM.name),
-        summary=table.summary(comparison, SYSTEMS),
     )

@@ -1,7 +1,7 @@
 """The comparison with other systems as Markdown.
 
 :func:`render` writes the section of docs/benchmarks.md: the best figure of each system, and then
-all figures. :func:`summary` writes the small table of the README.
+all figures.
 
 A *column* is one kind of figure, such as the rate of producing 1 KiB; the tables show it as a row.
 A *variant* is a system with one durability, one set of settings and one client.
@@ -12,16 +12,15 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from bench.figures import three_digits
+from bench.markdown import markdown_list, markdown_table
 from bench.peers import steps
 from bench.peers.measure import RUN_S, WARM_UP_RUN_S
 from bench.peers.results import Comparison
 from bench.peers.steps import COLUMNS, Column
 from bench.peers.system import PYTHON, STEADY_GAIN, System, Variant
-from bench.report import markdown_list, markdown_table
 
 BEST_TITLE: Final = "best figure"
 
-_IN_README: Final = (steps.OUTAGE, steps.MEMORY)
 _LEGEND: Final = (
     "A record is acknowledged when it is on the disks of a majority, and the best such figure of a "
     "row is bold. *In memory* means without fsync, the default of these systems. Clients run in "
@@ -85,37 +84,6 @@ def render(comparison: Comparison, systems: Sequence[System]) -> str:
         if any(variant.system == system.name for variant in comparison.figures):
             parts += _section(comparison, system)
     return "\n".join(parts)
-
-
-def summary(comparison: Comparison, systems: Sequence[System]) -> str:
-    """The rows for the README that the steady loads lack. ``systems[0]`` is quorumlog.
-
-    A choice of rows could flatter quorumlog. So the text below the table names the other rows that
-    a peer wins.
-    """
-    ours = systems[0].name
-    names = [system.name for system in systems if _was_measured(comparison, system.name, True)]
-    rows = []
-    for column in _IN_README:
-        winners = _winners(comparison, systems, column)
-        bests = [best(comparison, name, column) for name in names]
-        if any(bests):
-            cells = [_bold_if_winner(column, figure, winners) if figure else "" for figure in bests]
-            rows.append([column.title, *cells])
-
-    leads = []
-    for column in COLUMNS:
-        winners = _winners(comparison, systems, column)
-        if column not in _IN_README and winners and ours not in winners:
-            leads.append(f"*{column.title}* ({', '.join(winners)})")
-    text = (
-        f"These rows are from the comparison of short bursts into one partition, with {ours} "
-        f"{comparison.versions.get(ours, 'missing')} ({comparison.machine}). Each peer has the "
-        f"best settings that were found:\n\n{markdown_table([BEST_TITLE, *names], rows)}"
-    )
-    if leads:
-        text += f"\nIn those bursts, a peer also leads in {', '.join(leads)}.\n"
-    return text
 
 
 def ratios(comparison: Comparison, ours: str) -> str:

@@ -17,6 +17,7 @@ import quorumlog
 from bench.figures import Scale, median_ratio
 from bench.loads.steady import settle
 from bench.loads.systems import killed_at_the_end
+from bench.markdown import markdown_list, markdown_table
 from bench.peers import jetstream, kafka
 from bench.peers.processes import server_pids
 from bench.peers.system import NODES, TUNED, Missing, Variant, package_version
@@ -29,7 +30,7 @@ from bench.reading.records import (
     make_values,
 )
 from bench.reading.timings import RATE_TITLES, SHARE_OF_LARGE, Timing, goal_line, measure
-from bench.report import Report, heading, markdown_list, markdown_table, say
+from bench.report import Report, heading, say
 from examples.local_cluster import LocalCluster, Place, free_address
 
 T = TypeVar("T")

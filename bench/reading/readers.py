@@ -13,12 +13,13 @@ import uvloop
 
 from bench.figures import Scale, in_turns, median_ratio, three_digits
 from bench.loads.steady import settle
+from bench.markdown import markdown_list, markdown_table
 from bench.peers.processes import server_pids
 from bench.reading import event_readers, growth, stored_topics, topic_readers, writing
 from bench.reading.records import RECORD_BYTES, make_values
 from bench.reading.site import Sites
 from bench.reading.timings import RATE_TITLES, SHARE_OF_LARGE, Timing, goal_line, measure
-from bench.report import Report, heading, markdown_list, markdown_table, say
+from bench.report import Report, heading, say
 from bench.s3_server import find_seaweedfs
 from examples.local_cluster import LocalCluster
 from quorumlog import Client, RecordData

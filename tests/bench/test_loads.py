@@ -18,7 +18,7 @@ from bench.loads.steady import SteadyFigures, SteadyLoad
 from bench.loads.systems import JETSTREAM, KAFKA, NATIVE, PORT, Nodes
 from bench.loads.traffic import PROBE, Schedule, Times, Traffic, TrafficFailed
 from bench.servers import ServerFailed
-from support.benchmark_pages import ROOT, copy_pages, section_of, tables_of
+from support.benchmark_pages import copy_pages, section_of
 
 SCHEDULE = Schedule(["127.0.0.1:1"], ["t"], partitions=2, records_per_s=10, seconds=10)
 
@@ -170,16 +170,6 @@ def results(tmp_path):
     return results
 
 
-def test_the_readme_also_shows_where_quorumlog_loses(results):
-    assert tables.steady_report(results).summary.splitlines()[-3:] == [
-        "| 2,000/s, 1 partition | **4.00**; 30.0 ms | 6.00; **20.0** ms |",
-        "| 2,000/s, 100 partitions | **7.00**; **40.0** ms | not measured |",
-        "| 10,000/s, 100 partitions | only 4,320/s | failed |",
-    ]
-    row = "| 1 KiB, the tools' defaults | **300**; 200 | 500; **1,000** | 1.30 x |"
-    assert row in tables.compressed_report(results).summary.splitlines()
-
-
 def test_the_page_says_what_was_measured_when(results):
     assert tables.steady_report(results).text.splitlines()[-3:] == [
         "- quorumlog: 1.0, with client 2.0; a machine; 2026-01-01 10:00 to 11:30 UTC.",
@@ -201,51 +191,20 @@ def test_the_terminal_says_which_goals_are_missed(results):
     ]
 
 
-def check_readme(root):
-    """The README has the page's figures of all systems, for the same loads whichever leads."""
-
-    def first_table(page, part, title_columns):
-        text = section_of(root / page, part).replace("**", "")
-        return next((cells for _, cells in tables_of(text, title_columns)), {})
-
-    page = first_table("docs/benchmarks.md", "steady", 2)
-    quoted = first_table("README.md", "steady", 1)
-    for load, system in {(load, system) for load, system, _ in page}:
-        if load in [it.title for it in tables._IN_README]:
-            expected = page[load, system, "to delivery, p50; p99"] or "failed"
-            if expected == "not carried":
-                expected = "only " + page[load, system, "acknowledged; delivered"].split("; ")[1]
-            assert quoted.pop((load, system)) == expected
-    assert set(quoted.values()) <= {"not measured"}
-
-    page = first_table("docs/benchmarks.md", "compressed", 2)
-    quoted = first_table("README.md", "compressed", 1)
-    assert bool(page) == bool(quoted)
-    for load in compressed.LOADS if page else ():
-        for work in ("produce", "consume"):
-            rates = [page.get((load.title, it.title, work)) for it in (PORT, KAFKA)]
-            if all(rates):
-                assert quoted[load.title, work] == "; ".join(rates).replace("/s", "")
-
-
-def test_the_readme_quotes_the_page():
-    check_readme(ROOT)
-
-
-@pytest.mark.parametrize(
-    ("right", "wrong"), [("only 4,320/s", "1.00; 2.00 ms"), ("500; ", "900; ")]
-)
-def test_saved_results_are_published_and_a_flattering_readme_is_found(
-    tmp_path, results, monkeypatch, right, wrong
-):
+def test_saved_results_are_published_also_where_quorumlog_loses(tmp_path, results, monkeypatch):
+    results.add(replace(results.get(KAFKA.name, steady.ONE_PARTITION.name), steady=carried(3, 20)))
+    failed = results.get(KAFKA.name, steady.HIGH_RATE.name)
+    results.add(replace(failed, load=steady.MANY_PARTITIONS.name))
+    overloaded = results.get(NATIVE.name, steady.HIGH_RATE.name)
+    results.add(replace(overloaded, load=steady.MANY_PARTITIONS.name))
     monkeypatch.chdir(copy_pages(tmp_path))
     monkeypatch.setattr(sys, "argv", ["loads", "--results", "loads.json"])
     command.main()
-    check_readme(tmp_path)
-    readme = tmp_path / "README.md"
-    readme.write_text(readme.read_text().replace(right, wrong))
-    with pytest.raises(AssertionError):
-        check_readme(tmp_path)
+    quoted = section_of(tmp_path / "README.md", "summary")
+    assert "2,000/s, 1 partition | 4.00 ms | **3.00 ms** |  |" in quoted
+    assert "2,000/s, 100 partitions | not carried | failed |  |" in quoted
+    tools = section_of(tmp_path / "docs/benchmarks.md", "compressed")
+    assert "| 1 KiB, the tools' defaults | 1.50 x | 0.50 x | 1.30 x |" in tools
 
 
 def test_each_failure_is_saved_and_costs_only_its_own_figures(tmp_path, results):

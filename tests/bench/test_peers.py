@@ -13,6 +13,7 @@ from xml.etree import ElementTree
 
 import pytest
 
+from bench import readme
 from bench.figures import Scale
 from bench.peers import SYSTEMS, jetstream, measure, plot, report_of, steps, table
 from bench.peers import __main__ as command
@@ -320,15 +321,9 @@ def check_readme(root):
     """
     first, *sections = section_of(root / "docs/benchmarks.md", "peers").split("\n### ")
     bests = dict(tables_of(first)).get(table.BEST_TITLE, {})
-    summary = section_of(root / "README.md", "peers")
-    quoted = dict(tables_of(summary)).get(table.BEST_TITLE, {})
-    rows = {row for row, _ in quoted}
-    assert quoted == {
-        (row, title): cell.partition(" (")[0]
-        for (row, title), cell in bests.items()
-        if row in rows and "in memory" not in title
-    }
-    assert bool(summary) == bool(quoted) == bool(bests)
+    summary = section_of(root / "README.md", "summary")
+    assert summary == readme.summary((root / "docs/benchmarks.md").read_text())
+    [(_, quoted)] = tables_of(summary.replace("**", ""))
     details = {section.split()[0]: next(tables_of(section))[1] for section in sections}
     for (row, title), cell in bests.items():
         system, _, place = title.partition(", ")
@@ -339,7 +334,10 @@ def check_readme(root):
         ]
         choose = max if "/s" in cell else min
         assert (number_in(cell) if cell else None) == choose(medians, default=None), (row, title)
-        if "**" in cell and "**" not in bests[row, "quorumlog"]:
+        if row in readme._PEER_ROWS and not place:
+            shown = quoted[readme._PEER_ROWS[row], system]
+            assert shown.partition(" (")[0] == cell.replace("**", "").partition(" (")[0]
+        elif "**" in cell and "**" not in bests[row, "quorumlog"]:
             assert row in summary, f"the README does not say that {system} leads in {row}"
 
 
@@ -356,7 +354,7 @@ def pages(tmp_path):
     ("page", "right", "wrong"),
     [
         ("README.md", "2.50 s", "8.00 s"),
-        ("README.md", "*produce one by one* (Kafka)", "nothing"),
+        ("README.md", "**200/s**", "20/s"),
         ("docs/benchmarks.md", "17,000/s (", "60,000/s ("),
     ],
 )
@@ -368,6 +366,13 @@ def test_a_published_readme_passes_that_check_and_a_flattering_one_does_not(
     (pages / page).write_text((pages / page).read_text().replace(right, wrong))
     with pytest.raises(AssertionError):
         check_readme(pages)
+
+
+def test_the_readme_names_a_row_that_a_peer_wins_and_its_table_omits(pages, comparison):
+    comparison.figures[Variant("quorumlog")][steps.CONSUME_SMALL] = [100] * 3
+    comparison.figures[Variant("Kafka")][steps.CONSUME_SMALL] = [200] * 3
+    publish("peers", report_of(comparison), pages / "docs/benchmarks.md")
+    assert "A peer also leads in *consume 100 B* (Kafka).\n" in (pages / "README.md").read_text()
 
 
 def test_the_command_publishes_saved_figures_and_replaces_those_of_one_system(
