@@ -13,7 +13,6 @@ NOT_OURS = {
     "docs/internals/testing.md": ["--no-skips"],  # pytest
     "docs/operations/deployment.md": ["--set", "--user"],  # Helm, Docker
     "deploy/helm/quorumlog/templates/NOTES.txt": ["--reuse-values", "--set"],  # Helm
-    "docs/operations/encryption.md": ["segment v1"],  # a label in the derivation of keys
     "docs/operations/security.md": ["permissions are on"],  # a line of output
     "log/segments/cipher.py": ["segment v1"],
     "src/quorumlog/cli/completion.py": ["--command", "--no-files", "--arguments"],  # fish
