@@ -24,8 +24,8 @@ and the file over the default.
   of a list are separated by commas.
 - As a **flag** it has hyphens: `--listen`. Settings without a flag are marked with an asterisk.
 
-Settings are read when the node starts. An unknown setting in the file, or an impossible value, ends
-the node with exit code 2.
+Settings are read when the node starts. An unknown setting in the file, or an invalid value, makes
+the node exit with code 2.
 
 | setting | default | meaning |
 |---|---|---|
@@ -40,7 +40,7 @@ def descriptions() -> Iterator[tuple[str, str]]:
         if isinstance(setting, ast.AnnAssign) and isinstance(below, ast.Expr):
             assert isinstance(setting.target, ast.Name)
             text = " ".join(ast.literal_eval(below.value).split())
-            text = re.sub(r"docs/(\w+/(\w+)\.md)", r"[\2](../\1)", text)
+            text = re.sub(r"docs/(\w+/([\w-]+)\.md)", r"[\2](../\1)", text)
             yield setting.target.id, text.replace("``", "`")
 
 

@@ -11,8 +11,8 @@ PAGE = Path(__file__).parents[1] / "docs" / "reference" / "metrics.md"
 INTRODUCTION = f"""# Metrics
 
 Nodes serve these metrics on `/metrics`, and clients have those of the last section.
-[Monitoring](../operations/monitoring.md#metrics) describes how to collect them, and the limits of
-their series.
+[Monitoring](../operations/monitoring.md#metrics) describes how to collect them. Labels are in
+braces.
 
 | label | values |
 |---|---|
@@ -28,14 +28,14 @@ All histograms have these buckets, in seconds: {", ".join(f"{each:g}" for each i
 
 
 def row(family: Family) -> str:
-    labels = ", ".join(f"`{label}`" for label in family.labels)
-    return f"| `{family.name}` | {family.kind} | {labels} | {family.help} |\n"
+    labels = "{" + ",".join(family.labels) + "}" if family.labels else ""
+    return f"| `{family.name}{labels}` | {family.kind} | {family.help} |\n"
 
 
 def page() -> str:
     text = INTRODUCTION
     for heading, families in (node.CATALOG.sections | client.CATALOG.sections).items():
-        text += f"\n## {heading}\n\n| metric | type | labels | meaning |\n|---|---|---|---|\n"
+        text += f"\n## {heading}\n\n| metric | type | meaning |\n|---|---|---|\n"
         text += "".join(map(row, families))
     return text
 

@@ -3,7 +3,7 @@
 The rules are applied to example requests. A test sends the same requests to a node.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -135,37 +135,43 @@ def _need(need: Need) -> str:
     return f"{text} until that exists" if need[1] == MISSING_TOPIC else text
 
 
-def _row(name: str, rule: CallRule, needs: list[Need]) -> str:
+def _cell(rule: CallRule, needs: list[Need]) -> str:
     without_needs = {
         Callers.ALL: "nothing",
         Callers.IDENTIFIED: "nothing but a valid token, if it has one",
         Callers.KNOWN: "a principal. It lists what that may `describe`",
         Callers.NODES: "a node",
     }
-    note = "waits" if rule.waits else "audited" if rule.is_audited else ""
-    return f"| {name} | {', '.join(map(_need, needs)) or without_needs[rule.callers]} | {note} |"
+    note = " (waits)" if rule.waits else " (audited)" if rule.is_audited else ""
+    return (", ".join(map(_need, needs)) or without_needs[rule.callers]) + note
+
+
+def _rows(pairs: Iterable[tuple[str, str]]) -> list[str]:
+    """Calls or routes with the same second cell share a row."""
+    names: dict[str, list[str]] = {}
+    for name, cell in pairs:
+        names.setdefault(cell, []).append(name)
+    return [f"| {', '.join(each)} | {cell} |" for cell, each in names.items()]
 
 
 def page() -> str:
     found = list(examples())
-    lines, service = [_HEAD.rstrip()], ""
+    services: dict[str, list[tuple[str, str]]] = {}
     for method, rule in RULES.items():
-        _, present, name = method.split("/")
-        if present != service:
-            service = present
-            lines += ["", f"## `{service}`", "", "| call | needs | note |", "|---|---|---|"]
-        lines += [
-            _row(f"`{name}` {each.label}".strip(), rule, each.needs)
-            for each in found
-            if each.method == method
-        ] or [_row(f"`{name}`", rule, [])]
-    return "\n".join([*lines, _HTTP_HEAD, *_http_rows()]) + "\n"
-
-
-def _http_rows() -> Iterator[str]:
-    for route in ROUTES:
-        calls = ", ".join(f"`{each}`" for each in route.needs) or "none"
-        yield f"| `{route.method} {route.path}` | {calls} |"
+        _, service, name = method.split("/")
+        variants = [(each.label, each.needs) for each in found if each.method == method]
+        services.setdefault(service, []).extend(
+            (f"`{name}` {label}".strip(), _cell(rule, needs))
+            for label, needs in variants or [("", [])]
+        )
+    lines = [_HEAD.rstrip()]
+    for service, calls in services.items():
+        lines += ["", f"## `{service}`", "", "| calls | need |", "|---|---|", *_rows(calls)]
+    routes = (
+        (f"`{route.method} {route.path}`", ", ".join(f"`{each}`" for each in route.needs) or "none")
+        for route in ROUTES
+    )
+    return "\n".join([*lines, _HTTP_HEAD, *_rows(routes)]) + "\n"
 
 
 if __name__ == "__main__":

@@ -61,11 +61,10 @@ def topic(client, request):
     client.delete_topic(name)
 
 
-def test_the_reference_has_the_largest_response_of_every_call():
+def test_the_table_has_the_largest_response_of_every_call():
     """A new call needs a row, and so a thought about its size."""
-    page = (Path(__file__).parents[2] / "docs/reference/grpc.md").read_text()
-    section = page.partition("## Sizes of responses")[2].partition("\n## ")[0]
-    rows = re.findall(r"^\| `([\w.]+)` \| ([^|]+) \|", section, re.MULTILINE)
+    page = (Path(__file__).parents[2] / "api/RESPONSES.md").read_text()
+    rows = re.findall(r"^\| `([\w.]+)` \| ([^|]+) \|", page, re.MULTILINE)
     listed = [
         f"/{service}/{name}" for service, calls in rows for name in re.findall(r"`(\w+)`", calls)
     ]

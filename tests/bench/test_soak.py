@@ -40,7 +40,9 @@ def test_missing_work_and_missing_records_are_named():
 
 
 def test_the_counters_of_the_work_are_metrics_of_a_node():
-    documented = re.findall(r"`(\w+)` \| counter", (ROOT / "docs/reference/metrics.md").read_text())
+    documented = re.findall(
+        r"`(\w+)\S*` \| counter", (ROOT / "docs/reference/metrics.md").read_text()
+    )
     assert set(WORK.values()) <= set(documented)
 
 

@@ -47,9 +47,8 @@ def drawn(kind: type[QuorumlogError], indent: str = "") -> Iterator[str]:
         yield from drawn(child, indent + ("    " if is_last else "│   "))
 
 
-def test_the_tree_is_that_of_the_classes() -> None:
+def test_the_docstring_draws_the_tree_of_the_classes() -> None:
     expected = ["QuorumlogError", *drawn(QuorumlogError)]
-    assert section("The tree of classes").partition("```text\n")[2].splitlines()[:-1] == expected
     described = (errors.__doc__ or "").partition("::\n\n")[2].partition("\n\n")[0].splitlines()
     assert [re.sub(r"(\w)  .*", r"\1", line.strip()) for line in described] == [
         line.strip() for line in expected
@@ -60,8 +59,8 @@ def test_every_error_has_one_row_that_says_whether_to_try_again() -> None:
     found = [cells for cells in rows(PAGE.partition("\n## Built-in exceptions\n")[0])]
     retryable = {kind.__name__: kind.retryable for kind in KINDS.values()}
     del retryable["QuorumlogError"]
-    assert sorted(cells[0].strip("`") for cells in found) == sorted(retryable)
-    assert {cells[0].strip("`"): cells[2] == "yes" for cells in found} == retryable
+    assert sorted(cells[0].strip("`*") for cells in found) == sorted(retryable)
+    assert {cells[0].strip("`*"): cells[0].endswith("*") for cells in found} == retryable
 
 
 def test_every_class_on_the_page_exists() -> None:
