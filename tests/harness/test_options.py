@@ -93,7 +93,7 @@ def test_each_test_is_in_one_share_and_the_shares_are_even(count):
 @pytest.mark.parametrize(
     ("test", "shares"),
     [
-        ("tests/kafka_protocol/test_a.py::test_b", 4),
+        ("tests/kafka/test_a.py::test_b", 4),
         ("tests/upgrade/test_a.py::test_b[0.4]", 4),
         ("tests/upgrade/test_a.py::test_b[0.3]", 1),
     ],

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import pytest
 
-IN_EVERY_SHARE: Final = re.compile(r"tests/kafka_protocol/(?!.*takes_turns)|tests/upgrade/.*0[._]4")
+IN_EVERY_SHARE: Final = re.compile(r"tests/kafka/(?!.*takes_turns)|tests/upgrade/.*0[._]4")
 """These tests do not take turns: the Kafka port, and upgrades from the last release. A very long
 test of the port has ``takes_turns`` in its id."""
 

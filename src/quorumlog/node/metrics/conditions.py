@@ -3,7 +3,7 @@
 Many operators have no Prometheus, so ``quorumlog cluster status`` must show what its alerts would.
 Each alert of ``monitoring/alerts.yml`` about one node therefore has a *condition* here, with the
 same limits: a function that reads the node's metrics, and yields a :class:`Finding` for each case.
-``tests/metrics/test_conditions.py`` gives the alert and the condition the same series. The rules
+``tests/node/metrics/test_conditions.py`` gives the alert and the condition the same series. The rules
 about the whole cluster are in ``client/admin/problems.py``, and that about open transactions in
 ``api/admin/open_transactions.py``. ``api/admin/cluster_status.py`` has those that need the reports
 of several nodes, and that about two replicas.

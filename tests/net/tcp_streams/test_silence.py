@@ -19,7 +19,7 @@ LIMIT_S = 15
 def test_silent_streams_and_http_callers_are_noticed():
     if not (shutil.which("unshare") and shutil.which("ip")):
         pytest.skip("there is no unshare or ip command")
-    script = Path(__file__).parents[1] / "support" / "silent_network.py"
+    script = Path(__file__).parents[2] / "support" / "silent_network.py"
     # With a margin for a busy machine. The kernel alone takes 15 minutes.
     command = ["unshare", "--net", sys.executable, script, str(2 * LIMIT_S)]
     done = subprocess.run(command, capture_output=True, text=True)

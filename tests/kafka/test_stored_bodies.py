@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from broker.tiering.test_reads import Tiered
 from quorumlog.api.log_service import LogService
 from quorumlog.backups.cluster.restoring import topic as restoring
 from quorumlog.broker.access.callers import LOCAL_CALLER
@@ -52,7 +53,6 @@ from support.kafka_batches import CODECS, Sent, built, finished, methods_in, rec
 from support.kafka_odd_batches import ODD_FORMS, odd_batch, usual_lz4_batch
 from support.kafka_wire import session_of
 from support.virtual_time import simulated
-from tiering.test_reads import Tiered
 
 RECORDS = [Sent(b"flight %d " % n * 20, b"%d" % n, (("trace", b"1"),)) for n in range(10)]
 VALUES = [each.value for each in RECORDS]

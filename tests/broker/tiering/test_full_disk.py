@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from broker.test_deleted_topics import deleted_with_sizes, fill_disk, kept
+from broker.tiering.test_reads import Tiered
 from support.changing_buckets import ChangingBuckets, CountingBucket
 from support.virtual_time import simulated
-from tiering.test_reads import Tiered
 
 
 @pytest.mark.long

@@ -24,7 +24,7 @@ from support.partition_transactions import Writer
 from support.scrapes import get, node_in, scrape, three_nodes
 from support.waiting import until
 
-MONITORING = Path(__file__).parents[2] / "monitoring"
+MONITORING = Path(__file__).parents[3] / "monitoring"
 RULES, RULE_TESTS = MONITORING / "alerts.yml", Path(__file__).with_name("alerts_test.yml")
 ALERTS = re.findall(r"- alert: (\w+)", RULES.read_text())
 QUERIES = [

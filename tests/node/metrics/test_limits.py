@@ -8,7 +8,7 @@ from pathlib import Path
 import confluent_kafka
 import pytest
 
-from metrics.test_problems import expect, without_rests  # noqa: F401 - a fixture
+from node.metrics.test_problems import expect, without_rests  # noqa: F401 - a fixture
 from quorumlog import AsyncClient
 from quorumlog.broker.metadata import model, permissions, quotas
 from quorumlog.broker.partition import client_state, transaction_values
@@ -33,7 +33,7 @@ pytestmark = pytest.mark.long
 
 
 def test_the_manual_has_each_limit():
-    manual = (Path(__file__).parents[2] / "docs/reference/limits.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs/reference/limits.md").read_text()
     assert [name for name in LIMITS if f"`{name}`" not in manual] == []
     assert f"{limit_use.MAX_CREATED_PARTITIONS:,}" in manual
 

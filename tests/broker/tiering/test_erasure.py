@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from broker.tiering.test_reads import LOCAL_BYTES, Tiered
 from quorumlog.broker.metadata import proposer
 from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.reconcilers.buckets.erasure import Obstacle
@@ -20,7 +21,6 @@ from quorumlog.log.key_index.reading import decoded
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.types import RecordData
 from support.virtual_time import simulated
-from tiering.test_reads import LOCAL_BYTES, Tiered
 
 SCAVENGE = {"cleanup": "scavenge", "min_compaction_lag_ms": 0, "max_compaction_lag_ms": 1000}
 LATE_UPLOAD_S = 10

@@ -26,13 +26,13 @@ from quorumlog.runtime.system import SystemClock
 from quorumlog.runtime.time_slices import TimeSlices
 from support.virtual_time import simulated
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 RULES = {
     rule["alert"].removeprefix("Quorumlog"): rule
     for rule in yaml.safe_load((ROOT / "monitoring/alerts.yml").read_text())["groups"][0]["rules"]
 }
 # Other loaders would read `0x60` as a number.
-RULE_TESTS = yaml.load((ROOT / "tests/metrics/alerts_test.yml").read_text(), yaml.BaseLoader)
+RULE_TESTS = yaml.load((ROOT / "tests/node/metrics/alerts_test.yml").read_text(), yaml.BaseLoader)
 CASES = [
     (check["alertname"].removeprefix("Quorumlog"), case["input_series"], check)
     for case in RULE_TESTS["tests"]

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from broker.tiering.test_reads import Tiered
 from quorumlog.broker.tiering import small_uploads
 from quorumlog.broker.tiering.small_uploads import BURST, SmallUploads
 from quorumlog.log.config import LogConfig
@@ -13,7 +14,6 @@ from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.records import encode_body
 from quorumlog.types import RecordData
 from support.virtual_time import simulated
-from tiering.test_reads import Tiered
 
 LOCAL_S = TURN_S = 10
 """Both are 20 intervals of retention, as ten minutes are by default."""

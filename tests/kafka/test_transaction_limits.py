@@ -6,7 +6,6 @@ from copy import copy
 
 import pytest
 
-from kafka_protocol.test_transactions import OK, UNSTABLE, endings_in, positions, run, visible
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.groups.control import rows_of
 from quorumlog.broker.partition import transaction_state
@@ -18,6 +17,7 @@ from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.protocol.transaction_keys import IDLE
 from quorumlog.types import METADATA_GROUP
 from support.kafka_transactions import WireProducer
+from tests.kafka.test_transactions import OK, UNSTABLE, endings_in, positions, run, visible
 
 pytestmark = pytest.mark.long
 
