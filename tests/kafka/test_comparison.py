@@ -1,20 +1,32 @@
 """The comparison in tests/kafka_comparison, as far as it can be checked without Kafka."""
 
+import re
 from pathlib import Path
 
 import pytest
 
 from kafka_comparison.differences import Difference
+from quorumlog.kafka.apis import APIS
 from support.comparison.pair import Seen, differences
 
 ROOT = Path(__file__).parents[2]
+PAGE = ROOT / "docs" / "reference" / "kafka.md"
 KNOWN = Difference.LARGEST_RECORD.here("refused")
 
 
+def test_the_manual_lists_the_requests_and_versions_that_a_node_serves():
+    table = PAGE.read_text("utf-8").partition("## Requests")[2]
+    listed = {
+        name: (int(first), int(last or first))
+        for name, first, last in re.findall(r"(\w+) (\d+)(?:\N{EN DASH}(\d+))?", table)
+    }
+    requests = [api.request for api in APIS.values()]
+    assert listed == {each.NAME: (each.MIN_VERSION, each.MAX_VERSION) for each in requests}
+
+
 @pytest.mark.parametrize("difference", Difference, ids=lambda each: each.name)
-def test_a_known_difference_is_in_the_guide_and_in_a_scenario(difference):
-    guides = (ROOT / "docs" / "guides").glob("kafka*.md")
-    assert any(difference.value in path.read_text() for path in guides)
+def test_a_known_difference_is_in_the_manual_and_in_a_scenario(difference):
+    assert difference.value in PAGE.read_text("utf-8")
     scenarios = (ROOT / "tests" / "kafka_comparison").glob("test_*.py")
     assert any(f"Difference.{difference.name}" in path.read_text() for path in scenarios)
 
@@ -31,7 +43,7 @@ def test_a_known_difference_is_in_the_guide_and_in_a_scenario(difference):
             "stored",
             "stored",
             KNOWN,
-            ["Difference.LARGEST_RECORD has gone: remove it from the table and the guide"],
+            ["Difference.LARGEST_RECORD has gone: remove it from the table and the manual"],
         ),
     ],
 )

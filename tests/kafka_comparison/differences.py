@@ -7,7 +7,7 @@ from support.comparison.pair import Known
 
 @unique
 class Difference(Enum):
-    """Each value is the text in docs/guides/kafka*.md that gives the effect on a program."""
+    """Each value is the text in docs/reference/kafka.md that gives the effect on a program."""
 
     SESSIONS_END_WITH_CONNECTIONS = (
         "A fetch session ends with its connection. A consumer that has reconnected may log "
@@ -15,18 +15,18 @@ class Difference(Enum):
     )
     ONLY_LEADERS_SERVE = (
         "Only leaders serve fetches, so `client.rack` has no effect. When a leadership moves, a "
-        "consumer of KafkaJS joins its group again, and continues at its last commit."
+        "KafkaJS consumer rejoins its group, and continues at its committed offset."
     )
     OFFSETS_HAVE_NO_EPOCH = (
         "A listed offset has no leader epoch. Clients need one only to notice that records were "
         "lost in an election, which does not happen here."
     )
     RECREATED_TOPICS_HIDE_EPOCHS = (
-        "For 15 minutes after a topic was created again, its partitions show no leader epoch."
+        "For 15 minutes after a topic was recreated, its partitions show no leader epoch."
     )
     LARGEST_TIME_IS_EXACT = (
-        "The search for the largest time also covers the records in object storage. Kafka looks "
-        "only at its disk."
+        "The search for the largest timestamp also covers tiered storage. Kafka looks only at its "
+        "disk."
     )
     KEYLESS_RECORDS_ARE_KEPT = (
         "A compacted topic accepts a record without a key, and never compacts it. With Kafka, the "
@@ -47,13 +47,13 @@ class Difference(Enum):
     )
     UNTRUE_SETTINGS = "A value that would promise something untrue gets `INVALID_CONFIG`"
     SETTINGS_OF_KAFKA_3 = "Settings and segment sizes that only Kafka 3 takes are accepted too."
-    SETTINGS_OF_RELEASE_0_3 = "So are the values that release 0.3 has accepted and Kafka refuses"
+    SETTINGS_OF_RELEASE_0_3 = "So are some values that Kafka refuses"
     SHORT_SESSIONS = "A consumer may have a `session.timeout.ms` from 1 s, and in Kafka from 6 s."
     ENDS_TAKE_NO_OFFSET = "A commit or an abort takes no offset"
     ABORTED_BYTES_DO_NOT_COUNT = "`retention.bytes` does not count open and aborted records"
     GROUPS_ARE_NOT_DESCRIBED = "A description does not show the groups of a transaction."
     COMMIT_REPEATS_ACROSS_VERSIONS = (
-        "A commit of version 2 can be repeated with version 1, as Flink does after a crash. Kafka "
+        "A commit of version 2 can be retried with version 1, as Flink does after a crash. Kafka "
         "answers `PRODUCER_FENCED`."
     )
     LATE_COMMIT_IS_FENCED = (
@@ -68,7 +68,7 @@ class Difference(Enum):
     )
     DENIAL_IS_FOR_ALL_HOSTS = "If it denies one user, it is stored for all hosts nevertheless."
     CUT_OFF_NODE_IS_SILENT = (
-        "A node that is cut off from the majority ends the connection when a client asks for "
+        "A node that is cut off from the majority closes the connection when a client asks for "
         "metadata, so the client asks another one. Kafka answers with what it knew last."
     )
 

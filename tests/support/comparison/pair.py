@@ -84,7 +84,7 @@ def differences(in_kafka, here):
             if ours != theirs.value:
                 yield f"{what}: quorumlog shows {_text(ours)}, and Kafka {_text(theirs.value)}"
         elif ours == theirs.value:
-            yield f"{what}: {known.difference} has gone: remove it from the table and the guide"
+            yield f"{what}: {known.difference} has gone: remove it from the table and the manual"
         elif ours != known.here:
             yield f"{what}: quorumlog shows {_text(ours)}, not {_text(known.here)}"
     for what in here.observations.keys() - in_kafka.observations.keys():
