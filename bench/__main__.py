@@ -45,9 +45,17 @@ DIRECTORY: Final = Path(".run/bench")
 
 def _table_of(
     *measures: Callable[[Path, Scale], list[Figure]],
+    published: tuple[str, ...] = ("",),
 ) -> Callable[[Path, Scale], Report]:
+    """Only the rows whose titles begin with one of ``published`` are for the page."""
+
     def report(directory: Path, scale: Scale) -> Report:
-        return render([row for measure in measures for row in measure(directory, scale)], scale)
+        rows = [
+            row if row.what.startswith(published) else replace(row, is_published=False)
+            for measure in measures
+            for row in measure(directory, scale)
+        ]
+        return render(rows, scale)
 
     return report
 
@@ -59,10 +67,16 @@ PARTS: Final[dict[str, Callable[[Path, Scale], Report]]] = {
     "soak": measure_soak,
     "reading": measure_reading,
     "readers": measure_readers,
-    "storage": _table_of(measure_storage),
+    "storage": _table_of(
+        measure_storage, published=("Append against", "Replay against", "Disk used")
+    ),
     "eventstore": _table_of(measure_eventstore),
     "aggregates": _table_of(measure_aggregates),
-    "directory": _table_of(measure_directory, measure_tenants),
+    "directory": _table_of(
+        measure_directory,
+        measure_tenants,
+        published=("`execute`", "Load a stream", "A script", "Memory for each"),
+    ),
     "replay": _table_of(measure_replay),
     "objects": _table_of(measure_objects),
     "subscriptions": _table_of(measure_subscriptions),
@@ -83,6 +97,11 @@ PARTS: Final[dict[str, Callable[[Path, Scale], Report]]] = {
     "peers": measure_peers,
 }
 _USUAL_PARTS: Final = [part for part in PARTS if part != "soak"]
+PUBLISHED_PARTS: Final = {
+    *("peers", "steady", "compressed", "transactions", "reading", "objects", "eventstore"),
+    *("eventsourcing", "directory", "storage", "coordination", "workers", "tls", "partitions"),
+}
+"""These help a user to choose or size a system. The others are printed for developers."""
 
 
 def main() -> int:
@@ -123,8 +142,8 @@ def main() -> int:
             return 130
         finally:
             shutil.rmtree(DIRECTORY, ignore_errors=True)
-        print(report.text, report.goals, sep="\n", flush=True)
-        if not (options.quick or options.share or options.no_publish):
+        print(report.text, report.details, report.goals, sep="\n", flush=True)
+        if part in PUBLISHED_PARTS and not (options.quick or options.share or options.no_publish):
             publish(part, report)
     return 0
 

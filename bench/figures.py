@@ -22,8 +22,8 @@ class Figure:
     goal: str = ""
     """What ``compared``, or ``measured`` where nothing is compared, has to be."""
     is_published: bool = True
-    """False if the comparison with the peers measures the same work. The page has each figure
-    once, so this row is printed only on the terminal, for its ratio and its goal."""
+    """False if the comparison with the peers measures the same work, or if only developers need
+    the figure. Such a row is printed only on the terminal, for its ratio and its goal."""
 
 
 @dataclass(frozen=True)

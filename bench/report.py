@@ -31,6 +31,8 @@ class Report:
     """SVG."""
     goals: str = ""
     """For the terminal only: the goals of developers, and the rows that the page leaves out."""
+    details: str = ""
+    """Markdown that is too long for the manual."""
 
 
 def heading(scale: Scale) -> str:
@@ -101,8 +103,8 @@ def replace_text(path: Path, text: str) -> None:
 def publish(part: str, report: Report, page: Path = PAGE) -> None:
     """Put ``report`` in the place of the one of ``part`` in ``page``.
 
-    Its plot is written beside the page, as ``PART.svg``. If the README in the directory above
-    quotes the part, its table is written again.
+    Its plot is written beside the page, as ``PART.svg``, and its details into
+    ``bench/PART/RESULTS.md``. If the README quotes the part, its table is written again.
 
     Raises:
         ValueError: the markers of a place are missing. Nothing was written.
@@ -113,6 +115,9 @@ def publish(part: str, report: Report, page: Path = PAGE) -> None:
         texts[page.with_name(f"{part}.svg")] = report.plot
         text += f"\n![The figures of the table as bars]({part}.svg)\n"
     texts[page] = _with_part(page, part, text)
+    if report.details:
+        results = page.parent.with_name("bench") / part / "RESULTS.md"
+        texts[results] = _with_part(results, part, report.details)
     if part in QUOTED_PARTS:
         readme = page.parent.with_name("README.md")
         texts[readme] = _with_part(readme, "summary", summary(texts[page]))

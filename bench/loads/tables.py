@@ -63,10 +63,8 @@ def compressed_report(results: Results) -> Report:
                 rows.append([load.title, system.title, *cells])
     if not rows:
         return Report("")
-    ratios = _tool_ratios(results)
     parts = [
         markdown_table(["load", "system", *_TOOL_TITLES], rows),
-        markdown_table(["quorumlog as a multiple of Kafka", *_TOOL_TITLES[1:]], ratios),
         _origins(results, compressed.LOADS),
     ]
     return Report(
@@ -143,11 +141,8 @@ def _origins(results: Results, loads: Sequence[Load]) -> str:
 
 
 def _period(results: Sequence[Result]) -> str:
-    first, last = min(each.ended for each in results), max(each.ended for each in results)
-    if first == last:
-        return f"{first} UTC"
-    day = first.partition(" ")[0]
-    return f"{first} to {last.removeprefix(f'{day} ')} UTC"
+    first, *later = sorted({result.ended.partition(" ")[0] for result in results})
+    return f"{first} to {later[-1]}" if later else first
 
 
 def _steady_figures(results: Results, system: System, load: SteadyLoad) -> SteadyFigures | None:
@@ -219,16 +214,6 @@ def _pair(results: Results, load: ToolLoad) -> _Pair | None:
 
 def _pairs(results: Results) -> list[_Pair]:
     return [pair for load in compressed.LOADS if (pair := _pair(results, load))]
-
-
-def _tool_ratios(results: Results) -> list[list[str]]:
-    return [
-        [
-            pair.title,
-            *(f"{ratio:.2f} x" for ratio in (pair.rate_ratios | pair.size_ratios).values()),
-        ]
-        for pair in _pairs(results)
-    ]
 
 
 def _tool_goals(results: Results) -> Iterator[str]:

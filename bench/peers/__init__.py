@@ -33,4 +33,5 @@ def report_of(comparison: Comparison) -> Report:
         table.render(comparison, SYSTEMS),
         plot.draw(comparison),
         goals=table.ratios(comparison, quorumlog.SYSTEM.name),
+        details=table.details(comparison, SYSTEMS),
     )

@@ -1,7 +1,7 @@
 """The comparison with other systems as Markdown.
 
-:func:`render` writes the section of docs/benchmarks.md: the best figure of each system, and then
-all figures.
+:func:`render` writes the best figure of each system for docs/benchmarks.md, and :func:`details` all
+figures for RESULTS.md in this folder.
 
 A *column* is one kind of figure, such as the rate of producing 1 KiB; the tables show it as a row.
 A *variant* is a system with one durability, one set of settings and one client.
@@ -14,10 +14,10 @@ from typing import Final, NamedTuple
 from bench.figures import three_digits
 from bench.markdown import markdown_list, markdown_table
 from bench.peers import steps
-from bench.peers.measure import RUN_S, WARM_UP_RUN_S
+from bench.peers.measure import RUN_S
 from bench.peers.results import Comparison
 from bench.peers.steps import COLUMNS, Column
-from bench.peers.system import PYTHON, STEADY_GAIN, System, Variant
+from bench.peers.system import PYTHON, System, Variant
 
 BEST_TITLE: Final = "best figure"
 
@@ -27,22 +27,15 @@ _LEGEND: Final = (
     "Python unless the cell names another language."
 )
 _METHOD: Final = (
-    "Three nodes and one client share the machine. One cluster runs at a time, so a change in the "
-    "speed of the machine affects the systems differently. Topics have one partition and three "
-    "replicas. Nothing is compressed.",
-    f"The warm-up tries each candidate for the client's settings in two runs of {WARM_UP_RUN_S:g} "
-    f"s. It repeats the fastest until two runs gain at most {100 * (STEADY_GAIN - 1):.0f} %. Then "
-    f"each round measures each figure for about {RUN_S:g} s. These are figures of bursts, not of "
-    "hours.",
-    "*Produce* ends with the last acknowledgement. *Consume* reads the newest records from the "
-    "page cache, so it is measured with one durability. The clients are connected before. *One by "
-    "one*: records of 100 B, with a call and an answer, or an object, for each.",
-    "*One record*: 100 B, sent when the one before is acknowledged. *At a rate*: records are sent "
-    "on a fixed schedule, and each counts from the time at which it was due, so there is no "
-    "coordinated omission.",
-    "*Leader killed*: from `kill -9` to the next acknowledgement, on a new cluster in each round. "
-    "*Memory*: anonymous memory after each round, without the page cache. It includes what earlier "
-    "columns of the same cluster have left.",
+    "One cluster of three nodes runs at a time, with one partition and no compression. A warm-up "
+    "chooses each client's fastest settings. Each round then measures a figure for about "
+    f"{RUN_S:g} s, so these are bursts.",
+    "*Produce* ends with the last acknowledgement, and *consume* reads from the page cache. *One "
+    "by one* has a call or an object for each record of 100 B.",
+    "*One record* is sent when the previous one is acknowledged. *At a rate*, latency counts from "
+    "when a record was due, so there is no coordinated omission.",
+    "*Leader killed* is the time from `kill -9` to the next acknowledgement. *Memory* excludes the "
+    "page cache.",
 )
 
 
@@ -72,7 +65,7 @@ def show(figure: float, column: Column) -> str:
 
 
 def render(comparison: Comparison, systems: Sequence[System]) -> str:
-    """The line about the machine, the best figures, the method, and a table for each system."""
+    """The line about the machine, the best figures and the method."""
     parts = [
         f"{comparison.machine}. `make bench ONLY=peers` on {comparison.date}. Medians of "
         f"{comparison.rounds} rounds.\n",
@@ -80,6 +73,12 @@ def render(comparison: Comparison, systems: Sequence[System]) -> str:
         f"{_LEGEND}\n",
         markdown_list([*_METHOD, *(f"{problem}." for problem in comparison.problems)]),
     ]
+    return "\n".join(parts)
+
+
+def details(comparison: Comparison, systems: Sequence[System]) -> str:
+    """A table for each system, with the spread of its figures and its settings."""
+    parts: list[str] = []
     for system in systems:
         if any(variant.system == system.name for variant in comparison.figures):
             parts += _section(comparison, system)
@@ -179,7 +178,7 @@ def _section(comparison: Comparison, system: System) -> Iterator[str]:
     titles = ["median (lowest to highest)", *(variant.title for variant in variants)]
     clients = ", ".join(f"{package} {comparison.packages[package]}" for package in system.packages)
     chosen = [note for variant in variants if (note := _chosen(comparison, variant))]
-    yield f"### {system.name} {comparison.versions[system.name]}\n"
+    yield f"## {system.name} {comparison.versions[system.name]}\n"
     yield markdown_table(titles, [row for row in rows if any(row[1:])])
     yield markdown_list([*system.notes, f"Clients in Python: {clients}.", *chosen])
 

@@ -45,6 +45,8 @@ _BROKER: Final = {"replica.fetch.min.bytes": 2**20}
 """Only shortens the filling: by default, the followers fetch after each batch."""
 
 _KAFKA: Final = "Kafka"
+_UNPUBLISHED_READERS: Final = ("`async for`", "`for`, with a checkpoint")
+"""Their rates are close to those of a plain ``for``, so only their goals are printed."""
 _SHARE_OF_KAFKA: Final = 0.5
 _SHARE_AT_PORT: Final = 0.8
 
@@ -101,7 +103,8 @@ def report_of(rows: Sequence[Row], notes: Sequence[str], scale: Scale) -> Report
         if row.share_of_large:
             goals += goal_line(what, best.share_of_large, row.share_of_large, "large batches")
         single, *large = best.cells()
-        cells.append([str(row.partitions), best.reader, best.place, single, of_kafka, *large])
+        if best.reader not in _UNPUBLISHED_READERS:
+            cells.append([str(row.partitions), best.reader, best.place, single, of_kafka, *large])
     titles = ["partitions", "reader", "at", RATE_TITLES[0], "of Kafka's", *RATE_TITLES[1:]]
     text = f"{heading(scale)}\n\n{markdown_table(titles, cells)}\n{markdown_list(notes)}"
     return Report(text, goals=goals)

@@ -172,9 +172,9 @@ def results(tmp_path):
 
 def test_the_page_says_what_was_measured_when(results):
     assert tables.steady_report(results).text.splitlines()[-3:] == [
-        "- quorumlog: 1.0, with client 2.0; a machine; 2026-01-01 10:00 to 11:30 UTC.",
-        "- Kafka: 1.0, with client 2.0; a machine; 2026-01-01 09:00 UTC.",
-        "- Kafka failed under *10,000/s, 100 partitions*, 2026-01-01 09:02 UTC: "
+        "- quorumlog: 1.0, with client 2.0; a machine; 2026-01-01.",
+        "- Kafka: 1.0, with client 2.0; a machine; 2026-01-01.",
+        "- Kafka failed under *10,000/s, 100 partitions*, 2026-01-01: "
         "`TrafficFailed: a record was refused`",
     ]
     results.add(replace(results.get(NATIVE.name, steady.HIGH_RATE.name), version="1.1"))
@@ -204,7 +204,7 @@ def test_saved_results_are_published_also_where_quorumlog_loses(tmp_path, result
     assert "2,000/s, 1 partition | 4.00 ms | **3.00 ms** |  |" in quoted
     assert "2,000/s, 100 partitions | not carried | failed |  |" in quoted
     tools = section_of(tmp_path / "docs/benchmarks.md", "compressed")
-    assert "| 1 KiB, the tools' defaults | 1.50 x | 0.50 x | 1.30 x |" in tools
+    assert "| 1 KiB, the tools' defaults | Kafka | 9 | 200/s | 1,000/s | 100 B | 100 B |" in tools
 
 
 def test_each_failure_is_saved_and_costs_only_its_own_figures(tmp_path, results):

@@ -171,7 +171,7 @@ def test_a_figure_that_fails_in_one_round_is_measured_in_the_next(tmp_path):
     system = system_of("a", FakeCluster({"": rates_in_order(100, 100, 100, 100, 0, 300)}))
     comparison = compared(tmp_path, system)
     row = "| produce 1 KiB | 200/s (100 to 300; 2 of 3 rounds) |"
-    assert row in table.render(comparison, [system]).splitlines()
+    assert row in table.details(comparison, [system]).splitlines()
 
 
 def test_a_cluster_that_hangs_is_given_up(tmp_path, monkeypatch):
@@ -299,7 +299,7 @@ def test_the_first_table_has_the_best_median_of_each_system_and_durability(compa
         "| produce one by one | 100/s | **200/s** | 300/s |",
         "| one record, p50 | 1.50 ms | **1.20 ms** | 0.50 ms |",
     ]
-    assert "| produce 1 KiB | 83,100/s (80,000 to 90,000) |" in lines
+    assert "| produce 1 KiB | 83,100/s (80,000 to 90,000) |" in table.details(comparison, SYSTEMS)
 
 
 def test_the_ratios_for_the_terminal_compare_clients_in_python_on_disk(comparison):
@@ -319,7 +319,8 @@ def check_readme(root):
 
     The README also names every row that a peer wins.
     """
-    first, *sections = section_of(root / "docs/benchmarks.md", "peers").split("\n### ")
+    first = section_of(root / "docs/benchmarks.md", "peers")
+    _, *sections = section_of(root / "bench/peers/RESULTS.md", "peers").split("## ")
     bests = dict(tables_of(first)).get(table.BEST_TITLE, {})
     summary = section_of(root / "README.md", "summary")
     assert summary == readme.summary((root / "docs/benchmarks.md").read_text())
@@ -355,7 +356,7 @@ def pages(tmp_path):
     [
         ("README.md", "2.50 s", "8.00 s"),
         ("README.md", "**200/s**", "20/s"),
-        ("docs/benchmarks.md", "17,000/s (", "60,000/s ("),
+        ("bench/peers/RESULTS.md", "17,000/s (", "60,000/s ("),
     ],
 )
 def test_a_published_readme_passes_that_check_and_a_flattering_one_does_not(

@@ -91,14 +91,12 @@ def test_the_page_gets_the_fastest_way_and_its_ratios(tmp_path):
     ]
 
 
-def test_the_page_gets_each_reader_and_the_ratios_of_the_long_topic(tmp_path):
+def test_the_report_has_each_reader_and_the_ratios_of_the_long_topic():
     timing = Timing("Arrow", "3 nodes", 1, float, [300], [1000])
     runs = {1000: [growth.Run(0.5, 60, 80)], 10_000: [growth.Run(4.5, 66, 80)]}
     report = readers.report_of([timing], runs, ["a note"], QUICK)
-    page = copy_pages(tmp_path) / "docs" / "benchmarks.md"
-    publish("readers", report, page)
 
-    (_, rates), (_, costs) = tables_of(section_of(page, "readers"))
+    (_, rates), (_, costs) = tables_of(report.text)
     assert list(rates.values()) == ["3 nodes", "300/s", "1,000/s", "0.30"]
     assert [cell for (row, _), cell in costs.items() if row == "ratio"] == ["9.00", "1.10", "1.00"]
 

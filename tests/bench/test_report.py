@@ -1,9 +1,11 @@
 """The figures, their statistics and where they are written."""
 
+import re
 from pathlib import Path
 
 import pytest
 
+from bench.__main__ import PARTS, PUBLISHED_PARTS
 from bench.figures import (
     QUICK,
     Figure,
@@ -13,7 +15,8 @@ from bench.figures import (
     median_ratio,
     percentile,
 )
-from bench.report import Report, publish, render
+from bench.report import PAGE, Report, publish, render
+from support.benchmark_pages import ROOT
 
 
 @pytest.mark.parametrize(
@@ -104,3 +107,8 @@ def test_without_markers_nothing_is_written(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="markers"):
         publish("part", Report("table\n"), page)
     assert page.read_text() == "no markers\n"
+
+
+def test_the_page_has_a_place_for_each_published_part_and_no_other() -> None:
+    page = (ROOT / PAGE).read_text()
+    assert set(re.findall(r"<!-- end of (\w+) -->", page)) == PUBLISHED_PARTS <= set(PARTS)

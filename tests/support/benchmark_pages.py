@@ -7,9 +7,9 @@ ROOT = Path(__file__).parents[2]
 
 
 def copy_pages(directory):
-    """Copy both pages into ``directory``, and return it."""
-    (directory / "docs").mkdir()
-    for name in ("README.md", "docs/benchmarks.md"):
+    """Copy the published pages into ``directory``, and return it."""
+    for name in ("README.md", "docs/benchmarks.md", "bench/peers/RESULTS.md"):
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / name).write_text((ROOT / name).read_text())
     return directory
 
