@@ -269,6 +269,9 @@ class _NodeCheck:
         advice = _RESTART
         if not self._disk.exists(self._files.groups) or not self._present:
             advice = _REPLACE
+        elif known is not None and known.is_unknown(group):
+            # No start brings it back, because the node looks only for the groups of its metadata.
+            advice = f"The metadata is older than this group, and so may be all logs. {_REPLACE}"
         elif partition is not None and len(partition[1].holders) == 1:
             advice = (
                 "It was the only copy. Stop the node, and put it back if you have it. Otherwise "

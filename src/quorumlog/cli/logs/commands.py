@@ -16,7 +16,6 @@ import click
 
 from quorumlog.cli.connect import CliContext, pass_context
 from quorumlog.cli.output import plural, print_json, print_note, print_table
-from quorumlog.quoting import command_line
 from quorumlog.runtime.system import expand_home
 
 if TYPE_CHECKING:
@@ -98,7 +97,7 @@ def verify(context: CliContext, directory: str, keys: str | None, fast: bool) ->
         not_checked = [asdict(records) for records in unchecked]
         print_json({"clean": is_clean, "logs": _documents(reports), "not_checked": not_checked})
     else:
-        _print_reports(reports)
+        _print_reports(reports, ring)
         for each in unchecked:
             print(f"not checked: {each}")
     return 0 if all(report.is_clean for report in reports) else DAMAGED
@@ -320,7 +319,9 @@ def _documents(reports: "list[LogReport]") -> list[dict[str, Any]]:
     ]
 
 
-def _print_reports(reports: "list[LogReport]") -> None:
+def _print_reports(reports: "list[LogReport]", ring: "KeyRing | None") -> None:
+    from quorumlog.log.repair_command import repair_command
+
     print_table(
         ["LOG", "STATE", "SEGMENTS", "BATCHES", "OFFSETS", "MIB", ""],
         [
@@ -346,8 +347,7 @@ def _print_reports(reports: "list[LogReport]") -> None:
     for report in reports:
         flaws = {it.flaw for it in report.findings if it.severity != "note" and not it.advice}
         if flaws - {"locked"}:
-            repair = command_line("quorumlog log repair {}", report.directory)
-            print(f"`{repair}` shows the possible repairs")
+            print(f"{repair_command(report.directory, ring)} shows the possible repairs")
 
 
 def _remark(report: "LogReport") -> str:
