@@ -326,6 +326,7 @@ class _Gossip(SimGossipMembership):
     """The real gossip core, with the further members of ``Gossip`` that a node uses."""
 
     unsent_packets = 0
+    max_members = GossipConfig().max_members
 
     @classmethod
     async def start(

@@ -15,8 +15,9 @@ class Act(Enum):
     """What an operator can do without a command from the product, with the words for it."""
 
     RESTART = r"\b[Rr]estart (the node|it|quorumlog)\b"
-    EMPTY = r"\bwith an empty (data )?directory"
+    EMPTY = r"\bwith an empty (data )?directory|\b[Rr]eplace (the node|it) with a new one"
     STORE_EMPTY_OBJECT = r"such as (\S+)\. .*\bstore an empty object with this name"
+    JOIN_ANEW = r"`mkdir (\S+) && mv (\S+)/\* \1`, start the node with `--join (\S+)`"
     GIVE_UP = r"\bstop (\S+) for good"
     RESTORE = r"\b[Rr]estore [\w ]*\bbackup"
 

@@ -1,5 +1,6 @@
 """An operator who has read no manual, and does what the product says until it is content."""
 
+import asyncio
 import re
 from collections.abc import Callable
 from itertools import chain, takewhile
@@ -65,6 +66,8 @@ class Operator:
                 # The cluster may still be at work, and a command may say something else now.
                 has_begun_again, wait_s = True, self._office.world.patience_s / 2
                 self._pasted.clear()
+                if not status:
+                    await asyncio.sleep(checks.wait_s)
             for host in self._office.site.hosts:
                 if not host.is_running:
                     checks.start(host)
@@ -85,7 +88,7 @@ class Operator:
         return await checks.check_objects()
 
     async def _take_a_step(self, complaints: list[Complaint], *, may_restore: bool) -> bool:
-        """Returns false if no advice has changed anything. A restore is the last choice."""
+        """Returns false if no advice has changed anything. Only a single node is restored."""
         # The commands add their output to the last list.
         for source in chain(complaints, self._checks.logs(), self._printed):
             for step in _before_a_restore(steps_in(source.text)):
@@ -93,7 +96,10 @@ class Operator:
                     return True
         # A restore must not hide that a repair does not work, unless the repair says so itself.
         repairs = [each for each in self._printed if "--yes" in each.check]
-        for source in (repairs[-1:] or complaints) if may_restore else ():
+        if not may_restore or len(self._office.site.hosts) > 1:
+            return False
+        others = [each for each in complaints if not repairs or "--yes" not in each.text]
+        for source in (*repairs[-1:], *others):
             if Act.RESTORE in steps_in(source.text):
                 return await self._act(Act.RESTORE, source)
         return False
@@ -110,6 +116,9 @@ class Operator:
         arguments = command.arguments
         if any(arguments[: len(it)] == it for it in _NOT_PASTED) or arguments in self._pasted:
             return False
+        running = {each.name for each in self.survivors if each.is_running}
+        if "remove" in arguments and not running.isdisjoint(arguments):
+            return False  # that advice is for a node that will not return
         self._pasted.add(arguments)
         host = self._host_for(command, host)
         has_changed = command.needs_stop and await self._stop(host)
@@ -123,9 +132,10 @@ class Operator:
         await self._give_up_what_is_named(ended.text, host)
         self._printed.append(Complaint(str(command), ended.text, host))
         has_changed |= ended.code == 0 and _ONLY_LOOK.isdisjoint(arguments)
-        for step in _before_a_restore(steps_in(ended.text, command)):
-            if isinstance(step, Command):
-                has_changed |= await self._run(step, host)
+        for step in steps_in(ended.text, command):
+            if isinstance(step, Act):
+                break  # the rest is for the case that this does not help
+            has_changed |= await self._run(step, host)
         return has_changed
 
     async def _give_up_what_is_named(self, text: str, host: Host | None) -> None:
@@ -155,7 +165,9 @@ class Operator:
         host = source.host
         if act is Act.GIVE_UP:
             host = next((each for each in site.hosts if each.name == named[1]), None)
-        is_possible = host in site.hosts and not (act is Act.EMPTY and len(site.hosts) == 1)
+        worker = re.search(r"/(workers/\d+)\b", source.text)
+        empties_cluster = act is Act.EMPTY and len(site.hosts) == 1 and not worker
+        is_possible = host in site.hosts and not empties_cluster
         if (act, host) in self._done or not (is_possible or act is Act.RESTORE):
             return False
         self._done.add((act, host))
@@ -167,8 +179,12 @@ class Operator:
                 await self._stop(host)
             case Act.EMPTY | Act.GIVE_UP:
                 await self._stop(host)
-                worker = re.search(r"/(workers/\d+)\b", source.text)
                 await Directory(host.disk, host.data_dir).replace(worker[1] if worker else TOP, {})
+                self.survivors.discard(host)
+            case Act.JOIN_ANEW:
+                await self._stop(host)
+                await Directory(host.disk, named[2]).replace(TOP, {TOP: None})
+                site.settings[host.name] = {"join": [named[3]]}
                 self.survivors.discard(host)
             case Act.STORE_EMPTY_OBJECT:
                 await office.world.bucket(site.bucket).put(named[1], b"")

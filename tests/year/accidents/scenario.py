@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from sim.history import Violation
+from sim.swarm import rng_for
 from year.accidents import checks as names
 from year.accidents.checks import Checks, Complaint
 from year.accidents.following import Operator
@@ -135,6 +136,7 @@ class AccidentScenario:
         self._backed_up: dict[tuple[str, int], int] = {}
         """The ends of the partitions in the backup of the node, before the accident."""
         self._cluster_id = ""
+        self._first_copy_ms = 0
         self._is_unnoticed = False
 
     @property
@@ -153,7 +155,7 @@ class AccidentScenario:
             return
         if accident not in choices:
             raise LookupError(f"this run has only {', '.join(map(str, choices))}")
-        await self._strike(*self._office.rng.choice(choices[accident]))
+        await self._strike(*rng_for(accident.seed, str(accident)).choice(choices[accident]))
         if accident.place == BACKUPS:
             await self._judge_backups()
             return
@@ -189,6 +191,7 @@ class AccidentScenario:
         office.begin_backups()
         self._operator.survivors = set(site.hosts)
         await self._start_all()
+        await office.until(self._lack_of_voters)
         await topics.set_quota(office)
         replicas = f"--replicas={accident.replicas}"
         local = "--local-retention-ms=-1", f"--segment-bytes={_SEGMENT_BYTES}"
@@ -197,6 +200,11 @@ class AccidentScenario:
         await topics.create(office, PRICES, Kind.COMPACTED, replicas)
         await topics.create(office, ACCOUNTS, Kind.EVENTS, replicas)
         await self._checks.learn_partitions()
+
+    async def _lack_of_voters(self) -> str | None:
+        nodes = (await self._office.site.succeed("cluster", "status"))["nodes"]
+        voters = sum(node["role"] == "voter" for node in nodes)
+        return None if voters >= min(len(nodes), 3) else f"the metadata has {voters} voters"
 
     async def _start_all(self) -> None:
         for host in self._office.site.hosts:
@@ -211,6 +219,7 @@ class AccidentScenario:
             await asyncio.sleep(_CLOSE_S)  # no connection may be closing when the time jumps
             await office.world.pass_days(_UPLOAD_DAYS)
         await backups.back_up_now(office)
+        self._first_copy_ms = office.world.now_ms()
         await self._copy()
         await asyncio.gather(*(host.stop() for host in office.site.hosts))
         await self._start_all()
@@ -290,6 +299,10 @@ class AccidentScenario:
             return
         self._echo(f"{path} is {accident.harm}")
         await self._store().replace(path, left)
+        has_several_replicas = sum(it.endswith("/hard-state") for it in left) > 1
+        if has_several_replicas and may_go_unnoticed(accident):
+            # A node that notices the loss of one of them may still not know of the others.
+            self._office.ledger.allow_cut(self._first_copy_ms)
         if accident.moment == RUNNING:
             await self._write_to_plain_topics(self._checks.wait_s / 3)
 
