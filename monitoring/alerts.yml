@@ -38,7 +38,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Some partitions have no leader, or their leader is not scraped."
-          description: "See `quorumlog cluster status`, and start a majority of their replicas. If they are lost for good, run `quorumlog cluster recover-partitions`."
+          description: "See `quorumlog cluster status`, and start a majority of their replicas. If they are permanently lost, run `quorumlog cluster recover-partitions`."
 
       - alert: QuorumlogUnderReplicated
         expr: sum by (job) (quorumlog_under_replicated_partitions) > 0
@@ -81,7 +81,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} fails requests with {{ $labels.reason }}."
-          description: "See its log, and this reason in the reference of errors."
+          description: "See its log, and this reason in the error reference."
 
       - alert: QuorumlogSlowDisk
         expr: histogram_quantile(0.99, rate(quorumlog_disk_flush_duration_seconds_bucket[5m])) > 0.25
@@ -187,7 +187,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The clock of {{ $labels.instance }} differs from that of a peer."
+          summary: "The clock of {{ $labels.instance }} differs from a peer's clock."
           description: "Synchronize the clocks of all nodes."
 
       - alert: QuorumlogOpenFiles
@@ -225,7 +225,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot use its new files for TLS, and would not start with them."
+          summary: "{{ $labels.instance }} cannot use its new TLS files, and would not start with them."
           description: "See the cause in `quorumlog cluster status`, and correct the files."
 
       - alert: QuorumlogTokensExpire
@@ -241,7 +241,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The newest backup of the cluster is too old."
+          summary: "The newest cluster backup is too old."
           description: "See the output of `quorumlog cluster backup`, and check that it still runs."
 
       - alert: QuorumlogGroupLags
@@ -298,5 +298,5 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} leaves out the part {{ $labels.part }} of its metrics."
+          summary: "{{ $labels.instance }} omits the part {{ $labels.part }} of its metrics."
           description: "See the event metrics_incomplete in its log."

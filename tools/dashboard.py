@@ -79,7 +79,7 @@ ROWS = {
         total(CHECKPOINT, "Lag in records", "short", "quorumlog_checkpoint_lag_records"),
         total(CHECKPOINT, "Lag in seconds", "s", "quorumlog_checkpoint_lag_seconds", "max"),
     ],
-    "Kafka's transactions": [
+    "Kafka transactions": [
         total(
             "topic",
             "Oldest open transaction",

@@ -81,6 +81,6 @@ def _check(encoded: bytes, kind: Any, most_fields: int, node: str) -> bool:
 
 def _too_old(node: str, unknown: str) -> NodeTooOld:
     return NodeTooOld(
-        f"{node} does not know {unknown}: upgrade it to the release of the caller, or leave out "
-        "the newer option"
+        f"{node} does not know {unknown}: upgrade it to the release of the caller, or omit the "
+        "newer option"
     )

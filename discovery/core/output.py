@@ -63,7 +63,7 @@ class UpdateRefused:
     def error(self) -> IncompatibleMember:
         return IncompatibleMember(
             f"the versions {list(self.versions)} of member {self.name!r} are not compatible with "
-            "those of the others"
+            "the other members' versions"
         )
 
 

@@ -74,7 +74,7 @@ def examine_journal(disk: Disk, groups_directory: str, ring: KeyRing | None) -> 
     try:
         reading = JournalReading(disk, groups_directory, ring)
     except Corrupt as error:
-        found = f"{error.got}, so each partition here may lack its last records"
+        found = f"{error.got}, so each partition here may be missing its last records"
         finding = Finding(
             Severity.DAMAGE, Flaw.JOURNAL, error.file, error.position, error.expected, found
         )
@@ -91,6 +91,6 @@ def examine_journal(disk: Disk, groups_directory: str, ring: KeyRing | None) -> 
             finding = Finding(Severity.DAMAGE, Flaw.LOCKED, path, 0, expected, found)
         else:
             expected = "a journal that can be decoded"
-            found = "an encrypted one: without --keys, the last records of partitions are left out"
+            found = "an encrypted one: without --keys, the last records of partitions are skipped"
             finding = Finding(Severity.NOTE, Flaw.NOT_CHECKED, path, 0, expected, found)
     return CheckedJournal(path, finding=finding)

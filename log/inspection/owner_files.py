@@ -38,7 +38,7 @@ def _hard_state_findings(disk: Disk, path: str) -> list[Finding]:
             path,
             at,
             "a valid slot",
-            "damage; the other slot is used",
+            "corrupt data; the other slot is used",
         )
         for at in damaged
     ]
@@ -56,7 +56,7 @@ def check_snapshot(disk: Disk, directory: str, path: str, index: int) -> list[Fi
             path,
             0,
             "a state snapshot",
-            f"damage ({error}): it is not used",
+            f"corrupt data ({error}): it is not used",
         )
         for error in found.damage[:1]
     ]

@@ -64,7 +64,7 @@ def check_marks(task: Task, reader: SafeReader, result: Examined) -> None:
                 Flaw.MARK_SLOT,
                 place,
                 "a valid slot",
-                "damage; the other slot is used",
+                "corrupt data; the other slot is used",
             )
     slot_bytes = marks.slot_bytes
     for at, page in pages:

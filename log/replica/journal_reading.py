@@ -80,8 +80,8 @@ class JournalReading:
                 break
             sleep(_POLL_S)
         raise type(error)(
-            f"{self._paths.journal} is encrypted, and may have acknowledged records that the "
-            f"segments lack ({state}): pass the key file of the node with --keys"
+            f"{self._paths.journal} is encrypted, and may have acknowledged records that are not "
+            f"in the segments ({state}): pass the key file of the node with --keys"
         ) from error
 
     def _is_written(self, end: JournalEnd) -> bool:

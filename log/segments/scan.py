@@ -312,7 +312,7 @@ class Scan:
         if header.term < before.term:
             raise ProtocolError(f"term {header.term} comes after term {before.term}")
         if header.timestamp_ms < before.timestamp_ms:
-            raise ProtocolError("the timestamp is earlier than that of the batch before")
+            raise ProtocolError("the timestamp is earlier than the previous batch's")
 
 
 def end_of_data(file: Readable, byte_position: int) -> int:

@@ -326,7 +326,9 @@ def _hard_state_for(
     try:
         if not has_own_votes:
             path = f"{directory}/{HARD_STATE_NAME}"
-            raise Corrupt(path, 0, "term and vote of this log", "those of another one", VOTE_LOST)
+            raise Corrupt(
+                path, 0, "term and vote of this log", "another log's term and vote", VOTE_LOST
+            )
         check_hard_state(disk, directory)
         return _load_hard_state(disk, directory)
     except Corrupt:

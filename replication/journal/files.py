@@ -350,7 +350,7 @@ class JournalFiles:
                 directory,
                 0,
                 "a log with all acknowledged batches",
-                f"one that may lack those of its last seconds, because {marker.reason}",
+                f"one that may be missing the batches of its last seconds, because {marker.reason}",
                 f"{ONLY_COPY}. Stop the node. If you have its journal, put it back at "
                 f"{self._paths.journal}. Then run {repair_command(self._paths.groups, self.keys)}",
             )

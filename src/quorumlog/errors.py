@@ -92,7 +92,7 @@ from typing import Any, ClassVar, Final, NamedTuple, Protocol
 from quorumlog.quoting import command_line
 
 _WAY_OUT: Final = (
-    "Restore the whole directory from a backup. Without a backup, list the damage with "
+    "Restore the whole directory from a backup. Without a backup, find the corruption with "
     "`quorumlog log verify`, then run `quorumlog log repair`"
 )
 
@@ -167,7 +167,7 @@ class RecordIdReused(InvalidArgument):
     def __init__(self, record_id: bytes, offset: int) -> None:
         super().__init__(
             f"the record with id {_shortened(record_id)} at offset {offset} is another one: use a "
-            "new id for each record, and repeat an append unchanged"
+            "new id for each record, and retry an append unchanged"
         )
         self.record_id = record_id
         self.offset = offset
@@ -667,7 +667,7 @@ class RevisionCompacted(QuorumlogError, LookupError):
         super().__init__(
             f"{cause} has removed changes after revision {revision}, and the table has all from "
             f"revision {resume_revision} on: list the keys again, and watch from the revision "
-            "after that of the list"
+            "after the list's revision"
         )
         self.revision = revision
         self.resume_revision = resume_revision

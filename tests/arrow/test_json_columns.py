@@ -240,7 +240,7 @@ def test_an_error_in_a_later_piece_names_its_record(consumer_of, monkeypatch):
 
 def test_the_advice_for_too_many_fields_works(consumer_of):
     consumer = consumer_of([b'{"kind%d":{"n":1}}' % number for number in range(501)])
-    with pytest.raises(UndecodableValue, match=r"offset 500 .*1000 fields.*leave out `json`"):
+    with pytest.raises(UndecodableValue, match=r"offset 500 .*1000 fields.*omit `json`"):
         fields(consumer)
     found = fields(consumer, json=False, schema={"kind500": pa.struct({"n": pa.int8()})})
     assert found["kind500"][-1] == {"n": 1}

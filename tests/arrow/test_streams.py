@@ -140,7 +140,7 @@ def test_a_log_with_a_key_index_and_a_codec():
         with pytest.raises(quorumlog.UndecodableValue, match="at offset 2: it is an integer"):
             log.read().to_arrow(json=True)
         for option in ("follow", "reverse"):
-            with pytest.raises(InvalidArgument, match="leave out"):
+            with pytest.raises(InvalidArgument, match="omit"):
                 log.read(**{option: True}).to_arrow()
 
 

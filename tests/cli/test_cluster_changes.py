@@ -61,7 +61,7 @@ def with_deleted_topics() -> HookedCluster:
 def test_remove_names_the_deleted_topics_that_cannot_come_back() -> None:
     cluster = with_deleted_topics()
     first = invoke(cluster, "cluster", "remove", "node4")
-    assert (first.code, "cannot be brought back: one, two. " in first.err) == (0, True)
+    assert (first.code, "cannot be undeleted: one, two. " in first.err) == (0, True)
     cluster.respond("RemoveNode", pb.RemoveNodeResponse())
     second = invoke(cluster, "cluster", "remove", "node3", "--json")
     assert json.loads(second.out)["lost_deleted_topics"] == ["three"]

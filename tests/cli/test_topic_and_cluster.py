@@ -349,7 +349,7 @@ def test_status_shows_replicas_that_are_behind_closed_or_unknown(cluster: Hooked
     assert "7 more replicas closed" in outcome.out
     assert "other nodes cannot connect to node1 at 10.0.0.9:7400: connection refused" in outcome.out
     assert (
-        "the clock of node2 differs from those of most nodes: 7,200.0 s behind node1" in outcome.out
+        "the clock of node2 differs from most nodes' clocks: 7,200.0 s behind node1" in outcome.out
     )
 
 

@@ -346,7 +346,7 @@ def test_a_command_that_was_sent_twice_is_no_failure_if_the_next_read_fails(
     if command_id is None:
         done = histories.execute("a", History.count)
     else:
-        with pytest.raises(quorumlog.OutcomeUnknown, match="repeat the command"):
+        with pytest.raises(quorumlog.OutcomeUnknown, match="retry the command"):
             histories.execute("a", History.count, command_id=command_id)
         monkeypatch.undo()
         done = histories.execute("a", History.count, command_id=command_id)

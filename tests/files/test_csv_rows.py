@@ -177,7 +177,7 @@ def test_two_stray_quotes_do_not_join_rows_silently():
     [
         ("a,b\n,\n\n1,2\n", "", [[None, None], [1, 2]], "line 2 has only empty cells"),
         (",\n1,2\n", "--header-line 0", [[None, None], [1, 2]], "records of nulls"),
-        ("a,b\n,\n0,2\n", "--time-field a --time-format s", [[0, 2]], "are left out"),
+        ("a,b\n,\n0,2\n", "--time-field a --time-format s", [[0, 2]], "are skipped"),
         ("a,b,,\n1,2,,\n3,4\n", "", [[1, 2], [3, 4]], "after number 2 have no name"),
         ("a,,\n1,,\n2,x,\n", "--header-line 1", [[1, None], [2, "x"]], "after number 2"),
         ("a, b\n1,  x\n", "", [[1, "x"]], "space after each separator"),

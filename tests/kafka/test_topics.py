@@ -280,7 +280,7 @@ def test_describe_shows_what_a_native_change_has_left_of_the_settings(cluster, a
     native.alter_topic(name, retention_ms=5)
     assert admin.settings(name) == {"retention.ms": "5", "segment.ms": "9"}
     described = command_line.run(cluster.servers, "topic", "describe", name)
-    assert "as Kafka's clients see it: retention.ms=5 segment.ms=9\n" in described.stdout
+    assert "as Kafka clients see it: retention.ms=5 segment.ms=9\n" in described.stdout
 
 
 def test_a_setting_of_a_broker_can_be_deleted_but_not_set(admin):

@@ -67,7 +67,7 @@ class BodyFields(NamedTuple):
 def fields_of(body: Buffer) -> BodyFields:
     """Decode the beginning of a body. Raises InvalidBatch if it is too short."""
     if len(body) < FIELDS.size:
-        raise InvalidBatch(f"a body of Kafka has at least {FIELDS.size} bytes, not {len(body)}")
+        raise InvalidBatch(f"a Kafka batch body has at least {FIELDS.size} bytes, not {len(body)}")
     return tuple.__new__(BodyFields, FIELDS.unpack_from(body))
 
 

@@ -185,7 +185,7 @@ class JsonTypes:
         if self._field_count == MAX_FIELDS:
             # A type for this one field may only move the error to the next one.
             problem = f"field {'.'.join(path)!r} exceeds the limit of {MAX_FIELDS} fields"
-            advice = "Name the fields that you need in `schema`, and leave out `json`"
+            advice = "Name the fields that you need in `schema`, and omit `json`"
             raise Misfit(problem, advice, None if parent is self._root else path[0])
         if len(path) > MAX_DEPTH:
             raise misfit_of_field(path, f"exceeds the limit of {MAX_DEPTH} levels")

@@ -59,8 +59,8 @@ def check_lost(
         if identity.cluster_id != cluster_id and identity.node not in ids:
             return ""
         return (
-            f"{node.name} still responds at {node.address}: start this node again if that makes "
-            f"a majority, and otherwise stop {node.name} for good"
+            f"{node.name} still responds at {node.address}: start this node again if that makes a "
+            f"majority, and otherwise stop {node.name} permanently"
         )
 
     async def ask_all() -> list[str]:

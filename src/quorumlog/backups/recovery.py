@@ -284,8 +284,8 @@ class Recovery:
         except Corrupt as error:
             command = command_line("quorumlog log repair {}", groups)
             raise UnusableDirectory(
-                f"{error.damage}. The partitions of this node may lack their last records: recover "
-                f"another node, or accept that with `{command}`"
+                f"{error.damage}. The partitions of this node may be missing their last records: "
+                f"recover another node, or accept that with `{command}`"
             ) from error
         # The other logs are complete even if one is damaged. `_open` refuses that one, unless the
         # operator has given it up.

@@ -52,7 +52,7 @@ _ANY_INDEX: Final = 1 << 64
 
 _RESTART: Final = (
     "Start the node, or restart it: it copies the replica from the other nodes. If that is not "
-    "possible, `quorumlog cluster status` then names the way out"
+    "possible, `quorumlog cluster status` then says what to do"
 )
 _REPLACE: Final = (
     "Put it back, or check that the right disk is mounted. Otherwise replace the node with a new "
@@ -302,7 +302,7 @@ class _NodeCheck:
                 found = "a replica that is recovering" + (f": {marker.reason}" if marker else "")
                 advice = (
                     "Let the node run until it has copied them from the other nodes. `quorumlog "
-                    "cluster status` shows the progress, or names the way out"
+                    "cluster status` shows the progress, or says what to do"
                 )
                 findings.append(_damage(Flaw.RECOVERING, directory, expected, found, advice))
         # The end first: term and vote are saved before the first batch.
@@ -351,7 +351,7 @@ class _NodeCheck:
         more = f" and {len(groups) - 10:,} more" if len(groups) > 10 else ""
         advice = (
             "Stop the node, and put the directory back if you have it. Otherwise start the node: "
-            "`quorumlog cluster status` then names the way out"
+            "`quorumlog cluster status` then says what to do"
         )
         expected = f"the directory of worker {worker}, with {names}{more}"
         return directory, _damage(Flaw.MISSING_LOG, directory, expected, found, advice)

@@ -325,13 +325,13 @@ class Broker:
         config = self._metadata.topic(topic).config
         if config.key_index or config.table:
             raise InvalidArgument(
-                f"topic {topic!r} has a key index or is a table, and cannot take part in Kafka's "
+                f"topic {topic!r} has a key index or is a table, and cannot take part in Kafka "
                 "transactions: write to it without transactional.id, or use another topic"
             )
 
     def _check_level_for_transactions(self) -> None:
         if not self._metadata.has_level(LEVEL_0_4):
-            raise too_low(self._metadata.level, "a transaction of Kafka", LEVEL_0_4)
+            raise too_low(self._metadata.level, "a Kafka transaction", LEVEL_0_4)
 
     def next_sequence(self, topic: str, partition: int, producer_id: int, epoch: int) -> int | None:
         """Where the next batch of a producer has to begin. None: the partition does not know the
@@ -1289,6 +1289,6 @@ def _end_for(isolation: Isolation, replica: Replica) -> int:
 
 def _held_back(topic: str, partition: int, stable_offset: int) -> Unavailable:
     return Unavailable(
-        f"a transaction of a Kafka producer is open in {topic}/{partition} from offset "
-        f"{stable_offset} on: try again when it has ended"
+        f"a Kafka transaction is open in {topic}/{partition} from offset {stable_offset} on: try "
+        "again when it has ended"
     )

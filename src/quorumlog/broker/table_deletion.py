@@ -100,11 +100,14 @@ def _obstacle(name: str, replica: TableReplica) -> str | None:
         if any(rows_of(state, keys.DEAD, 1)):
             return "has dead letters that have not reached their topic: check that it exists"
     if name == SHARED_GROUPS and any(scopes_of(state)):
-        return "has the positions of many groups: delete single ones with `quorumlog group delete`"
+        return (
+            "has the committed offsets of many groups: delete single ones with `quorumlog group "
+            "delete`"
+        )
     if name == KAFKA_TRANSACTIONS and any(any(rows_of(state, key, 1)) for key in (OPEN, ENDING)):
         return (
-            "has unfinished transactions of Kafka, which could be committed only in part: stop "
-            "their producers, and try again when they have ended"
+            "has unfinished Kafka transactions, which could be committed only in part: stop their "
+            "producers, and try again when they have ended"
         )
     if name.startswith(OUTBOX_TABLE) and any(rows_of(state, "", 1)):
         return "keeps an outbox from appending its last rows again: drop the outbox first"

@@ -167,7 +167,9 @@ def drop_topic(context: CliContext, name: str, topic: str, yes: bool) -> None:
     The topic and its dead letters are kept.
     """
     if not yes and sys.stdin.isatty():
-        question = f"Delete the positions of group {escaped(name)} in topic {escaped(topic)}?"
+        question = (
+            f"Delete the committed offsets of group {escaped(name)} in topic {escaped(topic)}?"
+        )
         click.confirm(question, abort=True, err=True)
     with_client(context, lambda client: client.group(name).drop_topic(topic))
     if context.json:
@@ -187,7 +189,9 @@ def delete(context: CliContext, name: str, yes: bool) -> None:
     Stop its members first. A queue's dead-letter topics are kept.
     """
     if not yes and sys.stdin.isatty():
-        click.confirm(f"Delete the group {escaped(name)} and its positions?", abort=True, err=True)
+        click.confirm(
+            f"Delete the group {escaped(name)} and its committed offsets?", abort=True, err=True
+        )
     with_client(context, lambda client: client.group(name).delete())
     if context.json:
         print_json({"deleted": name})

@@ -171,7 +171,7 @@ def _engine_of(url: str) -> "Engine":
     except (ArgumentError, ValueError) as error:
         # Without the URL, which may contain a password.
         raise ConfigError(
-            "--database must be a URL of SQLAlchemy, such as postgresql+psycopg://USER@HOST/NAME"
+            "--database must be a SQLAlchemy URL, such as postgresql+psycopg://USER@HOST/NAME"
         ) from error
 
 

@@ -285,7 +285,7 @@ def describe(context: CliContext, name: str) -> None:
         return
     print_line(_headline(described) + (f", id {described.id}" if described.id else ""))
     if of_kafka:
-        print_line(f"as Kafka's clients see it: {of_kafka}")
+        print_line(f"as Kafka clients see it: {of_kafka}")
     print_table(
         ["PARTITION", "LEADER", "REPLICAS", "IN SYNC", "TERM", "START", "END"],
         [
@@ -327,7 +327,7 @@ def _print_open_transactions(described: "TopicInfo") -> None:
         if (opened := item.open_transaction) is not None
     ]
     if rows:
-        print("\nreaders stop at END until these transactions of Kafka end:")
+        print("\nconsumers stop at END until these Kafka transactions end:")
         print_table(["PARTITION", "OPEN SINCE", "WAITING RECORDS", "TRANSACTIONAL ID"], rows)
         print(
             "if a producer will never commit, this discards its records: "

@@ -219,7 +219,7 @@ def _check_decoding(
     if json_values and codec is not None:
         raise click.UsageError("--json-values and --codec exclude each other")
     if events is not None and (json_values or codec is not None):
-        raise click.UsageError("--events decodes the values: leave out --json-values and --codec")
+        raise click.UsageError("--events decodes the values: omit --json-values and --codec")
     if events is None and subject_keys is not None:
         raise click.UsageError("--subject-keys needs --events")
 

@@ -612,8 +612,8 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         if group is not None:
             if read_filter is not None:
                 raise InvalidArgument(
-                    "the members of a group share their positions, so they read all records: leave "
-                    "out since, before, key and contains, or use a checkpoint"
+                    "the members of a group share their committed offsets, so they read all "
+                    "records: omit since, before, key and contains, or use a checkpoint"
                 )
             own = (
                 partitions,
@@ -624,7 +624,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             )
             if isinstance(start, Mapping) or any(each is not None for each in own):
                 raise InvalidArgument(
-                    "a group assigns its partitions and stores its positions: leave out "
+                    "a group assigns its partitions and stores its committed offsets: omit "
                     "partitions, checkpoint, fencing_token and topic_id, pass one start, and no "
                     "other end than 'latest'"
                 )

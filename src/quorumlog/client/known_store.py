@@ -176,7 +176,7 @@ def what_happened(path: str, store_id: str | None) -> DirectoryChanged:
             f"the data in {path} was moved or deleted while this client used it: move it back, or "
             "restart the program with the right path"
         )
-    other = "a copy, which may lack writes" if store_id_in(path) == store_id else "other data"
+    other = "a copy, which may be missing writes" if store_id_in(path) == store_id else "other data"
     return DirectoryChanged(
         f"the data in {path} was replaced by {other}. Versions, offsets and locks of this client "
         "are not valid there: restart the program, and let it continue from that data"

@@ -32,7 +32,7 @@ _REQUEST_DURATION = CATALOG.histogram(
 )
 _REQUEST_ERRORS = CATALOG.counter(
     "quorumlog_client_request_errors_total",
-    "Attempts and streams that failed, including those that the client repeated.",
+    "Attempts and streams that failed, including those that the client retried.",
     *("method", "reason"),
 )
 _PRODUCED_RECORDS = CATALOG.counter(

@@ -149,5 +149,5 @@ def _frames(json: bool, schema: Any) -> "Frames":
 
 def _no_stream() -> InvalidArgument:
     return InvalidArgument(
-        "an Arrow stream needs a read that goes forwards and ends: leave out follow and reverse"
+        "an Arrow stream needs a read that goes forwards and ends: omit follow and reverse"
     )

@@ -131,7 +131,7 @@ class QuorumlogDCBRecorder(DCBRecorder):
         if found is not None:
             raise IntegrityError(
                 f"event {found.position} of type {found.event.type!r} matches the condition: read "
-                "the events again, and repeat the decision"
+                "the events again, and retry the decision"
             )
         return expected
 

@@ -124,5 +124,5 @@ def _conflict(key: bytes, version: int) -> IntegrityError:
         )
     return IntegrityError(
         f"version {version} of {key.decode()!r} cannot be recorded, because it or a later one is "
-        "recorded already: get the aggregate again, and repeat the command"
+        "recorded already: get the aggregate again, and retry the command"
     )

@@ -195,7 +195,7 @@ class Subjects:
         return KeyMissing(
             f"{name} does not have the key {key.id.hex()} of the subject {key.subject!r}, and has "
             "not forgotten it: open the event store with its own subject_keys, or with a newer "
-            "backup of them; if the keys are lost for good, call forget_lost_keys()"
+            "backup of them; if the keys are permanently lost, call forget_lost_keys()"
         )
 
 

@@ -205,7 +205,7 @@ class Source:
 
 def _changed() -> InvalidArgument:
     return InvalidArgument(
-        "the file has changed while it was read: repeat the command when it is complete"
+        "the file has changed while it was read: run the command again when it is complete"
     )
 
 

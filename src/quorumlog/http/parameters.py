@@ -154,7 +154,7 @@ def parse_object(
     for name, value in _members(document, objects):
         if value == []:
             # It would be the same as a missing one, which usually means all.
-            raise InvalidArgument(f"{name:.80} must not be an empty list: leave it out")
+            raise InvalidArgument(f"{name:.80} must not be an empty list: omit it")
         if value is not None:
             values = value if isinstance(value, list) else [value]
             given.setdefault(name, []).extend(_as_in_query(name, item) for item in values)

@@ -45,9 +45,7 @@ class Login:
         """Take the client's first message. Raises Unauthenticated if that is malformed."""
         first = _parse(_FIRST, message, f"the first message of {mechanism}")
         if first["acts_as"] not in (None, first["user"]):
-            raise Unauthenticated(
-                "a user cannot act as another one: leave out the authorization id"
-            )
+            raise Unauthenticated("a user cannot act as another one: omit the authorization id")
         self._user = first["user"].replace("=2C", ",").replace("=3D", "=")
         self._header = b64encode(first["header"].encode()).decode()
         self._nonce = first["nonce"] + own_nonce

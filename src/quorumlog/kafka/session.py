@@ -235,7 +235,7 @@ class Session:
         if size_bytes > MAX_REQUEST_BYTES:
             raise ProtocolError(
                 f"a request must have at most {MAX_REQUEST_BYTES} bytes, not {size_bytes}: check "
-                "that the client speaks Kafka's protocol, and uses TLS only if the node does"
+                "that the client speaks the Kafka protocol, and uses TLS only if the node does"
             )
         # Check the credentials before a large frame is read. Its request has no name yet.
         if size_bytes > MAX_OPEN_REQUEST_BYTES and not self._may_stay():
@@ -361,6 +361,6 @@ def _refuse_version(header: Header) -> list[Buffer]:
     """Answer a request that this node does not serve. Only ApiVersions has a response for that."""
     if header.key != ApiVersionsRequest.KEY:
         raise ProtocolError(
-            f"this node does not serve version {header.version} of Kafka's request {header.key}"
+            f"this node does not serve version {header.version} of Kafka API {header.key}"
         )
     return response_frame(ApiVersionsRequest, 0, header.correlation_id, unsupported_version())

@@ -103,7 +103,7 @@ def serve(path: str, first: socket.socket | None, files: Stamp, *, writes: bool)
             return  # the client finds the writers' process
         raise LogLocked(
             f"another process has {path} for itself, with exclusive=1 or as a command: wait until "
-            "it has ended. If it is `quorumlog serve`, connect to quorumlog://HOST:PORT"
+            "it has exited. If it is `quorumlog serve`, connect to quorumlog://HOST:PORT"
         )
     serving = _serve_all(config, first, files) if writes else _serve_reader(config, first)
     new_event_loop().run_until_complete(serving)

@@ -169,8 +169,8 @@ class Session(Link):
         method = self._methods.get(path)
         if method is None or method.is_stream != is_stream:
             raise NodeTooOld(
-                f"the process that serves this directory lacks the call {path}: end it with "
-                "`kill`, and the next one runs the installed release"
+                f"the process that serves this directory does not support the call {path}: stop "
+                "it with `kill`, and the next one runs the installed release"
             )
         if not (self._may_write or rule_of(path).only_reads):
             raise PermissionDenied(

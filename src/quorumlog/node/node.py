@@ -527,7 +527,7 @@ class Node(KeepsFormerNames):
                 "http_api_in_clear_text",
                 http=self.http_address,
                 error="other machines can use the JSON API without TLS",
-                hint="turn on TLS, or protect this port like that of gRPC",
+                hint="turn on TLS, or protect this port like the gRPC port",
             )
         limits = HttpLimits(min(HttpLimits().connections, self._capacity.http_connections))
 

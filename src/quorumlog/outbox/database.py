@@ -99,8 +99,8 @@ class Database:
         self._abandoned = [call for call in self._abandoned if not call.done()]
         if len(self._abandoned) >= _MAX_ABANDONED:
             problem = (
-                f"{len(self._abandoned)} calls still wait for the database: give its driver a time "
-                "limit for connecting"
+                f"{len(self._abandoned)} calls still wait for the database: give its driver a "
+                "connect timeout"
             )
             raise failure(TimeoutError(problem))
         pool = None if _needs_pool_of(self._engine) else self._engine.pool.recreate()

@@ -215,7 +215,7 @@ class Outbox(KeepsFormerNames):
             is_async = inspect.iscoroutinefunction(getattr(database, "execute", None))
             if not is_async or _is_of_driver(type(database)):
                 raise InvalidArgument(
-                    f"database must be an AsyncSession or an AsyncConnection of SQLAlchemy, not "
+                    "database must be a SQLAlchemy AsyncSession or AsyncConnection, not "
                     f"{type(database).__name__}: without asyncio, use `add`"
                 )
             if getattr(database, "autoflush", False):

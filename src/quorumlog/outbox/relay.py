@@ -87,7 +87,7 @@ class AsyncRelay:
         self._engine: sql.Engine | AsyncEngine = engine_of(engine)
         if not isinstance(getattr(engine, "sync_engine", self._engine), sql.Engine):
             raise InvalidArgument(
-                "engine must be an Engine, an AsyncEngine or a connection of Django, not "
+                "engine must be an Engine, an AsyncEngine or a Django connection, not "
                 f"{type(engine).__name__}: use `sqlalchemy.create_engine`"
             )
         self._name = outbox.table.fullname

@@ -92,7 +92,7 @@ class CursorStatements:
             if driver.dialect not in _TYPES:
                 raise InvalidArgument(
                     f"create_tables does not know the SQL of {driver.dialect}: call it with a "
-                    "Connection of SQLAlchemy"
+                    "SQLAlchemy Connection"
                 )
             if driver.dialect == "mysql" and mysql_may_have_changes(driver.query):
                 # Even with IF NOT EXISTS, and even if the table exists, CREATE TABLE would commit.
@@ -236,9 +236,9 @@ def creating_would_commit(table: str) -> InvalidArgument:
 
 def unsupported(database: object) -> InvalidArgument:
     return InvalidArgument(
-        "database must be a Session or a Connection of SQLAlchemy, or a connection or a cursor of "
-        f"Django or of a DB-API driver, not {type(database).__name__}: with SQLAlchemy and "
-        "asyncio, use `add_async`, or `run_sync` for the other methods"
+        "database must be a SQLAlchemy Session or Connection, or a Django or DB-API connection or "
+        f"cursor, not {type(database).__name__}: with SQLAlchemy and asyncio, use `add_async`, or "
+        "`run_sync` for the other methods"
     )
 
 

@@ -60,7 +60,7 @@ def database_source(database: Any) -> DatabaseSource:
         refuse_connection_string(
             "database",
             database,
-            "a function such as `lambda: psycopg.connect(...)`, or an engine of SQLAlchemy",
+            "a function such as `lambda: psycopg.connect(...)`, or a SQLAlchemy engine",
         )
         path = ":memory:" if database == ":memory:" else absolute_path("database", database)
         return DatabaseSource(lambda: _open_sqlite(path), True)

@@ -301,7 +301,7 @@ def refuse_autocommit(connection: Any) -> None:
 
 def unsupported(database: object) -> ConfigError:
     return ConfigError(
-        "database must be the path of an SQLite file, a connection to SQLite, PostgreSQL or MySQL, "
-        "an engine or session of SQLAlchemy, or a function that returns one of them, not "
+        "database must be the path of an SQLite file, a connection to SQLite, PostgreSQL or "
+        "MySQL, a SQLAlchemy engine or session, or a function that returns one of them, not "
         f"{type(database).__name__}"
     )

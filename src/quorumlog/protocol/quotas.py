@@ -53,7 +53,7 @@ def check_limits(subject: str, limits: Mapping[str, int]) -> None:
         # The empty prefix is valid, but is no valid name. So any valid name is checked instead.
         check_name("prefix", subject.removeprefix(PREFIX) or "all", MAX_NAME_CHARACTERS)
         if CONNECTIONS in limits:
-            raise InvalidArgument("a prefix has no connections: limit those of a principal")
+            raise InvalidArgument("a prefix has no connections: limit a principal's connections")
     if not limits:
         raise InvalidArgument(f"a quota must set at least one of {', '.join(LOWEST)}")
     for name, limit in sorted(limits.items()):

@@ -201,8 +201,8 @@ def check_running(subject: str) -> None:
     """Raise WrongContext during shutdown, when neither threads nor imports work."""
     if sys.is_finalizing():
         raise WrongContext(
-            f"{subject} cannot be used while the interpreter shuts down, as its threads do not run "
-            "any more: use and close it before the program ends, not in __del__"
+            f"{subject} cannot be used while the interpreter shuts down, as its threads do not "
+            "run any more: use and close it before the program exits, not in __del__"
         )
 
 

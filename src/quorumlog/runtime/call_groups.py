@@ -74,7 +74,7 @@ class CallGroups(Generic[K, Q, R]):
     async def send_alone(self, target: K, request: Q) -> R:
         responses = await self._send(target, [request])
         if not responses or responses[0] is None:
-            raise ProtocolError("the response of the node lacks the result of the request")
+            raise ProtocolError("the node's response has no result for the request")
         return responses[0]
 
     def _accepts(self, group: _Group[Q, R], size_bytes: int) -> bool:

@@ -376,7 +376,7 @@ class TableServer:
         if self.replica.state.requests.get(request_id) is not None:
             raise OutcomeUnknown(
                 "another attempt of a command was appended while this one was being refused: "
-                "repeat the command to get its result"
+                "retry the command to get its result"
             )
         self._refusals.add(request_id, refusal)
 

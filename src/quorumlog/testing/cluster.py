@@ -68,8 +68,8 @@ class Cluster:
             raise ConfigError(f"nodes must be 1 to {_MAX_NODES}, not {nodes}")
         if settings.get("stream_port", 0) != 0:
             raise ConfigError(
-                f"stream_port must be 0, not {settings['stream_port']}: leave it out, and the "
-                "cluster chooses a port for each node"
+                f"stream_port must be 0, not {settings['stream_port']}: omit it, and the cluster "
+                "chooses a port for each node"
             )
         for name in ("http", "kafka"):
             if settings.get(name, "off") not in ("auto", "off"):

@@ -341,7 +341,9 @@ async def test_no_change_of_an_operator_gives_an_unfit_node_a_replica(fault):
             lambda: nodes.drain_node("c", replicas=True),
             lambda: nodes.remove_node("c", replaced_by="d"),
         ):
-            with pytest.raises(UnsafeChange, match=r"needs object storage, but node-d (has|lacks)"):
+            with pytest.raises(
+                UnsafeChange, match=r"needs object storage, but node-d (has|is missing)"
+            ):
                 await change()
 
 

@@ -212,7 +212,7 @@ async def test_without_the_bucket_records_stay_on_the_disks():
     [
         (lambda: {"bucket": new_bucket()}, "node-c has not written to this node's bucket"),
         (lambda: {"bucket": None}, "node-c has not written to this node's bucket"),
-        (lambda: {"keys": KeyRing.generate("first")}, "node-c lacks this node's key 'first'"),
+        (lambda: {"keys": KeyRing.generate("first")}, "node-c is missing this node's key 'first'"),
     ],
 )
 @simulated

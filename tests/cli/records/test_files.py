@@ -125,7 +125,7 @@ def test_an_import_continues_after_each_lost_response(client, path, monkeypatch,
     monkeypatch.setattr(file_import.FileImport, "_commit", failing)
     outcomes = [load(path, *options) for _ in range(3)]
     assert [each.code for each in outcomes] == [1, 1, 0]
-    assert "repeating the command continues" in outcomes[0].err
+    assert "running the command again resumes" in outcomes[0].err
     assert "continued an earlier import" in outcomes[2].out
     assert numbers(client) == list(range(30))
 

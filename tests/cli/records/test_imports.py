@@ -72,7 +72,7 @@ def interrupted(topic, commits, *arguments):
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(file_import.FileImport, "_commit", failing)
-        assert "repeating the command continues" in topic.load(*arguments).err
+        assert "running the command again resumes" in topic.load(*arguments).err
 
 
 def advised_skip(outcome, position=0):

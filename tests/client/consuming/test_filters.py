@@ -56,5 +56,5 @@ async def test_followers_get_only_their_records_and_commit_after_the_others():
             assert [each.offset async for each in consumer] == [3]
         assert sent
         assert b"other" not in b"".join(sent)
-        with pytest.raises(InvalidArgument, match="leave out since"):
+        with pytest.raises(InvalidArgument, match="omit since"):
             client.consumer("t", group="g", key="k")

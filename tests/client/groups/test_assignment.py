@@ -322,7 +322,7 @@ async def test_wrong_arguments_are_refused_and_create_nothing(cluster, client):
     ):
         with pytest.raises(InvalidArgument):
             client.group_consumer(**{"topics": "t", "group": "g"} | wrong)
-    with pytest.raises(InvalidArgument, match="leave out"):
+    with pytest.raises(InvalidArgument, match="omit"):
         client.consumer("t", group="g", checkpoint="c")
     for opening in (client.consumer("missing", group="g"), client.queue("missing", "g")):
         with pytest.raises(UnknownTopic):

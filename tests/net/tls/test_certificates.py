@@ -56,7 +56,7 @@ def test_a_node_refuses_a_certificate_of_its_own_that_others_would_refuse(ours, 
         (ours.issue("old", "127.0.0.1", lifetime=EXPIRED), "old.pem has expired"),
         (trusting(foreign.node, ours.node), "not issued by an authority in .*ours/ca.pem"),
         (ours.issue("other", "other.example"), "other.pem is not valid for the host 127.0.0.1"),
-        (ours.client, "client.pem is not (that of a node|meant for this use)"),
+        (ours.client, "client.pem is not (a node certificate|meant for this use)"),
     ]:
         with pytest.raises(ConfigError, match=message):
             NodeCertificates(tls, host="127.0.0.1")

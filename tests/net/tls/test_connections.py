@@ -192,9 +192,9 @@ async def test_a_node_does_not_take_a_server_without_the_name_of_nodes_for_a_nod
     monkeypatch.setattr("quorumlog.net.tls.authority.NODE_NAME", "client.example")
     async with serving_unchecked(ours.issue("both", "127.0.0.1")) as address:
         with capture_logs() as logs:
-            with pytest.raises(Unavailable, match="is not that of a node"):
+            with pytest.raises(Unavailable, match="is not a node certificate"):
                 await calls.identify(address)
-            with pytest.raises(Unavailable, match="is not that of a node"):
+            with pytest.raises(Unavailable, match="is not a node certificate"):
                 await calls.call(address, "Announce", peer_pb2.Hello())
     await calls.close()
     assert [each["event"] for each in logs] == ["tls_failed"]

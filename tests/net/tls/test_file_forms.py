@@ -138,8 +138,8 @@ def test_other_formats_are_named(openssl, usual, files):
         ("key", openssl("ec -in ours-node.key -aes128 -passout pass:abcd"), "is encrypted"),
         ("key", openssl("pkey -in ours-node.key -pubout"), "it has only: PUBLIC KEY"),
         ("cert", openssl("req -new -key ours-node.key -subj /CN=a"), "only: CERTIFICATE REQUEST"),
-        ("cert", openssl.read("ours-node.pem"), "or lacks an intermediate certificate"),
-        ("ca", usual.ca + usual.ca[:200], "lacks a line -----END CERTIFICATE-----"),
+        ("cert", openssl.read("ours-node.pem"), "or an intermediate certificate is missing"),
+        ("ca", usual.ca + usual.ca[:200], "is missing the line -----END CERTIFICATE-----"),
         ("ca", b"".join([*lines, *lines[:2], *lines[3:]]), "certificate 2 in .* is damaged"),
     ]:
         with pytest.raises(ConfigError, match=cause) as raised:

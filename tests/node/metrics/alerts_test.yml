@@ -96,7 +96,7 @@ tests:
           - exp_labels: {job: quorumlog, severity: critical}
             exp_annotations:
               summary: "Some partitions have no leader, or their leader is not scraped."
-              description: "See `quorumlog cluster status`, and start a majority of their replicas. If they are lost for good, run `quorumlog cluster recover-partitions`."
+              description: "See `quorumlog cluster status`, and start a majority of their replicas. If they are permanently lost, run `quorumlog cluster recover-partitions`."
   - interval: 1m
     input_series:
       - {series: 'quorumlog_cluster_partitions{job="quorumlog",instance="a"}', values: 4x60}
@@ -207,7 +207,7 @@ tests:
           - exp_labels: {job: quorumlog, instance: a, reason: OVERLOADED, severity: warning}
             exp_annotations:
               summary: "a fails requests with OVERLOADED."
-              description: "See its log, and this reason in the reference of errors."
+              description: "See its log, and this reason in the error reference."
   - interval: 1m
     input_series:
       - {series: 'quorumlog_request_errors_total{job="quorumlog",instance="a",reason="OVERLOADED",method="m"}', values: 0+1x60}
@@ -480,7 +480,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorumlog, instance: a, severity: warning}
             exp_annotations:
-              summary: "The clock of a differs from that of a peer."
+              summary: "The clock of a differs from a peer's clock."
               description: "Synchronize the clocks of all nodes."
   - interval: 1m
     input_series:
@@ -579,7 +579,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorumlog, instance: a, part: files, severity: warning}
             exp_annotations:
-              summary: "a leaves out the part files of its metrics."
+              summary: "a omits the part files of its metrics."
               description: "See the event metrics_incomplete in its log."
   - interval: 1m
     input_series:
@@ -662,7 +662,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorumlog, instance: a, severity: warning}
             exp_annotations:
-              summary: "a cannot use its new files for TLS, and would not start with them."
+              summary: "a cannot use its new TLS files, and would not start with them."
               description: "See the cause in `quorumlog cluster status`, and correct the files."
   # The key was replaced a moment before the certificate.
   - interval: 1m
@@ -686,7 +686,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorumlog, severity: warning}
             exp_annotations:
-              summary: "The newest backup of the cluster is too old."
+              summary: "The newest cluster backup is too old."
               description: "See the output of `quorumlog cluster backup`, and check that it still runs."
   # The last backup has turned the limit off.
   - interval: 1m

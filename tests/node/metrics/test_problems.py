@@ -320,7 +320,7 @@ async def test_a_wrong_clock_and_frequent_elections(tmp_path, clock):
         own = nodes[0].host.clock._own_wall_ms.__self__
         own.ahead_s = HOUR_S
         (problem,) = await expect(client, "ClocksDisagree")
-        assert problem.message.startswith("the clock of a differs from those of most nodes")
+        assert problem.message.startswith("the clock of a differs from most nodes' clocks")
         own.ahead_s = 0
         await expect(client)
 

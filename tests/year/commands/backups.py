@@ -19,7 +19,7 @@ _DATA_FOLDER: Final = "logs"
 _GOES_BACK: Final = re.compile(r"(?P<topic>\S+)/(?P<partition>\d+): goes back to (?P<time>\S+),")
 _METADATA_GOES_BACK: Final = "the metadata: goes back"
 _NOT_IN_BACKUP: Final = re.compile(r"(?P<topic>\S+): this deleted topic is not in the backup")
-_MAY_LACK: Final = re.compile("may lack the records named above")
+_MAY_LACK: Final = re.compile("may be missing the records named above")
 
 
 async def back_up(office: Office) -> None:

@@ -213,8 +213,8 @@ class CheckedCall:
             cause = "the caller does not have a key of this node's gossip_keys"
         else:
             cause = (
-                f"the certificate {shown.subject} is not that of a node, because it lacks the DNS "
-                f"name {NODE_NAME}"
+                f"the certificate {shown.subject} is not a node certificate, because it does not "
+                f"have the DNS name {NODE_NAME}"
             )
         raise PermissionDenied(f"only nodes may call {self._method}, and {cause}")
 

@@ -34,7 +34,7 @@ from quorumlog.types import NodeId, RaftGroupId
 
 _NO_METADATA: Final = (
     "partitions can be recovered only while the cluster's metadata has a leader ({}): start its "
-    "voters. Only if most of them are lost for good, stop a surviving node and run `quorumlog "
+    "voters. Only if most of them are permanently lost, stop a surviving node and run `quorumlog "
     "cluster recover`"
 )
 

@@ -144,7 +144,7 @@ class TopicGuard:
         reports = (await self._broker.usage()).values()
         if any(groups.intersection(report.with_transactions) for report in reports):
             raise InvalidArgument(
-                f"topic {name!r} has had transactions of Kafka, so it cannot get a key index or "
+                f"topic {name!r} has had Kafka transactions, so it cannot get a key index or "
                 "become a table: copy its records to a new topic with that setting"
             )
 

@@ -84,14 +84,14 @@ def check_reassignments(
         raise UnsafeChange(
             f"{alone.list_names()}: the only replica does not answer "
             f"({alone.reason(metadata, alive)}), and its records would be lost: "
-            f"{alone.remedy(alive)}, or delete the topic. If the replica is lost for good, run "
+            f"{alone.remedy(alive)}, or delete the topic. If the replica is permanently lost, run "
             f"{_RECOVER}"
         )
     if without.names:
         raise UnsafeChange(
-            f"{without.list_names()} {without.has} no quorum "
-            f"({without.reason(metadata, alive)}), so no replica can be moved safely: "
-            f"{without.remedy(alive)} first. If the majority is lost for good, run {_RECOVER}"
+            f"{without.list_names()} {without.has} no quorum ({without.reason(metadata, alive)}), "
+            f"so no replica can be moved safely: {without.remedy(alive)} first. If the majority "
+            f"is permanently lost, run {_RECOVER}"
         )
     if unsafe.names:
         raise UnsafeChange(

@@ -70,7 +70,7 @@ class Registry:
         keys = self._storage.config.keys
         if keys and keys.active and fingerprint_of(keys, keys.active) not in fingerprints:
             raise ConfigError(
-                f"nothing is uploaded, because {name} lacks this node's key {keys.active!r}: "
+                f"nothing is uploaded, because {name} is missing this node's key {keys.active!r}: "
                 "start all nodes with the same key file"
             )
 

@@ -279,7 +279,7 @@ def exit_code_of_log(
     if any(records.reason == NOT_IN_BACKUP for records in left_out):
         way_out = "another backup to a new directory"
     print_note(
-        f"the result can be used, but lacks the records named above. To get them, restore "
+        "the result can be used, but is missing the records named above. To get them, restore "
         f"{way_out}. --allow-missing accepts the result",
         context.json,
     )

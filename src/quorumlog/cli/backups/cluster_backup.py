@@ -367,8 +367,8 @@ async def _back_up(context: CliContext, archive: "Archive", options: "Options") 
     if not taken.lacking or options.allow_missing:
         return True
     message = (
-        f"backup {manifest.id} lacks records of {plural(len(taken.lacking), 'partition')}. The "
-        "next backup copies them if a node can read them by then. If they are lost, add "
+        f"backup {manifest.id} is missing records of {plural(len(taken.lacking), 'partition')}. "
+        "The next backup copies them if a node can read them by then. If they are lost, add "
         "--allow-missing, or delete all records up to them with `quorumlog topic trim`"
     )
     print_error(message, StorageError.reason, {}, context.json)
@@ -715,7 +715,9 @@ class _Shortfalls:
     def exit_code(self) -> int:
         if not self.lines or self._allow_missing:
             return 0
-        print_note("the result can be used, but may lack the records named above", self._as_json)
+        print_note(
+            "the result can be used, but may be missing the records named above", self._as_json
+        )
         return INCOMPLETE
 
 

@@ -128,7 +128,7 @@ def remove(
     if lost:
         more = f" and {len(lost) - _MAX_NAMED:,} more" if len(lost) > _MAX_NAMED else ""
         print_note(
-            f"without {node}, these deleted topics lose their majority and cannot be brought back: "
+            f"without {node}, these deleted topics lose their majority and cannot be undeleted: "
             f"{', '.join(lost[:_MAX_NAMED])}{more}. To keep one, run `quorumlog topic undelete` "
             "before the node is removed",
             context.json,

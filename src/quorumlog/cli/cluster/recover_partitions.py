@@ -129,14 +129,20 @@ def _consequences(step: "PartitionRecovery") -> Iterator[str]:
     elif not step.is_table:
         yield "offsets jump ahead by some billions, so that consumers miss no new record"
     if not step.is_table:
-        yield "checkpoints, fencing tokens and the versions of keys go back with their records"
+        yield (
+            "checkpoints, fencing tokens and the versions of keys are rolled back with their "
+            "records"
+        )
     elif step.topic == KAFKA_TRANSACTIONS:
         yield (
             "Kafka transactions whose commit is lost are aborted where they are still open: "
             "restart the transactional producers"
         )
     elif step.topic.startswith((GROUP_TABLE, QUEUE_TABLE, SHARED_GROUPS)):
-        yield "committed offsets of consumer groups and queues may go back, so records are repeated"
+        yield (
+            "committed offsets of consumer groups and queues may be rolled back, so records are "
+            "redelivered"
+        )
     if step.is_table:
         yield (
             "revisions and lock tokens jump ahead, and leases cannot be renewed. A lock that was "

@@ -56,7 +56,7 @@ def notes_on_transactions(disk: Disk, report: RepairReport) -> list[str]:
     if any(isinstance(piece, Gap) for action in rewrites for piece in action.pieces):
         directories.add(report.directory)
     return [
-        f"{directory} has Kafka's transactions, and a lost batch may be the end of one. Its "
+        f"{directory} has Kafka transactions, and a lost batch may be the end of one. Its "
         "records, and perhaps those of its producer's next transaction, then count as aborted "
         "here, even if they are committed in other partitions. A node logs that as "
         "kafka_transaction_lost"

@@ -255,8 +255,8 @@ class Planner:
                 continue
             if overlap(file.sample, other.sample):
                 raise InvalidArgument(
-                    f"{file.label}the file shares many rows with {other.input.name}: leave out "
-                    "one of them, or import each with a command of its own"
+                    f"{file.label}the file shares many rows with {other.input.name}: omit one of "
+                    "them, or import each with a command of its own"
                 )
 
     def _records_of(self, earlier: Import) -> str:

@@ -56,7 +56,7 @@ class Request:
         if resumes and (self.compression or self.fencing_token):
             raise click.UsageError(
                 "an import that stores its progress cannot use --compression or --fencing-token: "
-                "leave them out, or pass --no-resume"
+                "omit them, or pass --no-resume"
             )
         if self.skip_records and (self.again or not resumes or len(files) > 1):
             raise click.UsageError(

@@ -147,7 +147,7 @@ class ImportTally:
 
     def sentence(self) -> str:
         """Describe what the topic has after a failure."""
-        advice = "repeating the command continues the import"
+        advice = "running the command again resumes the import"
         if not self.imported:
             return advice if self.is_in_doubt else "nothing was appended"
         count = ("at least " if self.is_in_doubt else "") + plural(self.imported, "record")

@@ -64,8 +64,9 @@ def _no_metadata_leader(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator
         yield _Finding(
             "the metadata has no leader, so this status may be outdated",
             "Start the nodes that are down, and check that the nodes can connect to one another. "
-            "Only if a majority is lost for good, stop a surviving node and run `quorumlog cluster "
-            "recover` on its machine: that can lose acknowledged records, and cannot be undone.",
+            "Only if a majority is permanently lost, stop a surviving node and run `quorumlog "
+            "cluster recover` on its machine: that can lose acknowledged records, and cannot be "
+            "undone.",
         )
 
 
@@ -82,7 +83,7 @@ def _without_leader(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Fi
             describe = command_line("quorumlog topic describe {}", topic)
             action += f" `{describe}` shows their nodes."
         if info.has_majority:
-            action += " If they are lost for good, run `quorumlog cluster recover-partitions`."
+            action += " If they are permanently lost, run `quorumlog cluster recover-partitions`."
         yield _Finding(message, action)
 
 
@@ -221,7 +222,7 @@ def _replicas_closed(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_F
 def _clocks_disagree(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
     for node in info.nodes:
         if node.clock == "disputed":
-            message = f"the clock of {_name(node)} differs from those of most nodes"
+            message = f"the clock of {_name(node)} differs from most nodes' clocks"
             if node.clock_ahead_ms is not None:
                 message += f": {_lead_or_lag(node.clock_ahead_ms)} {_name_of(info, info.node_id)}"
             yield _Finding(message, "Synchronize the clocks of all nodes.", node.id)

@@ -73,14 +73,14 @@ def _finish_all() -> None:
             if future is not None and future.done() and not future.cancelled():
                 report = future.result()
             else:
-                report = each._take_loss_report("the program ended without closing the producer")
+                report = each._take_loss_report("the program exited without closing the producer")
             if report is not None:
                 warn_of_loss(report, may_raise=False)
 
 
 async def _finish(submitter: Submitter) -> str | None:
     await submitter._deliver()
-    return submitter._take_loss_report("the program ended")
+    return submitter._take_loss_report("the program exited")
 
 
 before_program_end(_finish_all)

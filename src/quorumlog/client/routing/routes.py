@@ -148,7 +148,7 @@ class Routes:
             _log.warning(
                 "event_times_sent_below_level",
                 topic=topic,
-                hint="nodes before release 0.3 store event times, but leave them out of dead "
+                hint="nodes before release 0.3 store event times, but omit them from dead "
                 "letters, reads by key, HTTP and Records/Read: raise the feature level",
             )
 

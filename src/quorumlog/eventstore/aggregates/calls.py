@@ -43,7 +43,7 @@ def finish(coroutine: Coroutine[Any, Any, T]) -> T:
         coroutine.send(None)
     except StopIteration as end:
         return cast(T, end.value)
-    raise InvariantViolation("a call for threads has waited for an event loop")
+    raise InvariantViolation("a synchronous call has waited for an event loop")
 
 
 class ThreadCalls:

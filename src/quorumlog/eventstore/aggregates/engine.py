@@ -377,7 +377,7 @@ class Engine(Generic[S]):
             return repeated or self._aggregate(await self._states.current(key), appended)
         except Unavailable as error:
             raise OutcomeUnknown(
-                f"the events are stored, but the state after them cannot be read ({error}): repeat "
+                f"the events are stored, but the state after them cannot be read ({error}): retry "
                 "the command with the same ids"
             ) from error
 

@@ -149,7 +149,7 @@ class Cells:
             return False
         if not self._has_noted_empty_row:
             self._has_noted_empty_row = True
-            outcome = "become records of nulls" if self._keeps_empty_rows else "are left out"
+            outcome = "become records of nulls" if self._keeps_empty_rows else "are skipped"
             self._notify(f"line {number} has only empty cells: such rows {outcome}")
         return self._keeps_empty_rows
 

@@ -125,7 +125,7 @@ class FileSurvey:
                 width = position + 1
         if width < len(columns):
             notify(
-                f"the columns after number {width} have no name and no content: they are left out"
+                f"the columns after number {width} have no name and no content: they are skipped"
             )
         return choose_types(columns[:width], layout.dialect.separator, options, notify)
 

@@ -58,8 +58,8 @@ class LastLine:
         self._source.end_at(self._start_of_last_line())
         self.is_whole = self.is_waiting = True
         self._notify(
-            "the last line has no end yet, so it waits for the next import: if it is complete, add "
-            "a newline and repeat the command"
+            "the last line has no end yet, so it waits for the next import: if it is complete, "
+            "add a newline and run the command again"
         )
 
     def without_half_row(self, blocks: Iterator[Block]) -> Iterator[Block]:

@@ -265,9 +265,9 @@ def _range_index(file: ParquetFile, notify: Notify) -> dict[str, _AddedColumn]:
     if name in file.schema.names or count != file.row_count:
         # A program has changed the rows and kept the metadata, or has written several frames.
         notify(
-            f"the index of pandas in the metadata ({values}) does not fit the file, so it is left "
-            "out: to keep it, write the file with index=True (pandas) or "
-            "preserve_index=True (pyarrow)"
+            f"the pandas index in the metadata ({values}) does not fit the file, so it is "
+            "skipped: to keep it, write the file with index=True (pandas) or preserve_index=True "
+            "(pyarrow)"
         )
         return {}
     return {name: lambda numbers: [str(values[number - 1]) for number in numbers]}

@@ -71,7 +71,7 @@ EVENT_TIME: Final = optional(
     "The event time of the records, in milliseconds since 1970.",
 )
 IDEMPOTENCY_KEY: Final = optional(
-    "Idempotency-Key", BYTES, "A repetition of the request with this text appends nothing."
+    "Idempotency-Key", BYTES, "A retry of the request with this text appends nothing."
 )
 _KEY: Final = optional("key", BYTES, "The key of the records. It chooses their partition.")
 _PARTITION: Final = optional("partition", PARTITION_NUMBER, "Append to this partition.")

@@ -174,9 +174,7 @@ def checked(name: str, text: str) -> str:
     value is invalid."""
     definition = DEFINITIONS.get(name)
     if definition is None:
-        raise invalid(
-            f"there is no topic setting {name[:100]!r}: correct its name, or leave it out"
-        )
+        raise invalid(f"there is no topic setting {name[:100]!r}: correct its name, or omit it")
     text = text.strip()
     if len(text) > _MAX_VALUE_CHARACTERS:
         raise invalid(
@@ -231,7 +229,7 @@ def _expectation(name: str, definition: Definition, text: str) -> str | None:
             expected = f"a list of {' and '.join(words)}"
         case Kind.STRING if name == _FORMAT_VERSION:
             is_right = bool(re.fullmatch(r"(0\.11|[1-9]\.[0-9]+)(\.[0-9]+)*(-IV[0-9]+)?", text))
-            expected = "a release of Kafka from 0.11 on, such as 3.0-IV1"
+            expected = "a Kafka release from 0.11 on, such as 3.0-IV1"
         case Kind.STRING:
             is_right = text in words
             expected = f"one of {', '.join(words)}"

@@ -143,16 +143,16 @@ def why_untrue(name: str, text: str, config: TopicConfig, replicas: int) -> str 
         case names.FLUSH_MS if may_wait_for_disk and float(text) < FSYNC_INTERVAL_MS:
             return set_fsync
         case names.UNCLEAN if is_true:
-            return "only a replica with all committed records can lead: leave it out"
+            return "only a replica with all committed records can lead: omit it"
         case names.DELETES_UPLOADED if is_true:
             return (
-                f"uploaded records stay until their retention ends: leave it out. {names.REMOTE} "
-                "can be set to false without it, and `quorumlog topic trim` deletes records"
+                f"uploaded records stay until their retention ends: omit it. {names.REMOTE} can "
+                "be set to false without it, and `quorumlog topic trim` deletes records"
             )
         case names.DEAD_LETTERS if is_true:
-            return "share groups are not supported: leave it out"
+            return "share groups are not supported: omit it"
         case names.LEADER_THROTTLE | names.FOLLOWER_THROTTLE if text:
-            return "replication is not throttled for single replicas: leave it out"
+            return "replication is not throttled for single replicas: omit it"
     return None
 
 

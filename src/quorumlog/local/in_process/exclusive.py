@@ -178,7 +178,7 @@ def _in_use(path: str) -> LogLocked:
         )
     return LogLocked(
         f"another process has {path} for itself, with exclusive=1 or as `quorumlog serve`: wait "
-        "until it has ended. Processes can share a directory if none of them uses exclusive=1"
+        "until it has exited. Processes can share a directory if none of them uses exclusive=1"
     )
 
 

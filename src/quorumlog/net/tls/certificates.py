@@ -353,13 +353,16 @@ def problem_of(error: ssl.SSLCertVerificationError, name: str, files: Tls) -> st
     if error.verify_code in _OTHER_NAME:
         return _not_for(name)
     if error.verify_code in _UNKNOWN_ISSUER:
-        return f"was not issued by an authority in {files.ca}, or lacks an intermediate certificate"
+        return (
+            f"was not issued by an authority in {files.ca}, or an intermediate certificate is "
+            "missing"
+        )
     return _PROBLEMS.get(error.verify_code, f"is invalid ({error.verify_message})")
 
 
 def _not_for(name: str) -> str:
     if name == NODE_NAME:
-        return f"is not that of a node, because it lacks the DNS name {NODE_NAME}"
+        return f"is not a node certificate, because it does not have the DNS name {NODE_NAME}"
     return f"is not valid for the host {name}"
 
 

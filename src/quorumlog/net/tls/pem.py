@@ -144,7 +144,9 @@ def _blocks(
         raise ConfigError(f"{path} must contain {wanted} in the PEM format, but {cause}")
     for label, _, end in blocks:
         if label in labels and not end:
-            raise ConfigError(f"{path} lacks a line -----END {label}-----: copy the file again")
+            raise ConfigError(
+                f"{path} is missing the line -----END {label}-----: copy the file again"
+            )
     return found
 
 

@@ -72,8 +72,8 @@ _ERASURE_OBSTACLES: Final = {
     ),
     "folder": (
         "the folder {folder} of an earlier cluster still has them",
-        "Remove that folder from the bucket when no other cluster and no backup of a node needs "
-        "it. This partition has copied all its objects.",
+        "Remove that folder from the bucket when no other cluster and no node backup needs it. "
+        "This partition has copied all its objects.",
     ),
 }
 """By the cause in the metric: what is wrong, and what to do."""
@@ -208,7 +208,7 @@ def _requests_fail(node: NodeFacts) -> Iterator[Finding]:
         if reason in SERVER_ERRORS and count / window_s > _MAX_ERRORS_PER_S:
             yield Finding(
                 f"{node.name} has failed {count:,} requests with {reason} in the last 5 minutes",
-                "See its log, and this reason in the reference of errors.",
+                "See its log, and this reason in the error reference.",
             )
 
 
@@ -478,7 +478,7 @@ def _backup_too_old(node: NodeFacts) -> Iterator[Finding]:
     max_age_s = node.metrics.value(f.BACKUP_MAX_AGE)  # 0: no limit was set
     if 0 < max_age_s < node.metrics.value(f.BACKUP_AGE):
         yield Finding(
-            f"the newest backup of the cluster is older than {timedelta(seconds=max_age_s)}",
+            f"the newest cluster backup is older than {timedelta(seconds=max_age_s)}",
             "See the output of `quorumlog cluster backup`, and check that it still runs.",
             of_node=False,
         )

@@ -157,11 +157,13 @@ FOLLOWERS_BEHIND = _gauge(
     "peer",
 )
 FOLLOWER_LAG_RECORDS = _gauge(
-    "quorumlog_follower_lag_records", "Estimate of the records that these replicas lack.", "peer"
+    "quorumlog_follower_lag_records",
+    "Estimate of the records that these replicas are missing.",
+    "peer",
 )
 FOLLOWER_LAG_SECONDS = _gauge(
     "quorumlog_follower_lag_seconds",
-    "Longest time for which one of these replicas has lacked a record.",
+    "Longest time for which one of these replicas has been missing a record.",
     "peer",
 )
 
@@ -186,7 +188,7 @@ DISK_FULL = _gauge("quorumlog_disk_full", "1 while the node refuses records for 
 CORRUPTIONS = _counter("quorumlog_corruptions_total", "Times that the node found a damaged log.")
 DAMAGED_ONLY_COPIES = _gauge(
     "quorumlog_damaged_only_copies",
-    "Open partitions with one replica in which the node has found damage since its start.",
+    "Open partitions with one replica in which the node has found corruption since its start.",
 )
 EXPIRED_RECORDS = _counter(
     "quorumlog_retention_deleted_records_total", "Offsets that this node deleted as leader."
@@ -267,7 +269,7 @@ OTHER_CLUSTER_NODES = _gauge(
 )
 CLOCK_OFFSET = _gauge(
     "quorumlog_peer_clock_offset_seconds",
-    "Time by which the wall clock of the peer is ahead of that of this node.",
+    "Time by which the wall clock of the peer is ahead of this node's clock.",
     "peer",
 )
 
@@ -402,6 +404,6 @@ LIMIT_MAXIMUM = _gauge("quorumlog_limit_maximum", "The value of that limit.", "l
 CATALOG.begin_section("Scrapes")
 SCRAPE_FAILURES = _counter(
     "quorumlog_scrape_failures_total",
-    "Times that a part of the metrics was left out, because it failed or its disk hung.",
+    "Times that a part of the metrics was skipped, because it failed or its disk hung.",
     "part",
 )

@@ -187,7 +187,9 @@ class ReplicaRepair:
         usable = [path for path in ends if path == directory or ends[path].index > changed_at]
         self._files = max(usable, key=lambda path: (ends[path].term, ends[path].index))
         what = "its log" if self._files == directory else f"the log in {self._files}"
-        sentence = f"let the replica vote with {what}, although it may lack acknowledged records"
+        sentence = (
+            f"let the replica vote with {what}, although it may be missing acknowledged records"
+        )
         report.actions.append(Reinstate(sentence, self._files))
 
     def _is_end_lost(self, verified: Verified) -> bool:

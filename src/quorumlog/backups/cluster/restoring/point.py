@@ -120,7 +120,7 @@ class Point:
         if lost and (not ids or backup in lost):
             raise NotFound(lost[backup if backup in lost else max(lost)])
         if not ids or (backup and backup not in ids):
-            which = f"backup {backup}" if backup else "complete backup of a cluster"
+            which = f"backup {backup}" if backup else "complete cluster backup"
             raise NotFound(f"{archive.location} has no {which}")
         if backup:
             ids = ids[: ids.index(backup) + 1]

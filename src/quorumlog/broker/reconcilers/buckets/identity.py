@@ -507,8 +507,8 @@ class BucketIdentity:
             return BucketReport()
         return BucketReport(
             fault=BucketFault.MISSING_KEY,
-            reason=f"lacks the key {missing[0]!r}, with which objects in the bucket are encrypted: "
-            "start it with a key file that has this key",
+            reason=f"is missing the key {missing[0]!r}, with which objects in the bucket are "
+            "encrypted: start it with a key file that has this key",
         )
 
     def _missing_keys(self) -> list[str]:

@@ -166,9 +166,10 @@ class Recognition:
             return Verdict(reason="retention may have just removed the objects that it looks for")
         return Verdict(
             is_wrong=True,
-            reason=f"has a bucket without the cluster's newest objects, such as {newest[0]}: start "
-            "it with the --object-storage that has them, or copy all objects to its bucket. If "
-            "the bucket is right and they are lost for good, store an empty object with this name",
+            reason=f"has a bucket without the cluster's newest objects, such as {newest[0]}: "
+            "start it with the --object-storage that has them, or copy all objects to its "
+            "bucket. If the bucket is right and they are permanently lost, store an empty "
+            "object with this name",
         )
 
     def _unknown_partition(self, reports: Collection[BucketReport]) -> str:

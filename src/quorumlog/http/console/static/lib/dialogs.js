@@ -65,7 +65,7 @@ export function confirmButton(title, action, { subject = "group", kind = "danger
       await action();
     } catch (error) {
       const isUndecided = error instanceof ApiError && UNDECIDED.includes(error.code);
-      const advice = `The change may have been made. Check the ${subject} before you repeat it.`;
+      const advice = `The change may have been made. Check the ${subject} before you retry.`;
       const message = failure(error, isUndecided ? advice : "");
       if (dialog.open) update(problem, message);
       else showDialog(new AbortController().signal, "prompt", title, message);
