@@ -234,7 +234,7 @@ async def check_that_only_one_partition_waits(shop, topic, keys, repair):
                 shop.add(b"%d" % number, topic=topic, key=key)
             # The cluster has the first row.
             await until(lambda n=number: shop.row_count() == len(shop.failed()) == n - 1)
-        assert {(row.is_refused, "nearly full" in row.error) for row in shop.failed()} == {
+        assert {(row.is_refused, "accepts no" in row.error) for row in shop.failed()} == {
             (False, True)
         }
         for _ in range(8):
