@@ -2,8 +2,8 @@
 
 All of them run the same node, so word a message to be right for all. Advice that needs a cluster
 stands in a sentence that begins with "In a cluster". Where that is not enough,
-:func:`advise_locally` chooses by the type of the error. ``tests/protocol/test_wording.py`` finds the
-messages that would confuse a user without a cluster.
+:func:`advise_locally` chooses by the type of the error. ``tests/protocol/test_wording.py`` finds
+the messages that would confuse a user without a cluster.
 """
 
 from typing import Final, TypeVar

@@ -3,10 +3,10 @@
 Many operators have no Prometheus, so ``quorumlog cluster status`` must show what its alerts would.
 Each alert of ``monitoring/alerts.yml`` about one node therefore has a *condition* here, with the
 same limits: a function that reads the node's metrics, and yields a :class:`Finding` for each case.
-``tests/node/metrics/test_conditions.py`` gives the alert and the condition the same series. The rules
-about the whole cluster are in ``client/admin/problems.py``, and that about open transactions in
-``api/admin/open_transactions.py``. ``api/admin/cluster_status.py`` has those that need the reports
-of several nodes, and that about two replicas.
+``tests/node/metrics/test_conditions.py`` gives the alert and the condition the same series. The
+rules about the whole cluster are in ``client/admin/problems.py``, and that about open transactions
+in ``api/admin/open_transactions.py``. ``api/admin/cluster_status.py`` has those that need the
+reports of several nodes, and that about two replicas.
 
 ``problems.py`` calls :func:`problems_of`. :data:`CONDITIONS` at the end lists all conditions.
 
