@@ -6,8 +6,9 @@ BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 PYTEST := $(BIN)/python -m pytest $(PYTEST_FLAGS)
 ONE_SHARE := $(if $(SHARE),--share=$(SHARE))
+ADD_CHANGED := $(if $(CHANGED),--add-changed $(if $(CI_BASE),--changed-since='$(CI_BASE)'))
 JOBS ?= 2
-MARKERS ?= not slow and not long
+MARKERS ?= core
 SEEDS ?= 1000
 START ?= 0
 MINUTES ?= inf
@@ -22,9 +23,12 @@ PARTITIONS ?= 20000
 # The tests start hundreds of Python processes. Without bytecode each would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
 
+##@ Set up and try
+
 .PHONY: help
 help: ## Show this list
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  %-11s %s\n", $$1, $$2}'
+	@awk -F ':.*## ' '/^##@ / {printf "%s%s\n", n++ ? "\n" : "", substr($$0, 5)} \
+		/^[a-z-]+:.*## / {printf "  %-11s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: setup
 setup: $(STAMP) ## Make .venv and install quorumlog and its tools in it
@@ -45,8 +49,15 @@ orders: setup ## A replicated state machine: three nodes, orders over HTTP, a ki
 dev: setup ## A local three-node cluster in this terminal, until Ctrl-C
 	@$(BIN)/quorumlog dev
 
+.PHONY: clean
+clean: ## Remove .venv, caches and what the demo left; data of `serve` and `dev` stays
+	rm -rf $(VENV) .venv-* .cache .run dist build site .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	find . -name __pycache__ -type d -prune -exec rm -rf {} +
+
+##@ Check a change
+
 .PHONY: test
-test: setup ## Check, then all tests but the slowest (JOBS=2 cores)
+test: setup ## Run `check`, and the tests of data safety and of the main paths (JOBS=2 cores)
 	@$(MAKE) --no-print-directory --jobs $(JOBS) check bytecode
 	@$(MAKE) --no-print-directory pytest
 
@@ -56,33 +67,9 @@ test: setup ## Check, then all tests but the slowest (JOBS=2 cores)
 bytecode: setup
 	@$(BIN)/python -m pytest --collect-only >/dev/null 2>&1 || true
 
-.PHONY: pytest
-pytest: setup ## The tests of `test` alone. With another Python: PYTHON=python3.15 VENV=.venv-3.15
-	@# One worker more than cores: the one with the tests that start nodes mostly waits.
-	$(PYTEST) -n $$(($(JOBS) + 1)) --dist worksteal -q -m "$(MARKERS)" $(ONE_SHARE)
-
-.PHONY: thorough
-thorough: setup ## What `test` leaves out: the slowest tests, and more seeds and points of failure. A part of it: SHARE=1/4
-	@$(MAKE) --no-print-directory pytest MARKERS="long and not slow" SHARE=
-	THOROUGH=1 $(PYTEST) -n $(JOBS) --dist worksteal -q --timeout 600 -m slow $(ONE_SHARE) \
-		--ignore tests/kafka_comparison
-	THOROUGH=1 $(PYTEST) -n $(JOBS) --dist worksteal -q --timeout 600 -m "not slow" $(ONE_SHARE) \
-		$$(grep -rl --include='test_*.py' support.thorough tests)
-
-.PHONY: sweeps
-sweeps: setup ## Interrupt each call of the client at all its points, not only at a sample. A part of it: SHARE=1/4
-	THOROUGH=1 $(PYTEST) -n $(JOBS) --dist worksteal -q --timeout 0 $(ONE_SHARE) tests/interruptions
-
 .PHONY: quick
-quick: setup ## The tests of one area without those that start nodes: AREA=client
+quick: setup ## The tests of one folder, except slow ones and those that start nodes: AREA=client
 	$(PYTEST) -q -n $(JOBS) -m "not cluster and not slow" tests/$(AREA)
-
-.PHONY: lowest
-lowest: ## All tests with the lowest releases of the dependencies that pyproject.toml allows, in .venv-lowest
-	@mkdir -p .cache
-	@$(PYTHON) tools/lowest.py >.cache/lowest.txt
-	@PIP_CONSTRAINT=.cache/lowest.txt PYTHON="$(PYTHON)" VENV=.venv-lowest bash tools/setup.sh
-	.venv-lowest/bin/python -m pytest -n $$(($(JOBS) + 1)) --dist worksteal -q
 
 .PHONY: check
 check: setup ## Lint, types, import contracts, generated code
@@ -94,26 +81,38 @@ check: setup ## Lint, types, import contracts, generated code
 	$(BIN)/python tools/blocking.py --check
 	$(BIN)/python tools/exports.py --check
 
-.PHONY: pages
-pages: setup ## Write the pages and the classes for threads, which are generated from the code
-	$(BIN)/python tools/command_line_page.py
-	$(BIN)/python tools/configuration_page.py
-	$(BIN)/python tools/metrics_page.py
-	$(BIN)/python tools/http_page.py
-	$(BIN)/python tools/permissions_page.py
-	$(BIN)/python tools/dashboard.py
-	$(BIN)/python tools/blocking.py
-	$(BIN)/python tools/exports.py
-
-.PHONY: docs
-docs: pages ## Build the site of the documentation in site/, and install its generator first
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group docs
-	$(BIN)/python -m tools.docs_site
-
 .PHONY: format
-format: setup ## Put code into the form that `check` demands
+format: setup ## Format the code, and fix what the linter can
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
+
+.PHONY: pytest
+pytest: setup ## The tests of `test` alone. With another Python: PYTHON=python3.15 VENV=.venv-3.15
+	@# One worker more than cores: the one with the tests that start nodes mostly waits.
+	$(PYTEST) -n $$(($(JOBS) + 1)) --dist worksteal -q -m "$(MARKERS)" $(ONE_SHARE)
+
+##@ More tests
+
+.PHONY: thorough
+thorough: setup ## All other tests, and more seeds and points of failure. SHARE=1/4 runs a part; CHANGED=1 adds changed packages to it
+	@$(MAKE) --no-print-directory pytest MARKERS="not core and not slow" SHARE=
+	THOROUGH=1 $(PYTEST) -n $(JOBS) --dist worksteal -q --timeout 600 -m slow $(ONE_SHARE) $(ADD_CHANGED) \
+		--ignore tests/kafka_comparison
+	THOROUGH=1 $(PYTEST) -n $(JOBS) --dist worksteal -q --timeout 600 -m "not slow" $(ONE_SHARE) \
+		$$(grep -rl --include='test_*.py' support.thorough tests)
+
+.PHONY: cluster
+cluster: setup ## The tests with real processes only
+	$(PYTEST) -q tests/cluster
+
+.PHONY: comparison
+comparison: setup ## Run Kafka clients against a real Kafka and against quorumlog, and compare what they see
+	@# In one process, because the scenarios share the brokers.
+	$(PYTEST) -q -rs tests/kafka_comparison
+
+.PHONY: deployment
+deployment: setup ## Check the files in deploy/, and run their commands in namespaces. Names the tools that are missing
+	$(PYTEST) -q -rs tests/deploy
 
 FASTSTREAM := packages/quorumlog-faststream
 
@@ -141,32 +140,36 @@ console: playwright $(NODE_TOOLS)/package.json ## The web console: lint, types, 
 	$(NODE_BIN)/tsc --project tools/console
 	$(PYTEST) -q tests/browser
 
-.PHONY: screenshots
-screenshots: playwright ## Take the pictures of the web console in docs/console again. Needs Chromium
-	PYTHONPATH=src:tests:. $(BIN)/python tools/console/screenshots.py
+.PHONY: lowest
+lowest: ## All tests with the lowest releases of the dependencies that pyproject.toml allows, in .venv-lowest
+	@mkdir -p .cache
+	@$(PYTHON) tools/lowest.py >.cache/lowest.txt
+	@PIP_CONSTRAINT=.cache/lowest.txt PYTHON="$(PYTHON)" VENV=.venv-lowest bash tools/setup.sh
+	.venv-lowest/bin/python -m pytest -n $$(($(JOBS) + 1)) --dist worksteal -q
 
-.PHONY: cluster
-cluster: setup ## The tests with real processes only
-	$(PYTEST) -q tests/cluster
+.PHONY: mutants
+mutants: setup ## Put known bugs back: the simulators and tests have to find each. RECORD_SEEDS=1 saves the seeds that do
+	$(PYTEST) -q -n $(JOBS) --dist worksteal --timeout 1800 -m mutants
 
-.PHONY: comparison
-comparison: setup ## Run Kafka's clients against a real Kafka and against quorumlog, and compare what they see
-	@# In one process, because the scenarios share the brokers.
-	$(PYTEST) -q -rs tests/kafka_comparison
-
-.PHONY: deployment
-deployment: setup ## Check the files in deploy/, and run their commands in namespaces. Names the tools that are missing
-	$(PYTEST) -q -rs tests/deploy
-
-.PHONY: chaos
-chaos: setup ## Kill, pause, cut off real nodes while records flow: SECONDS=60 for each kind, PIPELINE_ROUNDS=100
-	CHAOS_SECONDS=$(SECONDS) PIPELINE_ROUNDS=$(or $(PIPELINE_ROUNDS),100) $(PYTEST) -q tests/cluster/test_pipeline.py tests/cluster/test_chaos.py tests/cluster/test_coordination_chaos.py tests/cluster/test_group_chaos.py tests/local/test_chaos.py --timeout 0
+##@ Search for bugs
 
 .PHONY: sim
 sim: setup ## Simulate whole clusters: SEEDS=1000 START=0 JOBS=2 MINUTES=inf
 	@# With all objects in huge pages, seeds take 10 to 20 % less time in a virtual machine.
 	PYTHONMALLOC=malloc GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=268435456 \
 	PYTHONPATH=src:tests $(BIN)/python -m sim --seeds $(SEEDS) --start $(START) --jobs $(JOBS) --minutes $(MINUTES)
+
+.PHONY: storage
+storage: setup ## Crash logs, and fail and fill their disks: SEEDS=1000 START=0 JOBS=2
+	PYTHONPATH=src:tests $(BIN)/python -m sim.storage --seeds $(SEEDS) --start $(START) --jobs $(JOBS)
+
+.PHONY: bootstrap
+bootstrap: setup ## Let nodes form clusters while everything breaks: SEEDS=1000 START=0 JOBS=2
+	PYTHONPATH=src:tests $(BIN)/python -m sim.forming --seeds $(SEEDS) --start $(START) --jobs $(JOBS)
+
+.PHONY: streams
+streams: setup ## Let the streams of nodes and clients switch, stall and break: SEEDS=1000 START=0 JOBS=2
+	PYTHONPATH=src:tests $(BIN)/python -m sim.streams --seeds $(SEEDS) --start $(START) --jobs $(JOBS)
 
 .PHONY: year
 year: SEEDS = 1
@@ -180,51 +183,40 @@ accidents: setup ## Lose, empty or put back each kind of file, and follow the ad
 	PYTHONPATH=src:tests:. $(BIN)/python -m year.accidents --seeds $(SEEDS) --start $(START) \
 		$(if $(WORLD),--world $(WORLD)) $(if $(ONLY),--only '$(ONLY)') $(if $(SAMPLE),--sample $(SAMPLE)) $(if $(LOG),--log)
 
-.PHONY: scale
-scale: setup ## Simulate a large cluster, and measure what its metadata costs: NODES=30 PARTITIONS=20000
-	PYTHONPATH=src:tests $(BIN)/python -m sim.scale --nodes $(NODES) --partitions $(PARTITIONS)
+.PHONY: chaos
+chaos: setup ## Kill, pause, cut off real nodes while records flow: SECONDS=60 for each kind, PIPELINE_ROUNDS=100
+	CHAOS_SECONDS=$(SECONDS) PIPELINE_ROUNDS=$(or $(PIPELINE_ROUNDS),100) $(PYTEST) -q tests/cluster/test_pipeline.py tests/cluster/test_chaos.py tests/cluster/test_coordination_chaos.py tests/cluster/test_group_chaos.py tests/local/test_chaos.py --timeout 0
 
-.PHONY: bootstrap
-bootstrap: setup ## Let nodes form clusters while everything breaks: SEEDS=1000 START=0 JOBS=2
-	PYTHONPATH=src:tests $(BIN)/python -m sim.forming --seeds $(SEEDS) --start $(START) --jobs $(JOBS)
-
-.PHONY: streams
-streams: setup ## Let the streams of nodes and clients switch, stall and break: SEEDS=1000 START=0 JOBS=2
-	PYTHONPATH=src:tests $(BIN)/python -m sim.streams --seeds $(SEEDS) --start $(START) --jobs $(JOBS)
-
-.PHONY: gossip
-gossip: SEEDS = 3
-gossip: setup ## Measure gossip in virtual time, tables and plot: SEEDS=3 SIZES=3,5,10,25,50,100,200 HOURS=1 JOBS=2
-	@mkdir -p .cache
-	PYTHONPATH=src:tests $(BIN)/python -m sim.gossip.table --seeds $(SEEDS) --sizes $(SIZES) --hours $(HOURS) --jobs $(JOBS) --plot .cache/gossip.svg
+.PHONY: sweeps
+sweeps: setup ## Interrupt each call of the client at all its points, not only at a sample. A part of it: SHARE=1/4
+	THOROUGH=1 $(PYTEST) -n $(JOBS) --dist worksteal -q --timeout 0 $(ONE_SHARE) tests/interruptions
 
 .PHONY: fuzz
 fuzz: setup ## Fuzz every decoder with atheris, which it installs: SECONDS=60
 	@$(BIN)/python -c 'import atheris' 2>/dev/null || $(BIN)/python -m pip install --quiet 'atheris>=3,<4'
 	PYTHONPATH=src:tests $(BIN)/python -m fuzz --seconds $(SECONDS)
 
-.PHONY: storage
-storage: setup ## Let logs die in every way there is: SEEDS=1000 START=0 JOBS=2
-	PYTHONPATH=src:tests $(BIN)/python -m sim.storage --seeds $(SEEDS) --start $(START) --jobs $(JOBS)
+.PHONY: explore
+explore: setup ## Let Hypothesis look for new examples; what it finds becomes an @example
+	HYPOTHESIS_PROFILE=explore $(PYTEST) -n $(JOBS) --dist worksteal -q
 
 .PHONY: tla
 tla: setup ## Check traces of the Raft cores against their TLA+ specification: TRACES=50 START=0
 	@bash tools/tla.sh
 	PYTHONPATH=src:tests $(BIN)/python -m tla --traces $(TRACES) --start $(START)
 
-.PHONY: explore
-explore: setup ## Let Hypothesis look for new examples; what it finds becomes an @example
-	HYPOTHESIS_PROFILE=explore $(PYTEST) -n $(JOBS) --dist worksteal -q
+##@ Generate
 
-.PHONY: mutants
-mutants: setup ## Put known bugs back: the simulators and tests have to find each. RECORD_SEEDS=1 saves the seeds that do
-	$(PYTEST) -q -n $(JOBS) --dist worksteal --timeout 1800 -m mutants
-
-.PHONY: bench
-bench: setup ## Measure, and write docs/benchmarks.md: ONLY=steady, compressed, transactions, soak, reading, readers, storage, eventstore, directory, replay, objects, subscriptions, eventsourcing, replicated, client, tls, permissions, quotas, coordination, groups, partitions, workers, consumers, discovery, metrics or peers
-	@# What cannot be installed is skipped, with a message.
-	-$(if $(filter steady transactions reading peers eventsourcing,$(or $(ONLY),peers)),$(BIN)/python -m pip install --quiet --group bench)
-	$(BIN)/python -m bench $(ONLY) $(if $(ROUNDS),--rounds $(ROUNDS))
+.PHONY: pages
+pages: setup ## Write the generated pages and the synchronous classes
+	$(BIN)/python tools/command_line_page.py
+	$(BIN)/python tools/configuration_page.py
+	$(BIN)/python tools/metrics_page.py
+	$(BIN)/python tools/http_page.py
+	$(BIN)/python tools/permissions_page.py
+	$(BIN)/python tools/dashboard.py
+	$(BIN)/python tools/blocking.py
+	$(BIN)/python tools/exports.py
 
 .PHONY: proto
 proto: setup ## Generate the protobuf code again, after a change of a .proto
@@ -235,7 +227,29 @@ codecs: setup ## Generate the codecs of Kafka's messages again. Needs Maven, whi
 	@bash tools/kafka.sh
 	$(BIN)/python tools/kafka_messages.py
 
-.PHONY: clean
-clean: ## Remove .venv, caches and what the demo left; data of `serve` and `dev` stays
-	rm -rf $(VENV) .venv-* .cache .run dist build site .mypy_cache .ruff_cache .pytest_cache .hypothesis
-	find . -name __pycache__ -type d -prune -exec rm -rf {} +
+.PHONY: docs
+docs: pages ## Build the documentation site in site/, and install its generator first
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group docs
+	$(BIN)/python -m tools.docs_site
+
+.PHONY: screenshots
+screenshots: playwright ## Take the pictures of the web console in docs/console again. Needs Chromium
+	PYTHONPATH=src:tests:. $(BIN)/python tools/console/screenshots.py
+
+##@ Measure
+
+.PHONY: bench
+bench: setup ## Measure, and write docs/benchmarks.md: ONLY=steady, compressed, transactions, soak, reading, readers, storage, eventstore, directory, replay, objects, subscriptions, eventsourcing, replicated, client, tls, permissions, quotas, coordination, groups, partitions, workers, consumers, discovery, metrics or peers
+	@# What cannot be installed is skipped, with a message.
+	-$(if $(filter steady transactions reading peers eventsourcing,$(or $(ONLY),peers)),$(BIN)/python -m pip install --quiet --group bench)
+	$(BIN)/python -m bench $(ONLY) $(if $(ROUNDS),--rounds $(ROUNDS))
+
+.PHONY: scale
+scale: setup ## Simulate a large cluster, and measure what its metadata costs: NODES=30 PARTITIONS=20000
+	PYTHONPATH=src:tests $(BIN)/python -m sim.scale --nodes $(NODES) --partitions $(PARTITIONS)
+
+.PHONY: gossip
+gossip: SEEDS = 3
+gossip: setup ## Measure gossip in virtual time, tables and plot: SEEDS=3 SIZES=3,5,10,25,50,100,200 HOURS=1 JOBS=2
+	@mkdir -p .cache
+	PYTHONPATH=src:tests $(BIN)/python -m sim.gossip.table --seeds $(SEEDS) --sizes $(SIZES) --hours $(HOURS) --jobs $(JOBS) --plot .cache/gossip.svg

@@ -48,7 +48,7 @@ _STDERR = pytest.StashKey[int]()
 
 
 def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
-    for name in ("durations", "shares", "skips"):
+    for name in ("durations", "risks", "shares", "skips"):
         pluginmanager.import_plugin(f"support.{name}")
 
 

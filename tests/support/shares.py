@@ -1,21 +1,29 @@
 """With ``--share=2/4``, pytest runs the second of four shares of the selected tests.
 
 A hash of its id assigns a test to a share, so the test stays there when other tests are added.
+``--add-changed`` adds tests of the packages that have changed, as ``changes.py`` chooses them.
 """
 
 import argparse
 import hashlib
 import re
+import subprocess
+from collections import Counter
 from dataclasses import dataclass
+from fractions import Fraction
 from typing import Any, Final
 
 import pytest
+
+from support import changes
 
 IN_EVERY_SHARE: Final = re.compile(r"tests/kafka/(?!.*takes_turns)|tests/upgrade/.*0[._]4")
 """These tests do not take turns: the Kafka port, and upgrades from the last release. A very long
 test of the port has ``takes_turns`` in its id."""
 
-_LEFT_OUT = pytest.StashKey[int]()
+_WEIGHTS = pytest.StashKey[dict[str, Fraction]]()
+_COMMIT = pytest.StashKey[str]()
+_SUMMARY = pytest.StashKey[list[str]]()
 
 
 @dataclass(frozen=True)
@@ -43,6 +51,27 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--share", type=Share.parse, metavar="K/N", help="Run only share K of N of the tests."
     )
+    parser.addoption(
+        "--add-changed",
+        action="store_true",
+        help="Add tests of changed packages to the share, within a budget.",
+    )
+    parser.addoption(
+        "--changed-since",
+        metavar="COMMIT",
+        help=f"The base for --add-changed. Default: the last {changes.RECENT_COMMITS} commits.",
+    )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if not config.getoption("add_changed"):
+        return
+    try:
+        base = config.getoption("changed_since")
+        config.stash[_WEIGHTS] = changes.changed_folders(config.rootpath, base)
+        config.stash[_COMMIT] = changes.git(config.rootpath, "rev-parse", "HEAD").strip()
+    except subprocess.CalledProcessError as error:
+        raise pytest.UsageError(f"--add-changed cannot read the history: {error.stderr}") from None
 
 
 # Last, so that only tests are counted which the markers have selected.
@@ -51,28 +80,47 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     share = config.getoption("share")
     if share is None:
         return
-    left_out = [item for item in items if not share.includes(item.nodeid)]
-    items[:] = [item for item in items if share.includes(item.nodeid)]
-    config.hook.pytest_deselected(items=left_out)
-    config.stash[_LEFT_OUT] = len(left_out)
+    others = {item.nodeid for item in items if not share.includes(item.nodeid)}
+    summary = []
+    if _WEIGHTS in config.stash:
+        weights = config.stash[_WEIGHTS]
+        added = changes.choose(others, weights, config.stash[_COMMIT])
+        others -= added
+        summary = _describe_changed(added, others, weights)
+    summary.append(
+        f"share {share.number} of {share.count}: {len(others)} tests are left to the other shares"
+    )
+    config.hook.pytest_deselected(items=[item for item in items if item.nodeid in others])
+    items[:] = [item for item in items if item.nodeid not in others]
+    config.stash[_SUMMARY] = summary
     if hasattr(config, "workeroutput"):
-        config.workeroutput["left_out"] = len(left_out)
+        config.workeroutput["share_summary"] = summary
+
+
+def _describe_changed(added: set[str], others: set[str], weights: dict[str, Fraction]) -> list[str]:
+    ran = Counter(map(changes.folder_of, added))
+    omitted = Counter(map(changes.folder_of, others))
+    return [
+        f"changed packages: {len(added)} tests are added, for an estimated "
+        f"{sum(map(changes.estimate_s, added))} s of a budget of {changes.BUDGET_S} s",
+        *(
+            f"  {folder}: {ran[folder]} added, {omitted[folder]} did not fit"
+            for folder in sorted(weights)
+            if ran[folder] or omitted[folder]
+        ),
+    ]
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_testnodedown(node: Any) -> None:
     """With several workers, only they collect the tests. One that has crashed reports nothing."""
     output = getattr(node, "workeroutput", {})
-    if "left_out" in output:
-        node.config.stash[_LEFT_OUT] = output["left_out"]
+    if "share_summary" in output:
+        node.config.stash[_SUMMARY] = output["share_summary"]
 
 
 def pytest_terminal_summary(
     terminalreporter: pytest.TerminalReporter, config: pytest.Config
 ) -> None:
-    if _LEFT_OUT in config.stash:
-        share = config.getoption("share")
-        terminalreporter.write_line(
-            f"share {share.number} of {share.count}: "
-            f"{config.stash[_LEFT_OUT]} tests are left to the other shares"
-        )
+    for line in config.stash.get(_SUMMARY, []):
+        terminalreporter.write_line(line)
