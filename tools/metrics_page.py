@@ -10,7 +10,7 @@ PAGE = Path(__file__).parents[1] / "docs" / "reference" / "metrics.md"
 
 INTRODUCTION = f"""# Metrics
 
-Nodes serve these metrics on `/metrics`, and clients have those of the last section.
+Nodes serve these metrics on `/metrics`, except for the client metrics of the last section.
 [Monitoring](../operations/monitoring.md#metrics) describes how to collect them. Labels are in
 braces.
 

@@ -175,7 +175,7 @@ def test_a_disk_is_full(operator):
         producer.send(b"again")
 
 
-def test_a_disk_is_damaged(operator):
+def test_a_disk_has_corrupt_data(operator):
     *_, third = operator.cluster()
     third.kill()
     segments = max((sorted(each.glob("*.log")) for each in third.data.glob("groups/*")), key=len)

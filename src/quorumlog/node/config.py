@@ -76,9 +76,9 @@ class NodeConfig:
     all. To encrypt the gossip of a running cluster, set ``none`` on all nodes, then ``outgoing``,
     then ``both``."""
     advertise: str = ""
-    """HOST:PORT at which other nodes and clients reach this node's gRPC endpoint. Port 0: that of
-    ``listen``. Empty: the same as ``listen``. Required when ``listen`` is 0.0.0.0 or [::], or when
-    ports are mapped."""
+    """HOST:PORT at which other nodes and clients reach this node's gRPC endpoint. Port 0: the port
+    of ``listen``. Empty: the same as ``listen``. Required when ``listen`` is 0.0.0.0 or [::], or
+    when ports are mapped."""
     join: tuple[str, ...] = ()
     """Gossip endpoints of any nodes of the cluster: HOST:PORT, dns+a://HOST:PORT (all addresses of
     the name) or dns+srv://_SERVICE._PROTOCOL.NAME."""
@@ -131,9 +131,9 @@ class NodeConfig:
     """Log output of ``quorumlog serve``. ``console``: for people. ``json``: one object per line.
     ``auto``: ``console`` on a terminal, otherwise ``json``."""
     gossip_advertise: str = ""
-    """HOST:PORT at which other nodes reach this node's gossip endpoint. Port 0: that of ``gossip``.
-    Empty: the address of ``gossip``, or the host of ``advertise`` when ``gossip`` listens on all
-    interfaces. A host name is resolved once, when the node starts."""
+    """HOST:PORT at which other nodes reach this node's gossip endpoint. Port 0: the port of
+    ``gossip``. Empty: the address of ``gossip``, or the host of ``advertise`` when ``gossip``
+    listens on all interfaces. A host name is resolved once, when the node starts."""
     stream_port: int | None = None
     """TCP port, on the host of ``listen``, to which nodes and Python clients move their busy gRPC
     streams for a lower latency. If they cannot reach it, they stay on gRPC. Set it to open the port
@@ -177,16 +177,16 @@ class NodeConfig:
     go to the log of the node."""
     initial_feature_level: str = field(default="", kw_only=True)
     """Feature level of a cluster that this node forms: see docs/operations/upgrade.md. ``0.3``:
-    nodes of release 0.3 can join it. Empty: that of this release. It has no effect on an existing
+    nodes of release 0.3 can join it. Empty: the highest level. It has no effect on an existing
     cluster."""
     kafka: str = field(default="", kw_only=True)
-    """HOST:PORT at which the node serves Kafka's clients: see docs/guides/kafka.md. Port 0 takes a
+    """HOST:PORT at which the node serves Kafka clients: see docs/guides/kafka.md. Port 0 takes a
     free port. Empty: none."""
     kafka_advertise: str = field(default="", kw_only=True)
-    """HOST:PORT at which Kafka's clients reach this node. Empty: ``kafka``, with the host of
+    """HOST:PORT at which Kafka clients reach this node. Empty: ``kafka``, with the host of
     ``advertise`` if that listens on all interfaces."""
     kafka_auto_partitions: int = field(default=1, kw_only=True)
-    """Number of partitions of a topic that is created because a client of Kafka asks for it. 0:
+    """Number of partitions of a topic that is created because a Kafka client asks for it. 0:
     such topics are not created."""
     object_storage: str = field(default="", kw_only=True)
     """Bucket for the old records of topics with local retention, the same on every node: see

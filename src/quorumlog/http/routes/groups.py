@@ -73,7 +73,7 @@ async def list_groups(call: Call) -> object:
     returns=extended(schema_of(GroupInfo), "GroupInfo", lag=INTEGER),
 )
 async def describe_group(call: Call) -> object:
-    """Return the members of a group, and its position and lag in each partition."""
+    """Return the members of a group, and its committed offset and lag in each partition."""
     await call.reserve()
     return documents.group_document(await call.client.group(call[_GROUP]).describe())
 
@@ -86,7 +86,7 @@ async def describe_group(call: Call) -> object:
     returns=DELETED,
 )
 async def delete_group(call: Call) -> object:
-    """Delete a group without members, and its positions. Dead-letter topics remain."""
+    """Delete a group without members, and its committed offsets. Dead-letter topics remain."""
     await call.client.group(call[_GROUP]).delete()
     return {"deleted": call[_GROUP]}
 
@@ -113,7 +113,7 @@ async def drop_topic(call: Call) -> object:
     returns=_RESET,
 )
 async def reset_group(call: Call) -> object:
-    """Move the positions of a group without members in a topic."""
+    """Reset the committed offsets of a group without members in a topic."""
     resets = await call.client.group(call[_GROUP]).reset(
         call[TOPIC], call[_TO], partitions=call[_PARTITIONS] or None, dry_run=call[_DRY_RUN]
     )

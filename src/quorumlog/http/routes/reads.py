@@ -133,7 +133,7 @@ _NEEDS: Final = ["Log/Fetch"]
     returns=_PAGE,
 )
 async def read(call: Call) -> object:
-    """Return a page of records. Those of one partition are in order.
+    """Return a page of records, in order within each partition.
 
     With `since`, `before`, `key` or `contains`, a page also ends after one second, so it may be
     empty. Repeat the request with them and its `cursor` until `at_end` is true.

@@ -140,7 +140,7 @@ async def _commit_if(
     returns=array_of(object_of("Table", name=STRING, is_internal=BOOLEAN)),
 )
 async def list_tables(call: Call) -> object:
-    """List all tables. Internal ones are those of locks, groups, message ids and outboxes."""
+    """List all tables. Internal ones hold locks, groups, message ids and outboxes."""
     return [
         {"name": name, "is_internal": is_internal_table(name)} for name in await table_names(call)
     ]
@@ -343,7 +343,7 @@ async def _send(call: Call, changes: Sequence[Change[bytes]], first: WatchCursor
 async def list_locks(call: Call) -> object:
     """List the locks, semaphores and elections that have holders, each with its first 10.
 
-    Those of `client.lock` and `quorumlog lock` are in the table `quorumlog-locks`.
+    `client.lock` and `quorumlog lock` use the table `quorumlog-locks`.
     """
     request = pb.ListLocksRequest(prefix=call[_PREFIX], after=call[_AFTER], limit=call[LIMIT])
     page = Page(call[LIMIT])

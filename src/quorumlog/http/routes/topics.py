@@ -158,8 +158,8 @@ async def describe_topic(call: Call) -> object:
     returns=schema_of(TopicConsumers),
 )
 async def list_consumers(call: Call) -> object:
-    """List the checkpoints of a topic, and those of its groups and queues that the caller may
-    read, with their lag."""
+    """List a topic's checkpoints, and its groups and queues that the caller may read, with their
+    lag."""
     await call.reserve()
     layout = await call.identify(call[TOPIC])
     return await consumers_of(call.client, call[TOPIC], text_of(layout.id))
@@ -209,10 +209,10 @@ def _config(call: Call) -> dict[str, Any]:
 
 @route("DELETE", _PATH, TOPIC, _FORCE, needs=["Admin/DeleteTopic"], returns=_DELETION)
 async def delete_topic(call: Call) -> object:
-    """Delete a topic or a table, and all of its records. Those of a topic stay on the disks for
+    """Delete a topic or a table, and all of its records. A topic stays on the disks for
     the cluster's `keep_deleted_s`, or until it is purged.
 
-    `is_kept` says whether `POST /v1/deleted-topics/{topic}/undelete` can bring it back, until
+    `is_kept` says whether `POST /v1/deleted-topics/{topic}/undelete` can undelete it, until
     `kept_until_ms`. It is null if that is not known, or if a full disk may purge the topic at once.
     `note` says the same for people, with the reason.
     """
@@ -226,7 +226,7 @@ def _utc_text(time_ms: int) -> str:
 
 @route("GET", "/v1/deleted-topics", needs=["Admin/ListTopics"], returns=array_of(_SUMMARY))
 async def list_deleted_topics(call: Call) -> object:
-    """List the deleted topics that can be brought back."""
+    """List the deleted topics that can be undeleted."""
     return await _summaries(call, await all_topics(call, deleted=True))
 
 
@@ -239,7 +239,7 @@ async def list_deleted_topics(call: Call) -> object:
     returns=_INFO,
 )
 async def undelete_topic(call: Call) -> object:
-    """Bring back a deleted topic with its records. Without `id`, the one deleted last."""
+    """Undelete a topic with its records. Without `id`, the one deleted last."""
     topic = await call.client.undelete_topic(
         call[TOPIC], topic_id=call[_ID], new_name=call[_NEW_NAME]
     )

@@ -78,7 +78,7 @@ TOPIC_SIZE = _gauge(
     "quorumlog_topic_size_bytes", "Size of the segments of all replicas on this node.", "topic"
 )
 
-CATALOG.begin_section("Kafka's transactions")
+CATALOG.begin_section("Kafka transactions")
 OPEN_TRANSACTION_AGE = _gauge(
     "quorumlog_topic_open_transaction_seconds",
     "Age of the oldest open transaction in the partitions that this node leads, or 0. Only topics "
@@ -185,7 +185,7 @@ DISK_DELAY = _gauge(
 DISK_SIZE = _gauge("quorumlog_disk_size_bytes", "Size of the file system of the data directory.")
 DISK_FREE = _gauge("quorumlog_disk_free_bytes", "Space in it that the node can use.")
 DISK_FULL = _gauge("quorumlog_disk_full", "1 while the node refuses records for lack of space.")
-CORRUPTIONS = _counter("quorumlog_corruptions_total", "Times that the node found a damaged log.")
+CORRUPTIONS = _counter("quorumlog_corruptions_total", "Times that the node found a corrupt log.")
 DAMAGED_ONLY_COPIES = _gauge(
     "quorumlog_damaged_only_copies",
     "Open partitions with one replica in which the node has found corruption since its start.",
@@ -244,7 +244,7 @@ WRONG_BUCKET = _gauge(
 )
 LOST_OBJECTS = _gauge(
     "quorumlog_object_storage_lost_objects",
-    "Objects that are missing, damaged or archived, of the partitions that this node checks.",
+    "Objects that are missing, corrupt or archived, of the partitions that this node checks.",
 )
 
 CATALOG.begin_section("Gossip and peers")
@@ -331,9 +331,7 @@ TABLE_KEYS = _gauge("quorumlog_table_keys", "Keys of the table, at its leader.",
 TABLE_MEMORY = _gauge(
     "quorumlog_table_memory_bytes", "Estimate of the memory of the replica on this node.", "table"
 )
-LEASES = _gauge(
-    "quorumlog_table_leases", "Leases, including those of locks, at the leader.", "table"
-)
+LEASES = _gauge("quorumlog_table_leases", "Leases, including lock leases, at the leader.", "table")
 EXPIRED_LEASES = _counter(
     "quorumlog_table_expired_leases_total",
     "Leases that this node ended as leader, because they were not renewed.",
