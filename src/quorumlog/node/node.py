@@ -107,9 +107,9 @@ from quorumlog.replication.core.ready import Event
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.logger import get_logger, set_level
+from quorumlog.runtime.pinned_disk import PinnedDisk
 from quorumlog.runtime.system import (
     SystemClock,
-    SystemDisk,
     ThreadExecutor,
     descriptor_limit,
 )
@@ -907,7 +907,7 @@ class Node(KeepsFormerNames):
     # -- parts that the node of `quorumlog.testing` keeps in memory ------------------------------
 
     def _new_disk(self) -> Disk:
-        return SystemDisk()
+        return PinnedDisk()
 
     def _new_key_stores(self) -> KeyStores:
         return SqliteKeyStores(f"{self._directory}/{KEY_INDEXES}")

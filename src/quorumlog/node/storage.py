@@ -34,6 +34,7 @@ from quorumlog.protocol.workers import is_further_worker
 from quorumlog.replication.group_list import GroupList, list_path_of
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.pinned_disk import PinnedDisk
 from quorumlog.runtime.system import ThreadExecutor
 
 _log = get_logger(__name__)
@@ -212,6 +213,8 @@ async def hold_directory(
     )
     for each in executors:
         stack.callback(each.close)
+    if isinstance(disk, PinnedDisk):
+        await executors[0].run(lambda: disk.pin(os.path.dirname(data.groups)))
     return data
 
 

@@ -39,10 +39,10 @@ from quorumlog.replication.host import HARD_STATE_THREADS, GroupHost
 from quorumlog.replication.log_trimming import LogTrimming
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.pinned_disk import PinnedDisk
 from quorumlog.runtime.system import (
     PathArgument,
     SystemClock,
-    SystemDisk,
     ThreadExecutor,
     absolute_path,
     has_free_descriptor,
@@ -149,7 +149,7 @@ class Replicated:
         """Create and start the parts of this node. ``stack`` closes them in the reverse order."""
         config = self.config
         executor = ThreadExecutor(_DISK_THREADS)
-        disk = SystemDisk()
+        disk = PinnedDisk()
         clock = SystemClock()
         hard_state_executor = ThreadExecutor(HARD_STATE_THREADS)
         stack.callback(executor.close)
