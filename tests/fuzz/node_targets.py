@@ -85,7 +85,7 @@ def _check_claim(data: bytes) -> None:
     disk.make_directory("data")
     disk.open(_CLAIM_PATH, create=True).write_at(0, [data])
     with suppress(WrongCluster):
-        check_not_claimed(disk, "data", NodeId("a"))
+        check_not_claimed(disk, "data", NodeId("a"), "a:7400")
 
 
 def _configs() -> list[bytes]:

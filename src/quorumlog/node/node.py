@@ -243,10 +243,12 @@ class Node(KeepsFormerNames):
         self.name = config.name or f"node-{self.node_id[:8]}"
         self._directory = parent_of(self._data.groups)
         self._is_new = not self._data.identity.cluster_id
-        await executor.run(lambda: check_not_claimed(disk, self._directory, self.node_id))
 
         # The ports are bound before gossip starts, because the tags have their addresses.
         sockets = await self._bind_ports(stack, executor)
+        await executor.run(
+            lambda: check_not_claimed(disk, self._directory, self.node_id, self.address)
+        )
         self._create_peer_connections(stack, sockets.streams)
         await self._start_gossip(stack, gossip_keys)
 

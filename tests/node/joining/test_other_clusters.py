@@ -53,10 +53,10 @@ def test_a_stored_claim_stops_only_the_node_that_has_yielded(tmp_path):
     disk, directory = SystemDisk(), str(tmp_path)
     save_claim(disk, directory, "new", Claim("old", "b:1"))
     with pytest.raises(WrongCluster, match="gossip address of the node at b:1"):
-        check_not_claimed(disk, directory, "new")
-    check_not_claimed(disk, directory, "the member, whose disk was mounted meanwhile")
+        check_not_claimed(disk, directory, "new", "a:1")
+    check_not_claimed(disk, directory, "the member, whose disk was mounted meanwhile", "a:1")
     (tmp_path / claims.CLAIM_NAME).write_text("[")
-    check_not_claimed(disk, directory, "new")
+    check_not_claimed(disk, directory, "new", "a:1")
 
 
 class OldCluster:
@@ -97,7 +97,7 @@ async def test_a_call_from_before_the_node_had_a_cluster_counts():
     old.member_address = "another-name-of-a:1"
     others = watcher(old, NEW)
     others.called_by(HELLO)
-    assert await others.watch("new") == Claim("old", "b:1", has_leader=True)
+    assert await others.watch("new") == Claim("old", "b:1", "", "", True, "a:1")
 
 
 @simulated
@@ -113,7 +113,7 @@ async def test_gossip_counts_only_if_that_cluster_lists_the_address():
     assert old.asked == ["b:1"]
     old.member_address = "a:1"
     others.member_changed(GOSSIPING)
-    assert await watching == Claim("old", "b:1", "b:2", "lost", has_leader=True)
+    assert await watching == Claim("old", "b:1", "b:2", "lost", True, "a:1")
 
 
 @simulated
@@ -243,6 +243,19 @@ async def test_a_new_cluster_can_take_the_address_after_the_old_one_has_stopped(
     await site.nodes["b"].close()
     await in_shell(advised(raised.value, "rm"))
     await (await site.start("a", "new")).wait_ready(60)
+
+
+@pytest.mark.slow
+async def test_a_node_that_has_yielded_starts_at_another_address(site):
+    for node in [await site.start(name) for name in "ab"]:
+        await node.wait_ready(60)
+    await site.nodes["a"].close()
+    node = await site.start("a", "new")
+    with pytest.raises(WrongCluster, match="at another address"):
+        await node.wait_ready(60)
+    await node.close()
+    await (await site.start("c", "new", join=())).wait_ready(60)
+    assert not (site.directory / "new" / claims.CLAIM_NAME).exists()
 
 
 @pytest.mark.slow

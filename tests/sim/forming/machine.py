@@ -231,7 +231,7 @@ class Machine:
         )
         identity = self.identity = data.identity
         world.checker.read(self.name, identity)
-        claims.check_not_claimed(self.disk, DATA_DIRECTORY, identity.node_id)
+        claims.check_not_claimed(self.disk, DATA_DIRECTORY, identity.node_id, self.address)
         peers = GrpcPeers(
             node_id=identity.node_id,
             process_id=world.new_id(),

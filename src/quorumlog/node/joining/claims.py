@@ -33,6 +33,7 @@ class Claim:
         address, gossip_address: those of the node that has told this. The second may be empty.
         member: the id of the member. Empty: not known.
         has_leader: the metadata of that cluster has a leader, so a majority of it runs.
+        claimed_address: the address of this node at that time.
     """
 
     cluster_id: str
@@ -40,6 +41,7 @@ class Claim:
     gossip_address: str = ""
     member: str = ""
     has_leader: bool = False
+    claimed_address: str = ""
 
     def how_to_join(self) -> str:
         """Return the flag with which a new node joins that cluster, for use in a sentence."""
@@ -89,7 +91,8 @@ def refusal(claim: Claim, directory: str) -> WrongCluster:
         "If the member's disk is not mounted, mount it and start the node again. If the member's "
         f"data is lost, run `mkdir {aside} && mv {shell_word(directory)}/* {aside}`, start the "
         f"node with {claim.how_to_join()}, and then remove the lost member with {claim.removal()}. "
-        "If you want a new cluster at this address, stop all nodes of the other one, run "
+        "If this is meant to be a new cluster, start the node at another address. To keep the "
+        "address, stop all nodes of the other cluster, run "
         f"`rm {shell_word(f'{directory}/{CLAIM_NAME}')}`, and start the node again"
     )
 
@@ -100,8 +103,8 @@ def save_claim(disk: Disk, directory: str, node: NodeId, claim: Claim) -> None:
     replace_file(disk, f"{directory}/{CLAIM_NAME}", json.dumps(tree, indent=2).encode())
 
 
-def check_not_claimed(disk: Disk, directory: str, node: NodeId) -> None:
-    """Raise WrongCluster if ``node`` has yielded before. This blocks."""
+def check_not_claimed(disk: Disk, directory: str, node: NodeId, address: str) -> None:
+    """Raise WrongCluster if ``node`` has yielded ``address`` before. This blocks."""
     path = f"{directory}/{CLAIM_NAME}"
     if not disk.exists(path):
         return
@@ -111,7 +114,12 @@ def check_not_claimed(disk: Disk, directory: str, node: NodeId) -> None:
             tree = json.loads(file.read_at(0, file.size_bytes()))
         finally:
             file.close()
-        error = refusal(Claim(**tree["claim"]), directory)
+        claim = Claim(**tree["claim"])
+        if claim.claimed_address not in ("", address):
+            # The node has moved, as a pod does. The file must not stop it once it is established.
+            disk.remove(path)
+            return
+        error = refusal(claim, directory)
         # The member's own disk gets the file if it is mounted while the new node runs.
         is_own = tree["node_id"] == node
     except (OSError, ValueError, LookupError, TypeError):

@@ -196,6 +196,7 @@ class OtherClusters:
             gossip_address=found.gossip_address or suspect.gossip_address,
             member=suspect.member,
             has_leader=bool(metadata.leader),
+            claimed_address=self._address,
         )
 
     # -- reports -------------------------------------------------------------------------------
