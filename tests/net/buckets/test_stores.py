@@ -101,6 +101,15 @@ async def test_an_error_with_the_status_200_is_no_success(proxy, open_proxied, m
             await bucket.put(name, b"22")
 
 
+async def test_a_policy_that_forbids_reads_allows_writes(proxy, open_proxied):
+    bucket = open_proxied()
+    await bucket.put("a", b"1")
+    proxy.fault = lambda method, _: (403, "AccessDenied") if method == "GET" else None
+    await bucket.put("b", b"2")
+    proxy.fault = lambda method, _: None
+    assert await bucket.get("b") == b"2"
+
+
 # -- what providers require or lack ------------------------------------------------------------
 
 

@@ -17,6 +17,7 @@ import posixpath
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
+from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -138,15 +139,21 @@ class CloudBucket:
                     raise
 
     async def _confirm(self, verb: str, name: str, size_bytes: int | None = None) -> None:
-        """Raise Unavailable unless the object exists, and has ``size_bytes`` if that is known."""
+        """Raise Unavailable unless the object exists, and has ``size_bytes`` if that is known.
+        Without the permission to read, the store's first response has to do."""
         found_bytes = None
         # Not HEAD, whose Content-Length a proxy may replace. Readers depend on ranges anyway.
         options: Any = {} if size_bytes == 0 else {"range": (0, 1)}
         async with self._call(verb, name):
-            with suppress(FileNotFoundError):
-                response = await obstore.get_async(self._store, name, options=options)
-                found_bytes = response.meta["size"]
-                await response.bytes_async()  # so that the connection can be used again
+            try:
+                with suppress(FileNotFoundError):
+                    response = await obstore.get_async(self._store, name, options=options)
+                    found_bytes = response.meta["size"]
+                    await response.bytes_async()  # so that the connection can be used again
+            except BaseError as error:
+                if Failure.of(error).status == HTTPStatus.FORBIDDEN:
+                    return
+                raise
         if found_bytes is None or size_bytes not in (None, found_bytes):
             found = (
                 "is missing"
