@@ -146,3 +146,30 @@ async def test_the_only_copy_of_a_deleted_topic_whose_node_is_down_stays(site):
         await asyncio.sleep(2)
         taken = await site.back_up(is_full=True, keep_s=0)
     assert (taken.dropped, first.id in taken.notes[-1]) == ([], True)
+
+
+@at_a_site
+async def back_up_without_a_deleted_topic(site, folder, has_earlier_copy):
+    await site.client.alter_cluster(keep_deleted_s=3600)
+    await site.client.create_topic("orders", replicas=1)
+    await site.send("orders", b"one")
+    if has_earlier_copy:
+        await site.back_up()
+    (holder,) = site.cluster.metadata.partition("orders", 0).replicas
+    await site.client.delete_topic("orders")
+    site.cluster.crash(site.cluster.nodes[holder])
+    await asyncio.sleep(2)
+    await site.back_up()
+    save(site, folder)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_earlier_copy", [False, True])
+def test_the_list_names_the_incomplete_copy_of_a_deleted_topic(tmp_path, capsys, has_earlier_copy):
+    back_up_without_a_deleted_topic(folder=tmp_path, has_earlier_copy=has_earlier_copy)
+    capsys.readouterr()
+    assert run(["cluster", "backups", str(tmp_path), "--json"]) == 1
+    *earlier, last = json.loads(capsys.readouterr().out)["backups"]
+    assert [each["lacking"] for each in earlier] == [[]] * has_earlier_copy
+    (line,) = last["lacking"]
+    assert line.startswith("orders/0 (deleted): may")

@@ -58,6 +58,8 @@ class LackingSearch:
         self._never_uploaded: set[RaftGroupId] = set()
         """A partition keeps its catalog for ever, so these had none in earlier backups either."""
         self._names: dict[RaftGroupId, str] = {}
+        self._incomplete: dict[str, list[RaftGroupId]] | None = None
+        """The incomplete copies of deleted topics, by backup."""
 
     async def of(self, manifest: Manifest) -> Lacking:
         """Return what this backup lacks. Raises Corrupt, Unavailable."""
@@ -87,7 +89,10 @@ class LackingSearch:
                 holes[group] = [Offsets(catalog.start_offset, entry.start.next_offset)]
 
         await for_each(suspects, examine)
-        unnamed = {*holes, *manifest.unavailable} - self._names.keys()
+        if self._incomplete is None:
+            self._incomplete = await self._archive.incomplete_groups()
+        incomplete = self._incomplete.get(manifest.id, [])
+        unnamed = {*holes, *manifest.unavailable, *incomplete} - self._names.keys()
         if unnamed:
             metadata = MetadataState()  # without it, partitions have only numbers
             with suppress(StorageError, NotFound):
@@ -98,6 +103,11 @@ class LackingSearch:
             lines.append(
                 unavailable_text(self._names[group], manifest.logs[group].end, manifest.id)
             )
+        lines += (
+            f"{self._names[group]}: may be missing records, because most of its nodes were down "
+            f"during backup {manifest.id}. The next backup copies them if the nodes are back"
+            for group in incomplete
+        )
         return Lacking(lines)
 
     def _suspects_in(self, manifest: Manifest) -> list[RaftGroupId]:

@@ -7,7 +7,7 @@ location has these objects, where GROUP is the number of a Raft group:
 ``logs/ID/GROUP-NUMBER``   an object that the backup ID has written. It never changes
 ``logs/ID/pack-NUMBER``    the same, with small parts of many logs
 ``backups/ID.json.gz``     the manifest of a complete backup, which is written last
-``completed/ID``           empty: the manifest was written, so its loss can be noticed
+``completed/ID``           the manifest was written. It names incomplete copies of deleted topics
 ``unfinished/ID.json.gz``  how far a backup has come, so that the next one can continue there
 ``damaged/ID/NAME``        empty: a part was found to be damaged, so the next backup replaces it
 =========================  =====================================================================
@@ -22,6 +22,7 @@ tells which older objects are needed. Objects with other names are never changed
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
@@ -44,6 +45,7 @@ from quorumlog.backups.cluster.stored.repeating import repeated
 from quorumlog.errors import Conflict, Corrupt, NotFound, Unavailable
 from quorumlog.ports import Bucket
 from quorumlog.runtime.tasks import for_each
+from quorumlog.types import RaftGroupId
 
 T = TypeVar("T")
 
@@ -108,8 +110,21 @@ class Archive:
             for each in sorted(lost)
         }
 
-    async def note_completed(self, backup: str) -> None:
-        await self.write(f"{_COMPLETED}/{backup}", b"")
+    async def note_completed(self, backup: str, incomplete: Iterable[RaftGroupId]) -> None:
+        """``incomplete`` are the partitions of deleted topics that may be missing records. Release
+        0.4 would refuse a manifest that names them."""
+        await self.write(f"{_COMPLETED}/{backup}", " ".join(map(str, sorted(incomplete))).encode())
+
+    async def incomplete_groups(self) -> dict[str, list[RaftGroupId]]:
+        """Return what :meth:`note_completed` has stored, for the backups that have any."""
+        groups = {}
+        for name, size_bytes in await self._retry(partial(self._bucket.list, _COMPLETED)):
+            if size_bytes:
+                with suppress(FileNotFoundError):  # it has just been dropped
+                    words = (await self._retry(partial(self._bucket.get, name))).split()
+                    numbers = [RaftGroupId(int(word)) for word in words if word.isdigit()]
+                    groups[name.removeprefix(f"{_COMPLETED}/")] = numbers
+        return groups
 
     async def _completed(self) -> set[str]:
         objects = await self._retry(partial(self._bucket.list, _COMPLETED))

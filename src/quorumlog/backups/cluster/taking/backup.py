@@ -165,7 +165,7 @@ async def back_up_cluster(
             "--allow-missing on each node, and then copy the bucket"
         )
     try:
-        await archive.note_completed(manifest.id)
+        await archive.note_completed(manifest.id, backup.notes)
     except QuorumlogError as error:
         notes.append(f"a loss of this backup's manifest will not be noticed: {error}")
     try:
