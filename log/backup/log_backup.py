@@ -72,7 +72,8 @@ def back_up_log(
         if is_member(disk, source):
             copied = with_commit_floor(copy, copied, reader, destination.path)
         if before:
-            loss = find_loss(disk, target, before["log"], source, destination.path, copied)
+            described, time_ms = before["log"], before["created_ms"]
+            loss = find_loss(disk, target, described, source, destination.path, copied, time_ms)
             if loss:
                 raise UnusableDirectory(refusal(disk, source, target, loss))
         left_out = tuple(find_left_out(copied))
@@ -155,11 +156,10 @@ def describe(copied: CopiedLog, repairs: Sequence[str] = ()) -> dict[str, Any]:
         "last_index": copied.last_index,
         "last_term": copied.last_term,
         "segments": copied.segments,
+        "repairs": list(repairs),
     }
     if copied.committed_offset is not None:
         described["committed_offset"] = copied.committed_offset
-    if repairs:
-        described["repairs"] = list(repairs)
     return described
 
 

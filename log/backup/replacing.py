@@ -13,7 +13,7 @@ from typing import Any
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.log.backup.log_copy import CopiedLog
 from quorumlog.log.format.batch import TRANSACTIONAL, BatchHeader, Kind
-from quorumlog.log.inspection.inventory import QUARANTINE_PREFIX
+from quorumlog.log.inspection.inventory import QUARANTINE_PREFIX, quarantine_name
 from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.replica.stored import stored_end, stored_headers
 from quorumlog.ports import Disk
@@ -51,12 +51,14 @@ def find_loss(
     source: str,
     copy: str,
     copied: CopiedLog,
+    earlier_ms: int,
 ) -> str:
     """Say what the ``earlier`` copy has and the new one lacks. Empty: nothing.
 
     Args:
         described: the entry of the earlier copy in its manifest.
         copy, copied: the directory and the description of the new copy of ``source``.
+        earlier_ms: the time of the earlier backup.
     """
     index: int = described["last_index"]
     if ReplicaReader(disk, source).saved_term() > described["last_term"]:
@@ -74,7 +76,10 @@ def find_loss(
     old, new = _header_at(disk, earlier, index), _header_at(disk, copy, index)
     if old is not None and new is not None and not _is_same(old, new):
         return f"it has other records than the backup before offset {old.next_offset}"
-    if not set(repairs_in(disk, source)) <= set(described.get("repairs", ())):
+    repairs = repairs_in(disk, source)
+    # Manifests before release 0.5 have no list, but the name of a repair has its time.
+    known = described.get("repairs", [it for it in repairs if it < quarantine_name(earlier_ms)])
+    if not set(repairs) <= set(known):
         return _find_gap(disk, earlier, copy, copied)
     return ""
 

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import field
+from datetime import UTC, datetime
 from typing import Final
 
 from quorumlog._dataclasses import dataclass
@@ -338,3 +339,8 @@ def _sort_lone_indexes(disk: Disk, inventory: Inventory, is_open: bool) -> None:
 
 def _note(flaw: Flaw, file: str, expected: str, found: str) -> Finding:
     return Finding(Severity.NOTE, flaw, file, 0, expected, found)
+
+
+def quarantine_name(time_ms: int) -> str:
+    """The name of the folder of a repair at this time. The names sort by time."""
+    return f"{QUARANTINE_PREFIX}{datetime.fromtimestamp(time_ms / 1000, UTC):%Y%m%dT%H%M%SZ}"

@@ -8,10 +8,9 @@ repair changes anything.
 
 import json
 from contextlib import suppress
-from datetime import UTC, datetime
 from typing import Final
 
-from quorumlog.log.inspection.inventory import QUARANTINE_PREFIX
+from quorumlog.log.inspection.inventory import quarantine_name
 from quorumlog.log.inspection.survey import SafeReader
 from quorumlog.ports import Disk, File
 
@@ -28,8 +27,7 @@ class Quarantine:
 
     def __init__(self, disk: Disk, directory: str, now_ms: int) -> None:
         """``now_ms`` determines its name: milliseconds since the Unix epoch."""
-        when = datetime.fromtimestamp(now_ms / 1000, UTC)
-        base = f"{directory}/{QUARANTINE_PREFIX}{when:%Y%m%dT%H%M%SZ}"
+        base = f"{directory}/{quarantine_name(now_ms)}"
         self.path = base
         number = 1
         while disk.exists(self.path):

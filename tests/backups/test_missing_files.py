@@ -19,6 +19,7 @@ from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.format.records import encode_body
 from quorumlog.log.log import Log
 from quorumlog.log.segments.segment import DATA_START
+from quorumlog.log.state_snapshot import snapshot_index_of
 from quorumlog.replication.catch_up.resync import start_resync
 from quorumlog.replication.group_list import GroupList
 from quorumlog.runtime.system import SystemClock, SystemDisk
@@ -392,3 +393,53 @@ def test_a_backup_that_has_lost_its_end_is_neither_clean_nor_restored(tmp_path):
     assert flaws_in(copy) == {"missing-end"}
     with pytest.raises(IncompleteLog):
         quorumlog.restore(copy, tmp_path / "restored")
+
+
+def test_verify_finds_the_replica_of_another_node(data, tmp_path):
+    with opened(tmp_path / "other") as client:
+        for topic in ("clicks", "orders"):
+            client.create_topic(topic)
+        send(client, "orders", 6)
+    put_back(tmp_path / "other", data, ORDERS)
+    assert "identity" in flaws_in(data)
+
+
+def test_verify_finds_metadata_without_its_snapshot(nightly, tmp_path):
+    """The log of restored metadata begins after a snapshot."""
+    data, copy = tmp_path / "new", tmp_path / "copy"
+    quorumlog.restore_node([nightly], data)
+    quorumlog.back_up_node(data, copy)
+    for path in (data, copy):
+        assert not flaws_in(path)
+        for snapshot in (path / "groups/0").iterdir():
+            if snapshot_index_of(snapshot.name) is not None:
+                remove(snapshot)
+        assert "state-snapshot" in flaws_in(path)
+
+
+def test_a_partition_in_a_backup_that_ends_before_its_manifest_is_found(template, data, nightly):
+    put_back(template / "older", nightly, ORDERS)
+    assert "missing-end" in flaws_in(nightly)
+    assert run("restore", nightly, data.parent / "new").code == 1
+    assert run("backup", data, nightly).code == 0
+    assert not flaws_in(nightly)
+    assert end_of(nightly / ORDERS) == 6
+
+
+def test_an_old_repair_does_not_make_compaction_a_loss(tmp_path):
+    """The manifests of release 0.4 do not list the repairs."""
+    live, copy = tmp_path / "live", tmp_path / "copy"
+    with quorumlog.open(live, segment_bytes=1024) as log:
+        for _ in range(20):
+            log.append(b"x" * 100, key=b"key")
+    (live / "removed-20200101T000000Z").mkdir()
+    quorumlog.backup(live, copy)
+    manifest = json.loads((copy / "backup.json").read_text())
+    del manifest["log"]["repairs"]
+    (copy / "backup.json").write_text(json.dumps(manifest))
+    compaction = quorumlog.Compaction(min_dirty_ratio=0)
+    with quorumlog.open(live, segment_bytes=1024, compaction=compaction) as log:
+        log.housekeep()
+        log.backup(copy)
+    with quorumlog.follow(copy) as follower:
+        assert len(list(follower.read())) < 20

@@ -290,7 +290,8 @@ def _losses_in(
             holders = [] if same is None else [same]
         else:
             holders = [copies for copies in workers.values() if group in copies.logs]
-        reasons = [it.find_loss(group, f"{earlier}/{GROUPS}/{name}", described) for it in holders]
+        path, time_ms = f"{earlier}/{GROUPS}/{name}", manifest["created_ms"]
+        reasons = [it.find_loss(group, path, described, time_ms) for it in holders]
         if not all(reasons) or (group == METADATA_GROUP and same is None):
             continue
         known = (same or workers[0]).copy.assignments
@@ -456,10 +457,12 @@ class _Copies:
         is_forgotten = node.would_be_listed(group) and group not in node.listed
         return is_forgotten and self.copy.assignments is None
 
-    def find_loss(self, group: RaftGroupId, earlier: str, described: Mapping[str, Any]) -> str:
+    def find_loss(
+        self, group: RaftGroupId, earlier: str, described: Mapping[str, Any], time_ms: int
+    ) -> str:
         """Say what the ``earlier`` copy of ``group`` has and this one lacks. Empty: nothing."""
         source, copy = self.node.path_of(group), self.copy.path_of(group)
-        return find_loss(self._disk, earlier, described, source, copy, self.logs[group])
+        return find_loss(self._disk, earlier, described, source, copy, self.logs[group], time_ms)
 
     def left_out(self, clock: Clock) -> list[LeftOut]:
         """The records that the copies lack, because they are in object storage."""
