@@ -178,6 +178,17 @@ async def test_a_denial_keeps_a_visible_topic_from_being_dropped(secured, operat
             await client.forget_checkpoint(topic, name)
 
 
+async def test_an_offset_that_may_not_be_deleted_cannot_be_made_to_expire(secured, operator):
+    name = secured.name("group")
+    await group_in_two_topics(operator, name, "group_consumer")
+    async with client_of(secured, *all_but(name, "manage", f"group:{name}")) as client:
+        table = client.table(f"quorumlog-group.{name}")
+        position, _ = await table.list("position/")
+        await table.put(position.key, position.value)
+        with pytest.raises(PermissionDenied):
+            await table.put(position.key, position.value, ttl_s=1)
+
+
 async def test_without_a_denial_the_rules_of_a_group_cover_its_offsets(secured, operator):
     name = secured.name("group")
     topic, _ = await group_in_two_topics(operator, name, "group_consumer")

@@ -141,8 +141,13 @@ def _of_changes(table: str, changes: Any) -> Iterator[Need]:
     if group is None:
         return
     yield from _of_keys(READ, table, (change.key for change in changes))
-    if any(each.key.startswith(POSITION) and not each.HasField("value") for each in changes):
+    if any(each.key.startswith(POSITION) and _ends_key(each) for each in changes):
         yield deleting_offsets(group)
+
+
+def _ends_key(change: Any) -> bool:
+    """Whether the change deletes its key, at once or with a time to live or a lease."""
+    return not change.HasField("value") or bool(change.ttl_ms or change.lease)
 
 
 def _of_keys(operation: str, table: str, keys: Iterable[str]) -> Iterator[Need]:
