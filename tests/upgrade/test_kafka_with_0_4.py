@@ -1,0 +1,111 @@
+"""Packed transactional ids and counts of records, with a node of release 0.4."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from copy import copy
+from datetime import timedelta
+
+import pytest
+
+from examples.local_cluster import NodeProcess, free_address
+from quorumlog import AsyncClient, Node, NodeConfig
+from quorumlog.broker.groups.control import rows_of
+from quorumlog.broker.transactions import limits
+from quorumlog.kafka.wire.codes import Code
+from quorumlog.protocol.names import KAFKA_TRANSACTIONS
+from quorumlog.protocol.transaction_keys import IDLE, PACKED
+from support.command_line import succeed
+from support.kafka_groups import find
+from support.kafka_transactions import TRANSACTION_KEY, WireProducer
+from support.kafka_wire import connected, schema
+from support.waiting import until
+from upgrade.release import RELEASE_0_4, environment_of
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+OK = Code.NONE
+
+
+@asynccontextmanager
+async def old_node(directory, listen, kafka, **variables):
+    variables |= {"QUORUMLOG_KAFKA": kafka}
+    node = NodeProcess("a", directory, listen=listen, gossip=free_address(), environment=variables)
+    node.start(environment_of(RELEASE_0_4))
+    try:
+        await asyncio.to_thread(node.wait_serving, 90)
+        yield node
+        assert node.running
+    finally:
+        await asyncio.to_thread(node.terminate)
+    assert "Traceback" not in node.output.read_text()
+
+
+class Producer(WireProducer):
+    """At the only node, whose Kafka port has the address ``cluster``."""
+
+    async def call(self, request, *_):
+        async with connected(self.cluster) as wire:
+            return await wire.call(request)
+
+    async def init(self):
+        request = schema("init_producer_id", 4).InitProducerIdRequest(
+            transactional_id=self.name, transaction_timeout=timedelta(minutes=10)
+        )
+        async with connected(self.cluster) as wire, asyncio.timeout(60):
+            while (await find(wire, self.name, TRANSACTION_KEY)).error_code or self._take_epoch(
+                await wire.call(request)
+            ):
+                await asyncio.sleep(0.1)
+        return self
+
+
+async def test_release_0_4_takes_packed_ids_for_expired_and_its_changes_win(tmp_path, monkeypatch):
+    listen, kafka = free_address(), free_address()
+    addresses = {"listen": listen, "gossip": free_address(), "kafka": kafka}
+    config = NodeConfig(name="a", data_dir=tmp_path / "data", **addresses)
+    monkeypatch.setattr(limits, "PACK_AFTER_MS", 0)
+
+    async def pack(node):
+        state = node.broker.tables.table(KAFKA_TRANSACTIONS, 0).replica.state
+        with monkeypatch.context() as patch:
+            patch.setattr(limits, "PACK_ABOVE_BYTES", 0)
+            await Producer(kafka, 2, "other").init()
+            await until(lambda: not list(rows_of(state, IDLE + "sink")))
+        assert list(rows_of(state, PACKED))
+
+    async with Node(config) as node, AsyncClient(listen) as client:
+        await client.create_topic("out")
+        await client.offset("out", 0, "latest")
+        saved = []
+        for number in range(10, 22):
+            producer = await Producer(kafka, 2, f"sink-{number}").init()
+            assert await producer.send("out", 0, b"committed") == OK
+            saved.append(copy(producer))
+            assert await producer.end(commits=True) == OK
+        zombie = producer
+        await pack(node)
+
+    async with old_node(tmp_path, listen, kafka), AsyncClient(listen) as client:
+        await client.offset("out", 0, "latest")
+        successor = await Producer(kafka, 2, zombie.name).init()
+        assert successor.id != zombie.id
+        assert await zombie.send("out", 0, b"zombie") != OK
+        assert await successor.send("out", 0, b"aborted") == OK
+        assert await successor.end(commits=False) == OK
+        lingering = await Producer(kafka, 2, saved[1].name).init()
+        assert await lingering.send("out", 0, b"open") == OK
+        # This release ignores the fields for counting records, so the client counts offsets.
+        await client.commit_checkpoint("out", "reader", {0: 10})
+        last = await asyncio.to_thread(succeed, [listen], "consume", "out", "--from", "-3")
+        assert last.split() == ["committed"] * 2
+
+    async with Node(config) as node, AsyncClient(listen) as client:
+        await client.offset("out", 0, "latest")
+        await Producer(kafka, 2, "other").init()
+        assert await lingering.end(commits=True) == OK
+        for _ in range(2):
+            assert await copy(saved[0]).end(commits=True) == OK
+            assert await copy(saved[1]).end(commits=True) != OK
+            assert await zombie.send("out", 0, b"zombie") != OK
+            assert (await zombie.describe()).producer_id == successor.id
+            await pack(node)
