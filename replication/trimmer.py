@@ -17,6 +17,7 @@ from quorumlog.ports import Executor
 from quorumlog.protocol.retention import Retention
 from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.saved_state import StateSaver
+from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.state_machine import LogStart, StateMachine
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import Index, Offset
@@ -146,12 +147,14 @@ class Trimmer:
         order: Order | PurgeOrder,
         retention: Retention,
         executor: Executor,
+        reserve: SpaceReserve | None = None,
     ) -> "CompactionReport | None":
         """Run one pass on ``executor``, because it may take hours. The other methods can be called
-        in the meantime. Returns and raises as :meth:`Compactor.run`."""
+        in the meantime. It may use ``reserve``. Returns and raises as :meth:`Compactor.run`."""
         self._check_open()
         run = partial(compactor.run, order=order, retention=retention)
-        self._pass = asyncio.ensure_future(executor.run(run))
+        covered = run if reserve is None else partial(reserve.covering, run)
+        self._pass = asyncio.ensure_future(executor.run(covered))
         return await shielded(self._pass)
 
     async def close(self) -> None:

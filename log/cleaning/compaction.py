@@ -170,8 +170,9 @@ class Compactor:
         is_complete = False
         with closing(rewriter), suppress(Stopped):
             run.purge(concerned)
-            run.join(self._segment_bytes, retention)
-            is_complete = True
+            if order.max_copy_bytes is None:
+                run.join(self._segment_bytes, retention)
+            is_complete = not run.has_skipped
         purged_to = Offset(order.offsets.stop)
         return CompactionReport(is_complete, purged_to, run.totals, pacer.spent_bytes)
 

@@ -178,11 +178,14 @@ class PurgeOrder:
     Attributes:
         offsets: where it removes them. Earlier ones are already removed, or are deleted.
         aborted, remembered: as in :class:`Order`.
+        max_copy_bytes: for a full disk. A segment of which more would remain is skipped, and the
+            pass is then incomplete. None: no limit.
     """
 
     offsets: range
     aborted: "AbortedRanges"
     remembered: Set[int]
+    max_copy_bytes: int | None = None
 
     def removes_as_aborted(self, header: "BatchHeader") -> bool:
         return header.base_offset < self.offsets.stop and self.aborted.has_batch(header)

@@ -7,7 +7,7 @@ are purged: after a restart, the present order is carried out again, and finds n
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from itertools import groupby
+from itertools import accumulate, groupby
 
 from quorumlog.log.cleaning.compaction_pass import Totals
 from quorumlog.log.cleaning.compaction_plan import PurgeOrder, clean_state_of
@@ -25,6 +25,7 @@ class PurgePass:
 
     Attributes:
         totals: the results so far.
+        has_skipped: a segment was too large for ``PurgeOrder.max_copy_bytes``.
     """
 
     def __init__(self, log: Log, order: PurgeOrder, rewriter: SegmentRewriter) -> None:
@@ -32,6 +33,7 @@ class PurgePass:
         self._order = order
         self._rewriter = rewriter
         self.totals = Totals()
+        self.has_skipped = False
 
     def purge(self, segments: Sequence[SegmentInfo]) -> None:
         """Remove the aborted batches from ``segments``, which are sealed and committed."""
@@ -55,10 +57,21 @@ class PurgePass:
 
     def _purge(self, info: SegmentInfo) -> None:
         headers = (batch.header for batch in self._rewriter.batches(info))
-        if any(map(self._order.removes_as_aborted, headers)):
-            state = clean_state_of(info)
-            size_bytes = self._rewriter.rewrite([info], self._remaining(info), lambda: state)
-            self.totals._count_rewrite([info], size_bytes)
+        if not any(map(self._order.removes_as_aborted, headers)):
+            return
+        if self._is_too_large(info):
+            self.has_skipped = True
+            return
+        state = clean_state_of(info)
+        size_bytes = self._rewriter.rewrite([info], self._remaining(info), lambda: state)
+        self.totals._count_rewrite([info], size_bytes)
+
+    def _is_too_large(self, info: SegmentInfo) -> bool:
+        limit_bytes, removes = self._order.max_copy_bytes, self._order.removes_as_aborted
+        if limit_bytes is None or info.size_bytes <= limit_bytes:
+            return False
+        sizes = (it.size_bytes for it in self._rewriter.batches(info) if not removes(it.header))
+        return any(size_bytes > limit_bytes for size_bytes in accumulate(sizes))
 
     def _remaining(self, info: SegmentInfo) -> Iterator[tuple[BatchHeader, Batch | None]]:
         for batch in self._rewriter.batches(info):

@@ -2,14 +2,18 @@
 
 import asyncio
 import random
+from contextlib import suppress
 
 import pytest
 
 from quorumlog.broker.partition.record_counts import RecordCounts
 from quorumlog.broker.reconcilers.cleaning import aborted
 from quorumlog.broker.status.backlogs import backlogs_here
+from quorumlog.errors import DiskFull, NotLeader, OutcomeUnknown, Unavailable
 from quorumlog.log.cleaning import counting
+from quorumlog.log.config import LogConfig
 from quorumlog.log.format.transaction_end import Outcome
+from quorumlog.replication.config import ReplicationConfig
 from support.cleaned_transactions import COMPACTED, Cleaned, values_of
 from support.kafka_batches import Sent
 from support.virtual_time import simulated
@@ -23,6 +27,15 @@ def small_blocks(monkeypatch):
     monkeypatch.setattr(counting, "_BLOCK_INDEXES", 16)
     monkeypatch.setattr(counting, "_COMPACTED_BLOCK_BYTES", 4096)
     monkeypatch.setattr(counting, "_KEPT_RUNS", 1)
+
+
+class SmallDisks(Cleaned):
+    replication = ReplicationConfig(disk_full_retry_s=0.5)
+    log = LogConfig(segment_bytes=256 * 1024)
+
+    def wipe(self, name):
+        super().wipe(name)
+        self._disks[name].capacity_bytes = 8 << 20
 
 
 async def write(writer, outcome, count, value=LARGE):
@@ -61,6 +74,31 @@ async def test_open_and_aborted_records_expire_no_committed_one_and_do_not_fill_
         kept = values_of(await cluster.read())
         assert LARGE not in kept
         assert 30 <= len(kept) <= (40 if "retention_records" in limit else 60)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("names", "limit"), [("a", {"retention_records": 30}), ("abc", {"retention_bytes": 200_000})]
+)
+@simulated
+async def test_an_aborted_transaction_that_has_filled_the_disks_frees_them(names, limit):
+    async with SmallDisks(names) as cluster:
+        one, two = await cluster.writers(**limit)
+        await write(one, COMMIT, 10)
+        with pytest.raises((DiskFull, OutcomeUnknown, TimeoutError)):
+            await asyncio.wait_for(write(two, None, 1000, bytes(60_000)), 5)
+        async with asyncio.timeout(20):
+            while cluster.transactions().open:
+                await cluster.wait(1)
+                # A full replica is reopened, so the leader may change.
+                for node in cluster.nodes.values():
+                    two.broker = node.broker
+                    with suppress(OutcomeUnknown, NotLeader, Unavailable):
+                        await two.end(ABORT)
+        await cluster.wait(5)
+        await cluster.elect("t", "a")
+        await write(one, COMMIT, 5)
+        assert len(await cluster.read()) == 15
 
 
 @pytest.mark.long

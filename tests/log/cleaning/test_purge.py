@@ -51,6 +51,14 @@ def offsets_in(log):
     return [it.header.base_offset for it in batches if it.header.kind is Kind.RECORDS and it.body]
 
 
+def test_a_full_disk_gets_no_large_copy():
+    log, compactor = opened(filled_disk())
+    assert not compactor.run(order=replace(ORDER, max_copy_bytes=0)).is_complete
+    assert offsets_in(log) == list(range(12))
+    assert compactor.run(order=ORDER).is_complete
+    assert offsets_in(log) == REMAINING
+
+
 def test_only_aborted_batches_are_removed_and_only_their_segments_are_rewritten():
     log, compactor = opened(filled_disk())
     assert ORDER.concerned(log.segments()) == [1, 2, 3, 4, 5]

@@ -11,7 +11,7 @@ from broker.test_deleted_topics import fill_disk
 from broker.test_full_disks import DISK_BYTES, Small
 from quorumlog.broker.partition.leader import LedPartition
 from quorumlog.broker.partition.transactions import Confirmation
-from quorumlog.broker.reconcilers.cleaning import aborted
+from quorumlog.broker.reconcilers.cleaning import aborted, local_compaction
 from quorumlog.errors import Corrupt, DiskFull, OutcomeUnknown, Overloaded, Unavailable
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.transaction_end import Outcome, TransactionEnd
@@ -136,7 +136,8 @@ async def test_few_aborts_do_not_seal_the_active_segment():
 @pytest.mark.long
 @pytest.mark.parametrize("failure", ["down", "full"])
 @simulated
-async def test_aborts_are_remembered_until_every_replica_has_purged_them(failure):
+async def test_aborts_are_remembered_until_every_replica_has_purged_them(failure, monkeypatch):
+    monkeypatch.setattr(local_compaction, "_FULL_DISK_COPY_BYTES", 0)
     async with Cleaned() as cluster:
         one, two = await cluster.writers()
         await write(one, COMMIT, b"committed")

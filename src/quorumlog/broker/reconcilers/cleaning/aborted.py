@@ -81,7 +81,7 @@ class Purges:
         purge = transactions.purge
         if purge.purged_to >= purge.purge_to:
             self._rounds.pop(replica, None)
-            offset = _due_offset(replica, transactions.aborted, partition.machine.needs_purge)
+            offset = _due_offset(partition)
             return None if offset is None else Purge(purge_to=offset)
         present = self._rounds.get(replica)
         if present is None or present.offset != purge.purge_to:
@@ -106,14 +106,19 @@ class Purges:
         return None
 
 
-def _due_offset(replica: Replica, aborted: "AbortedRanges | None", is_needed: bool) -> int | None:
+def _due_offset(partition: OpenPartition) -> int | None:
     """The offset up to which a new round purges. None: no round is due."""
-    purge_at = 1 if is_needed else PURGE_AT
-    if aborted is None or len(aborted) < purge_at:
+    replica, machine = partition.replica, partition.machine
+    aborted = machine.transactions.aborted
+    if aborted is None or len(aborted) < (1 if machine.needs_purge else PURGE_AT):
         return None
     stable_offset = stable_offset_of(replica)
     sealed_to = min(stable_offset, replica.log.active_base_offset)
-    for offset, least_count in ((sealed_to, purge_at), (stable_offset, SEAL_AT)):
+    # A large transaction ends in the active segment, which no further record may ever seal.
+    may_free = machine.needs_purge and sealed_to > machine.transactions.purge.purge_to
+    if may_free and any(each.first_offset < sealed_to for each in aborted):
+        return sealed_to
+    for offset, least_count in ((sealed_to, PURGE_AT), (stable_offset, SEAL_AT)):
         if sum(each.end_offset <= offset for each in aborted) >= least_count:
             return offset
     return None

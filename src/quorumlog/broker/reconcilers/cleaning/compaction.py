@@ -151,9 +151,10 @@ class CompactionReconciler:
         if replica.group in self._proposed:
             return False
         purge = await self._purges.next_step(partition)
-        if purge is None or replica.is_low_on_space:
+        frees_space = partition.machine.needs_purge
+        if purge is None or (replica.is_low_on_space and not frees_space):
             return False
-        self._propose_draft(replica, partition.machine.purge_draft(purge))
+        self._propose_draft(replica, partition.machine.purge_draft(purge), uses_reserve=frees_space)
         return True
 
     async def _step(self, partition: OpenPartition) -> bool:
@@ -293,8 +294,8 @@ class CompactionReconciler:
                 checkpoints=unread_by,
             )
 
-    def _propose_draft(self, replica: Replica, command: Draft) -> None:
-        outcome = replica.propose(command)
+    def _propose_draft(self, replica: Replica, command: Draft, uses_reserve: bool = False) -> None:
+        outcome = replica.propose(command, uses_reserve=uses_reserve)
         self._proposed.add(replica.group)
 
         def ended(_: "asyncio.Future[object]") -> None:

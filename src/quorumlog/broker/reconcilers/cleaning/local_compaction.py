@@ -18,7 +18,7 @@ takes one pass, and comes first, because the partition refuses transactions if i
 from collections.abc import Mapping, Sequence
 from dataclasses import field, replace
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.compaction_state import CompactionState
@@ -39,6 +39,9 @@ if TYPE_CHECKING:
     from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
 
 _log = get_logger(__name__)
+
+_FULL_DISK_COPY_BYTES: Final = 4 * 1024 * 1024
+"""What a purge may copy of one segment on a full disk: an eighth of the default reserve."""
 
 
 @dataclass(slots=True)
@@ -94,36 +97,40 @@ class LocalCompactionReconciler:
         }
         async for partition in self._partitions:
             replica = partition.replica
-            # A pass needs space for a copy of a segment, and must not take the reserve.
-            may_compact = replica.pending_state is None and not replica.is_low_on_space
-            if partition.machine.is_compacted and replica.takes_part and may_compact:
+            is_ready = replica.takes_part and replica.pending_state is None
+            if partition.machine.is_compacted and is_ready:
                 work = self._work.get(replica.group)
                 if work is None or work.replica is not replica:
                     work = self._work[replica.group] = _Work(replica)
                 with self._partitions.isolated(replica, "compaction_failed"):
                     is_busy |= await self._purge(partition, work)
+                if replica.is_low_on_space:
+                    continue  # a pass needs a copy of a segment, and must not take the reserve
                 with self._partitions.isolated(replica, "compaction_failed"):
                     is_busy |= await self._step(partition, work)
         self.is_busy = is_busy
         return min(self._config.interval_s, BUSY_INTERVAL_S) if is_busy else None
 
     async def _purge(self, partition: OpenPartition, work: _Work) -> bool:
-        """Remove the aborted batches that the state orders. Returns whether there were any."""
+        """Remove the aborted batches that the state orders. Returns whether to continue soon."""
         replica, machine = work.replica, partition.machine
         purge, aborted = machine.transactions.purge, machine.transactions.aborted
         if aborted is None or purge.purge_to <= max(purge.purged_to, replica.trimmer.purged_to):
             return False
         offsets = range(max(purge.purged_to, replica.log.start_offset), purge.purge_to)
-        order = PurgeOrder(offsets, aborted, machine.producers.remembered_offsets())
+        # Retention does not count aborted batches, so only a purge frees a disk that they fill.
+        reserve = self._host.space.reserve if replica.is_low_on_space else None
+        max_copy_bytes = None if reserve is None else _FULL_DISK_COPY_BYTES
+        order = PurgeOrder(offsets, aborted, machine.producers.remembered_offsets(), max_copy_bytes)
         if order.concerned([replica.log.maintenance.active()]):
             replica.trimmer.roll()
         compactor = self._compactor(work, keeps_history=False)
         retention = _limits_of_segments(partition.config)
-        report = await replica.trimmer.compact(compactor, order, retention, self._executor)
+        report = await replica.trimmer.compact(compactor, order, retention, self._executor, reserve)
         if report is not None and report.is_complete:
             replica.trimmer.purged_to = report.cleaned_to
             _log_pass("aborted_records_purged", partition, report)
-        return True
+        return report is None or report.is_complete or reserve is None
 
     async def _step(self, partition: OpenPartition, work: _Work) -> bool:
         """Take the steps above for one replica. Returns whether it had an order."""

@@ -64,6 +64,9 @@ SEGMENTS_PER_TURN: Final = 64
 
 _COUNT_S: Final = 1.0
 """One call counts the records of a partition for this time. The next call continues."""
+_PURGE_FACTOR: Final = 1.5
+"""Aborted records may make a log this much larger before they are purged, unless the disk is full.
+"""
 
 
 class _Expiry(NamedTuple):
@@ -261,9 +264,9 @@ class RetentionReconciler:
         newest_from = await self._start_of_newest(replica, counts, limits)
         counted = self._parts(partition, segments)
         deletable = find_deletable(counted, limits, is_older, stable_offset, newest_from)
-        # Aborted records must not make the log much larger than the limits would otherwise allow.
         kept_bytes = _size_from(deletable.offset, parts)
-        machine.needs_purge = 2 * kept_bytes > 3 * _size_from(at_most.offset, parts)
+        factor = 1.0 if replica.is_low_on_space else _PURGE_FACTOR
+        machine.needs_purge = kept_bytes > factor * _size_from(at_most.offset, parts)
         return _Expiry(parts, deletable, not counts.is_late)
 
     async def _start_of_newest(
