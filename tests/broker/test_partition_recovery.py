@@ -20,7 +20,6 @@ from quorumlog.ports import MemberState
 from quorumlog.protocol.names import GROUP_TABLE
 from quorumlog.replication.replica import Replica
 from quorumlog.types import METADATA_GROUP
-from sim.history import Violation
 from sim.mutant import Mutant
 from sim.node import DATA_DIRECTORY
 from sim.process import Process
@@ -644,5 +643,6 @@ def test_a_replica_empties_its_old_log_even_if_the_leader_does_not_ask():
     ids=lambda each: getattr(each, "name", ""),
 )
 def test_each_part_of_the_fence_is_needed(mutant, scenario):
-    with mutant.applied(), pytest.raises((AssertionError, Violation)):
-        LostMajority(settings=SMALL_REQUESTS).run(scenario)
+    assert (
+        mutant.failure_of(lambda: LostMajority(settings=SMALL_REQUESTS).run(scenario)) is not None
+    )

@@ -1,14 +1,15 @@
-"""Recorded seeds shorten the search for a mutant, and never change its outcome."""
+"""When a mutant counts as found. Recorded seeds shorten the search, and never change its result."""
 
 import json
 from types import SimpleNamespace
 
 import pytest
 
+from quorumlog.errors import InvariantViolation
 from sim import mutant as search
 from sim.campaign import SeedFailed
 from sim.forming.mutants import MUTANTS as FORMING_MUTANTS
-from sim.mutant import Mutant, find_failing_seed
+from sim.mutant import BrokenMutant, Edit, Mutant, find_failing_seed
 from sim.mutants import MUTANTS
 from sim.streams.mutants import MUTANTS as STREAM_MUTANTS
 from year.accidents.mutants import MUTANTS as ACCIDENT_MUTANTS
@@ -65,3 +66,45 @@ def test_no_two_mutants_share_a_name_and_so_a_recorded_seed():
     mutants = *MUTANTS, *FORMING_MUTANTS, *STREAM_MUTANTS, *YEAR_MUTANTS, *ACCIDENT_MUTANTS
     names = [mutant.name for mutant in mutants]
     assert len(set(names)) == len(names)
+
+
+def raising(error, cause=None):
+    def check():
+        raise error from cause
+
+    return check
+
+
+@pytest.mark.parametrize("error", [AssertionError(), SeedFailed("lost"), InvariantViolation("gap")])
+def test_a_failed_check_has_found_the_mutant(error):
+    assert BUG.failure_of(raising(error)) is error
+
+
+@pytest.mark.parametrize("kind", [AttributeError, NameError, TypeError, UnboundLocalError])
+def test_a_mutant_that_does_not_fit_the_product_is_broken_and_not_found(kind):
+    for check in (
+        raising(kind("stale")),
+        raising(SeedFailed("a task failed"), kind("stale")),
+        raising(SeedFailed("tasks failed"), ExceptionGroup("tasks", [OSError(), kind("stale")])),
+        raising(SeedFailed(f"a replica failed\n{kind.__name__}: stale")),
+    ):
+        with pytest.raises(BrokenMutant):
+            BUG.failure_of(check)
+
+
+def test_a_timeout_has_not_found_the_mutant():
+    with pytest.raises(TimeoutError):
+        BUG.failure_of(lambda: pytest.fail("Timeout (>1.0s) from pytest-timeout."))
+
+
+class Counter:
+    def next(self, number):
+        return number + 1
+
+
+def test_an_edit_lasts_while_it_is_applied_and_must_match_the_source():
+    with Mutant("backwards", Counter, "next", Edit("+ 1", "- 1")).applied():
+        assert Counter().next(1) == 0
+    assert Counter().next(1) == 2
+    with pytest.raises(BrokenMutant):
+        Mutant("stale", Counter, "next", Edit("+ 2", "- 2")).failure_of(lambda: None)

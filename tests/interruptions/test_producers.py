@@ -200,12 +200,14 @@ def _overtaking(ready_record):
 @pytest.mark.mutants
 def test_a_buffer_that_an_exception_drops_is_found():
     mutant = Mutant("exception drops the buffer", Producer, "_close_after_error", _aborting, 1)
-    with mutant.applied(), pytest.raises(AssertionError, match="instead of"):
-        test_a_cancelled_close_loses_nothing("exception")
+    failure = mutant.failure_of(lambda: test_a_cancelled_close_loses_nothing("exception"))
+    assert "instead of" in str(failure)
 
 
 @pytest.mark.mutants
 def test_a_record_that_overtakes_waiting_ones_is_found():
     mutant = Mutant("fast path ignores the line", Producer, "_ready_record", _overtaking, 1)
-    with mutant.applied(), pytest.raises(AssertionError, match="instead of"):
-        test_concurrent_calls_keep_their_order_through_all_waits(100_000)
+    failure = mutant.failure_of(
+        lambda: test_concurrent_calls_keep_their_order_through_all_waits(100_000)
+    )
+    assert "instead of" in str(failure)

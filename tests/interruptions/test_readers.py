@@ -288,5 +288,7 @@ def _moving_early(decode):
 @pytest.mark.mutants
 def test_a_position_that_moves_before_the_program_has_the_records_is_found(client):
     mutant = Mutant("position moves before decoding", RecordPage, "decode", _moving_early, 1)
-    with mutant.applied(), pytest.raises(AssertionError, match="instead of"):
-        test_a_consumer_continues_after_an_exception(client, checkpoint, poll)
+    failure = mutant.failure_of(
+        lambda: test_a_consumer_continues_after_an_exception(client, checkpoint, poll)
+    )
+    assert "instead of" in str(failure)

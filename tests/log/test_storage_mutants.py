@@ -2,23 +2,26 @@
 
 from collections.abc import Callable
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 
-from quorumlog.errors import QuorumlogError
+from sim.mutant import Mutant
+from sim.storage import interruptions
 from sim.storage.checks import compaction_cuts, corruption, half_writes, stale_index, torn_marks
-from sim.storage.mutants import STORAGE_MUTANTS, StorageMutant
+from sim.storage.mutants import STORAGE_MUTANTS
 
 
-def _named(mutant: StorageMutant) -> str:
+def _named(mutant: Mutant) -> str:
     return mutant.name
 
 
 @pytest.mark.parametrize("mutant", STORAGE_MUTANTS, ids=_named)
 @pytest.mark.mutants
-def test_the_checks_detect_each_known_bug(mutant: StorageMutant) -> None:
-    with mutant.applied(), pytest.raises((AssertionError, QuorumlogError)):
-        mutant.check()
+def test_the_checks_detect_each_known_bug(mutant: Mutant) -> None:
+    # Logs that worked with the right function may fail with the wrong one.
+    with patch.object(interruptions, "CHECKED_LOGS", set()):
+        assert mutant.failure_of(mutant.check) is not None
 
 
 @pytest.mark.long

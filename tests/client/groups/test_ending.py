@@ -138,8 +138,10 @@ def test_a_close_commits_exactly_what_is_known_to_be_finished(client, program):
 @pytest.mark.mutants
 def test_a_close_that_commits_the_unfinished_record_is_found(client):
     mutant = Mutant("close has no doubt", Handling, "is_interrupted", lambda _: lambda *_: False, 1)
-    with mutant.applied(), pytest.raises(AssertionError, match="4 == 3"):
-        test_a_close_commits_exactly_what_is_known_to_be_finished(client, fails)
+    failure = mutant.failure_of(
+        lambda: test_a_close_commits_exactly_what_is_known_to_be_finished(client, fails)
+    )
+    assert "4 == 3" in str(failure)
 
 
 @pytest.mark.parametrize(("error", "count"), [(None, 4), (ConnectionError, 3), (LookupError, 3)])

@@ -302,8 +302,7 @@ async def test_a_trim_keeps_the_rounds_that_a_slow_group_needs():
     ids=["trimmed too early", "term not compared", "stale entries count"],
 )
 def test_these_tests_find_known_bugs(mutant, test):
-    with mutant.applied(), pytest.raises((AssertionError, InvariantViolation)):
-        test()
+    assert isinstance(mutant.failure_of(test), AssertionError | InvariantViolation)
 
 
 async def lose_journal(node: Node, how: str) -> None:

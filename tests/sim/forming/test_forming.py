@@ -2,7 +2,6 @@
 
 import pytest
 
-from sim.campaign import SeedFailed
 from sim.determinism import outputs_of
 from sim.forming.mutants import MUTANTS
 from sim.forming.scenario import FAULTS, MAX_MACHINES, Scenario
@@ -46,8 +45,7 @@ def test_the_nodes_form_one_cluster_and_all_join_it(first: int) -> None:
 def test_a_seed_fails_only_with_the_bug_that_it_has_found(seed: int, name: str) -> None:
     bug = next(mutant for mutant in MUTANTS if mutant.name == name)
     _run(bug, seed)
-    with bug.applied(), pytest.raises(SeedFailed):
-        _run(bug, seed)
+    assert bug.failure_of(lambda: _run(bug, seed)) is not None
 
 
 def test_seeds_have_all_kinds_of_settings() -> None:

@@ -1,9 +1,7 @@
 """Known bugs of storage engines, and the check that must find each of them."""
 
 import struct
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass, fields, replace
+from dataclasses import fields, replace
 from typing import Any, Final
 from unittest.mock import patch
 
@@ -19,7 +17,7 @@ from quorumlog.log.segments.sparse_index import Seal
 from quorumlog.log.writing import segment_maintenance
 from quorumlog.log.writing.compacted_file import CompactedFile
 from quorumlog.log.writing.writer import SegmentWriter
-from sim.storage import interruptions
+from sim.mutant import Mutant
 from sim.storage.checks import (
     compaction_cuts,
     corruption,
@@ -30,28 +28,6 @@ from sim.storage.checks import (
     torn_marks,
     unfilled,
 )
-
-
-@dataclass(frozen=True, slots=True)
-class StorageMutant:
-    """Replaces a function of the log. ``make`` returns the wrong function for the right one, and
-    ``check`` must raise an error with it."""
-
-    name: str
-    target: Any
-    """The class or module that has the function."""
-    attribute: str
-    make: Callable[[Any], Any]
-    check: Callable[[], None]
-
-    @contextmanager
-    def applied(self) -> Iterator[None]:
-        right = self.target.__dict__[self.attribute]
-        wrong = patch.object(self.target, self.attribute, self.make(right))
-        # Logs that worked with the right function may fail with the wrong one.
-        with wrong, patch.object(interruptions, "CHECKED_LOGS", set()):
-            yield
-
 
 # -- writing -------------------------------------------------------------------------------------
 
@@ -238,112 +214,120 @@ def _seal_not_checked(decode_index: Any) -> Any:
 
 
 STORAGE_MUTANTS: Final = (
-    StorageMutant("no fdatasync", SegmentWriter, "_sync", _no_fdatasync, power_cuts("sizes")),
-    StorageMutant(
-        "fdatasync repeated after an error", SegmentWriter, "_sync", _sync_again, errors("group")
+    Mutant("no fdatasync", SegmentWriter, "_sync", _no_fdatasync, check=power_cuts("sizes")),
+    Mutant(
+        "fdatasync repeated after an error",
+        SegmentWriter,
+        "_sync",
+        _sync_again,
+        check=errors("group"),
     ),
-    StorageMutant("mark before fdatasync", SegmentWriter, "sync", _mark_first, power_cuts("group")),
-    StorageMutant(
+    Mutant("mark before fdatasync", SegmentWriter, "sync", _mark_first, check=power_cuts("group")),
+    Mutant(
         "new segment before the old one is synced",
         SegmentWriter,
         "_seal",
         _header_before_old_is_synced,
-        power_cuts("group"),
+        check=power_cuts("group"),
     ),
-    StorageMutant(
+    Mutant(
         "no directory sync",
         SegmentWriter,
         "_sync_directory",
         _no_directory_sync,
-        power_cuts("group"),
+        check=power_cuts("group"),
     ),
-    StorageMutant(
+    Mutant(
         "incomplete write not removed",
         SegmentWriter,
         "append",
         _failed_write_stays,
-        unfilled(half_writes),
+        check=unfilled(half_writes),
     ),
-    StorageMutant(
+    Mutant(
         "mark not lowered before a truncation",
         SegmentWriter,
         "_cut",
         _mark_not_lowered,
-        power_cuts("truncations"),
+        check=power_cuts("truncations"),
     ),
-    StorageMutant(
+    Mutant(
         "truncation removes the first segments first",
         SegmentWriter,
         "_cut",
         _cut_from_the_front,
-        power_cuts("truncations"),
+        check=power_cuts("truncations"),
     ),
-    StorageMutant("one slot for the mark", SlotPair, "store", _one_slot, torn_marks),
-    StorageMutant(
+    Mutant("one slot for the mark", SlotPair, "store", _one_slot, check=torn_marks),
+    Mutant(
         "torn tail with a valid batch refused",
         recovery,
         "_scan_last",
         _later_batch_means_corruption,
-        power_cuts("group"),
+        check=power_cuts("group"),
     ),
-    StorageMutant(
-        "corruption truncated like a torn tail", recovery, "_scan_last", _mark_not_asked, corruption
+    Mutant(
+        "corruption truncated like a torn tail",
+        recovery,
+        "_scan_last",
+        _mark_not_asked,
+        check=corruption,
     ),
-    StorageMutant(
+    Mutant(
         "recovered batches not written again",
         recovery,
         "_write_again",
         _not_written_again,
-        errors("sizes"),
+        check=errors("sizes"),
     ),
-    StorageMutant(
+    Mutant(
         "the closed flag is trusted",
         recovery,
         "_scan_last",
         _closed_flag_trusted,
-        power_cuts("clean stops"),
+        check=power_cuts("clean stops"),
     ),
-    StorageMutant(
+    Mutant(
         "segment without a header not removed",
         recovery,
         "_remove_unfinished",
         _unfinished_stays,
-        power_cuts("group"),
+        check=power_cuts("group"),
     ),
-    StorageMutant(
+    Mutant(
         "torn tail not truncated",
         recovery,
         "_scan_last",
         _tail_not_cut,
-        unfilled(power_cuts("group")),
+        check=unfilled(power_cuts("group")),
     ),
-    StorageMutant(
+    Mutant(
         "newest deleted segment removed first",
         segment_maintenance.SegmentMaintenance,
         "remove_deleted",
         _newest_removed_first,
-        power_cuts("retention"),
+        check=power_cuts("retention"),
     ),
-    StorageMutant(
+    Mutant(
         "partly deleted segment removed",
         segment_maintenance.SegmentMaintenance,
         "remove_deleted",
         _half_deleted_is_removed,
-        power_cuts("retention"),
+        check=power_cuts("retention"),
     ),
-    StorageMutant(
+    Mutant(
         "compacted file renamed before it is synced",
         CompactedFile,
         "finish",
         _renamed_before_synced,
-        compaction_cuts,
+        check=compaction_cuts,
     ),
-    StorageMutant("body not checked", reader, "check_body", _body_not_checked, corruption),
-    StorageMutant(
+    Mutant("body not checked", reader, "check_body", _body_not_checked, check=corruption),
+    Mutant(
         "index of an older segment used",
         index_files,
         "decode_index",
         _seal_not_checked,
-        stale_index,
+        check=stale_index,
     ),
 )
