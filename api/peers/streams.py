@@ -24,6 +24,7 @@ from quorumlog.api.serving.grpc_caller import certificate_of
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.errors import (
     DuplicateNode,
+    InvariantViolation,
     NodeRemoved,
     ProtocolError,
     QuorumlogError,
@@ -288,6 +289,8 @@ class GrpcPeers:
                 try:
                     await self._dial(link, address)
                     backoff_s = _BACKOFF_S[0]
+                except InvariantViolation:
+                    raise
                 except (grpc.aio.AioRpcError, TimeoutError, QuorumlogError) as error:
                     _log.debug(
                         "peer_unreachable", peer=link.peer, address=address, error=str(error)

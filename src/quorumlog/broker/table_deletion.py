@@ -17,7 +17,7 @@ from typing import Final
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.groups.control import rows_of, scopes_of, why_in_use
 from quorumlog.broker.partition.table_log import PartitionTableLog
-from quorumlog.errors import NotFound, QuorumlogError, UnsafeChange
+from quorumlog.errors import InvariantViolation, NotFound, QuorumlogError, UnsafeChange
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.names import (
     GROUP_TABLE,
@@ -123,6 +123,8 @@ async def delete_sealed(name: str, group: RaftGroupId, propose: Propose) -> None
             await propose(metadata_pb2.Command(delete_topic=command))
         except NotFound:
             return
+        except InvariantViolation:
+            raise
         except QuorumlogError:
             await asyncio.sleep(_RETRY_S)
         else:

@@ -12,7 +12,7 @@ import click
 
 from quorumlog.cli.connect import run_async
 from quorumlog.cli.node_command import cluster_flags, serve_command
-from quorumlog.errors import AddressInUse, QuorumlogError, Unavailable
+from quorumlog.errors import AddressInUse, InvariantViolation, QuorumlogError, Unavailable
 from quorumlog.runtime.system import absolute_path, environment_without_settings, require_posix
 
 HOST: Final = "127.0.0.1"
@@ -259,6 +259,8 @@ class DevCluster:
                     complete = len(status.nodes) >= len(self._names)
                     if status.leader is not None and complete and self._all_run():
                         break
+                except InvariantViolation:
+                    raise
                 except QuorumlogError:
                     pass
                 if time.monotonic() > deadline_s:

@@ -20,7 +20,6 @@ import mmap
 import os
 import sys
 import time
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -31,7 +30,7 @@ from quorumlog.client.known_store import KnownStore
 from quorumlog.client.renewer import MEMORY_BYTES, MEMORY_DESCRIPTOR
 from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination.leases import RENEW_AFTER
-from quorumlog.errors import QuorumlogError
+from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.net.tls.settings import Tls
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
@@ -124,12 +123,15 @@ async def _renew(
             await asyncio.sleep(_IDLE_FRACTION * ttl_s)
         else:
             sent_s = table.now_s()
-            # The parent finds out by itself if the lease has ended.
-            with suppress(QuorumlogError, TimeoutError):
+            try:
                 async with asyncio.timeout(2 * RENEW_AFTER * ttl_s):
                     await table.write(pb.Command(renew=lease))
                 shared[_SENT_MS] = int(sent_s * 1000)
                 await asyncio.sleep(sent_s + RENEW_AFTER * ttl_s - table.now_s())
+            except InvariantViolation:
+                raise
+            except (QuorumlogError, TimeoutError):
+                pass  # the parent finds out by itself if the lease has ended
 
 
 async def _is_busy(process: int, sample_s: float) -> bool:

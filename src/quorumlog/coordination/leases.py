@@ -21,6 +21,7 @@ from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import (
     Closed,
     DirectoryChanged,
+    InvariantViolation,
     LeaseEnded,
     NotFound,
     QuorumlogError,
@@ -145,6 +146,8 @@ class AsyncLease(KeepsFormerNames):
                     return
             except (NotFound, Closed):
                 return
+            except InvariantViolation:
+                raise
             except QuorumlogError:
                 if self._until_s(LOST_AFTER) <= _RETRY_S:
                     return

@@ -18,7 +18,14 @@ from sqlalchemy.exc import SQLAlchemyError
 from quorumlog.client.client import AsyncClient
 from quorumlog.coordination import arguments
 from quorumlog.coordination.locking import DEFAULT_TTL_S
-from quorumlog.errors import Closed, InvalidArgument, LockLost, QuorumlogError, WrongContext
+from quorumlog.errors import (
+    Closed,
+    InvalidArgument,
+    InvariantViolation,
+    LockLost,
+    QuorumlogError,
+    WrongContext,
+)
 from quorumlog.outbox.database import Database, describe
 from quorumlog.outbox.django_engine import DjangoConnection, engine_of
 from quorumlog.outbox.outbox import Outbox
@@ -131,7 +138,7 @@ class AsyncRelay:
             try:
                 async with self._work(database) as work:
                     await self._work_under_lock(work)
-            except Closed:
+            except (Closed, InvariantViolation):
                 raise
             except (QuorumlogError, SQLAlchemyError, OSError) as error:
                 _log.warning("outbox_relay_interrupted", outbox=self._name, error=describe(error))

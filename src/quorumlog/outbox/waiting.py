@@ -17,7 +17,6 @@ that table, whose leader delivers them to their partitions after the commit.
 import asyncio
 import re
 from collections.abc import Collection, Set
-from contextlib import suppress
 from typing import Final
 
 from quorumlog.coordination import arguments
@@ -25,6 +24,7 @@ from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import (
     ComparisonFailed,
     InvalidArgument,
+    InvariantViolation,
     NotFound,
     PermissionDenied,
     QuorumlogError,
@@ -202,13 +202,17 @@ class Waiting:
             # The answer says nothing about a transaction that is committed during the call.
             revision = self._delayed_revision
             before = set(self.partitions)
-            with suppress(QuorumlogError):  # the next batch reports it
+            try:
                 result = await self._table._port.write(pb.Command(await_parts=ALL_TRANSACTIONS))
                 # A leader that is being replaced names no partitions.
                 if result.delayed or not result.has_pending_parts:
                     self._ready_partitions |= before - _delayed(result)
                 if not result.has_pending_parts and revision == self._delayed_revision:
                     return
+            except InvariantViolation:
+                raise
+            except QuorumlogError:
+                pass  # the next batch reports it
             await asyncio.sleep(_DELIVERY_PAUSE_S)
 
 

@@ -21,6 +21,7 @@ from typing import Final
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import (
     ConfigError,
+    InvariantViolation,
     ProjectionError,
     ProjectionFailed,
     ProjectionLocked,
@@ -213,7 +214,7 @@ class ProjectionLoop:
                         self._clock,
                     )
                 is_locked = self._session.try_lock()
-            except (ProjectionError, ConfigError):
+            except (ProjectionError, ConfigError, InvariantViolation):
                 raise
             except Exception as error:
                 if not self.opened.done() and not self._delays_start(error):

@@ -10,8 +10,8 @@ from typing import Final
 from quorumlog.errors import QuorumlogError
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.table_limits import ALL_TRANSACTIONS, MAX_OPERATIONS, MAX_RECORDS
+from quorumlog.runtime.delivery_queues import DeliveryQueues
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.tables.ports import Targets
 
 _log = get_logger(__name__)
@@ -19,12 +19,10 @@ _log = get_logger(__name__)
 _REQUEST_BYTES: Final = 512 * 1024
 """A request gets no further part at this size. So its records fit into one batch."""
 
-_RETRY_S: Final = 0.2
-_LOG_INTERVAL_S: Final = 10.0
-
 _Target = tuple[str, int]
 """By name, because a topic gets another id when its cluster is restored from a backup."""
-_Queue = deque[tuple[int, pb.Part]]
+_Item = tuple[int, pb.Part]
+"""A part, after the revision of its transaction."""
 
 
 class Courier:
@@ -39,13 +37,11 @@ class Courier:
         self._name = name
         self._group = group
         self._targets = targets
-        self._queues: dict[_Target, _Queue] = {}
-        self._tasks: dict[_Target, asyncio.Task[None]] = {}
+        self._queues = DeliveryQueues("transaction-parts", self._deliver, self._warn)
         self._remaining: dict[int, int] = {}
         """The number of undelivered parts of each transaction."""
         self._done: dict[int, asyncio.Event] = {}
         self._is_stopped = False
-        self._warnings = RateLimit(_LOG_INTERVAL_S)
         self.delivered: list[int] = []
         """The transactions without undelivered parts. The owner removes them."""
 
@@ -53,10 +49,7 @@ class Courier:
         """Deliver the parts of a committed transaction. Revisions must increase."""
         self._remaining[revision] = len(parts)
         for part in parts:
-            target = part.topic, part.partition
-            self._queues.setdefault(target, deque()).append((revision, part))
-            if target not in self._tasks:
-                self._tasks[target] = asyncio.create_task(self._serve(target))
+            self._queues.add((part.topic, part.partition), (revision, part))
 
     async def wait(self, revisions: Sequence[int], timeout_s: float) -> set[int]:
         """Wait for the delivery of these transactions. Returns those that are still pending."""
@@ -73,40 +66,35 @@ class Courier:
 
     def delayed(self, revision: int) -> list[pb.Part]:
         """Name up to ``MAX_OPERATIONS`` targets that lack a part with at most this revision."""
-        found = (each for each, queue in self._queues.items() if queue and queue[0][0] <= revision)
+        found = (part for first, part in self._queues.oldest() if first <= revision)
         return [
-            pb.Part(topic=topic, partition=partition)
-            for topic, partition in islice(found, MAX_OPERATIONS)
+            pb.Part(topic=part.topic, partition=part.partition)
+            for part in islice(found, MAX_OPERATIONS)
         ]
 
     def stop(self) -> None:
         """Cancel all deliveries, and end all waits."""
         self._is_stopped = True
-        for task in self._tasks.values():
-            task.cancel()
+        self._queues.stop()
         for done in self._done.values():
             done.set()
 
-    async def _serve(self, target: _Target) -> None:
-        queue = self._queues[target]
-        while queue:
-            request = self._next_request(queue)
-            where = f"{request.parts[0].topic}/{request.parts[0].partition}"
-            try:
-                if not await self._targets.deliver(request):
-                    _log.warning("transaction_target_deleted", table=self._name, partition=where)
-            except QuorumlogError as error:
-                if self._warnings.allows(asyncio.get_running_loop().time()):
-                    _log.warning(
-                        "transaction_delayed", table=self._name, partition=where, error=str(error)
-                    )
-                await asyncio.sleep(_RETRY_S)
-                continue
-            for _ in request.revisions:
-                self._count_delivery(queue.popleft()[0])
-        del self._queues[target], self._tasks[target]
+    async def _deliver(self, target: _Target, queue: deque[_Item]) -> None:
+        request = self._next_request(queue)
+        if not await self._targets.deliver(request):
+            where = _name_of(request.parts[0])
+            _log.warning("transaction_target_deleted", table=self._name, partition=where)
+        for revision in request.revisions:
+            queue.popleft()
+            self._count_delivery(revision)
 
-    def _next_request(self, queue: _Queue) -> pb.DeliverRequest:
+    def _warn(self, item: _Item, error: QuorumlogError) -> None:
+        _, part = item
+        _log.warning(
+            "transaction_delayed", table=self._name, partition=_name_of(part), error=str(error)
+        )
+
+    def _next_request(self, queue: deque[_Item]) -> pb.DeliverRequest:
         request = pb.DeliverRequest(source=self._group)
         size_bytes = changes = records = 0
         for revision, part in queue:
@@ -128,3 +116,7 @@ class Courier:
             self.delivered.append(revision)
             if (done := self._done.pop(revision, None)) is not None:
                 done.set()
+
+
+def _name_of(part: pb.Part) -> str:
+    return f"{part.topic}/{part.partition}"

@@ -22,7 +22,7 @@ from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo
 from quorumlog.broker.status.warnings import Condition
-from quorumlog.errors import QuorumlogError
+from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.ports import Clock
 from quorumlog.protocol.workers import is_part_of, machine_of, number_of
 from quorumlog.types import NodeId
@@ -57,6 +57,8 @@ class WorkerCount:
             for worker in self._broker.known_metadata.parts_of(self._broker.node_id)[1:]:
                 try:
                     obstacles[worker.name] = await self._reconcile(worker)
+                except InvariantViolation:
+                    raise
                 except QuorumlogError as error:
                     obstacles[worker.name] = str(error)
             self._kept.update({name: why for name, why in obstacles.items() if why})

@@ -23,7 +23,7 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.broker.groups.ports import Topics
 from quorumlog.broker.groups.queue_state import Lane
-from quorumlog.errors import OffsetOutOfRange, QuorumlogError, Unavailable
+from quorumlog.errors import InvariantViolation, OffsetOutOfRange, QuorumlogError, Unavailable
 from quorumlog.log._pb.record_pb2 import Header, Record
 from quorumlog.log.format.batch import Batch, Kind, iterate_batches
 from quorumlog.log.format.page import pages_of
@@ -106,6 +106,8 @@ class LaneReader:
                 wait_s = _WAIT_S if self.has_begun.is_set() else 0.0
                 await self._accept(await self._fetch(wait_s))
                 self.has_begun.set()
+            except InvariantViolation:
+                raise
             except QuorumlogError as error:
                 if isinstance(error, OffsetOutOfRange) and error.start > self._offset:
                     warn_of_deletion(source, error.start - self._offset)

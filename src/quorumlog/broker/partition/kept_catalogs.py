@@ -18,7 +18,7 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.storage import ObjectStorage
-from quorumlog.errors import QuorumlogError
+from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.log.format.batch import Kind
 from quorumlog.log.state_snapshot import load_newest
 from quorumlog.replication.host import GroupHost
@@ -98,6 +98,8 @@ class KeptCatalogs:
                 await self._host.complete_files(group)
                 read = partial(self._read, group, kept_until_ms)
                 self.loaded[group] = await self._host.executor.run(read)
+            except InvariantViolation:
+                raise
             except (QuorumlogError, OSError) as error:
                 self._retry_s[group] = now_s + _RETRY_S
                 _log.warning("deleted_partition_not_read", group=group, error=str(error))

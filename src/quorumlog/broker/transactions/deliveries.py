@@ -19,12 +19,11 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
-from quorumlog.errors import InvariantViolation, QuorumlogError
+from quorumlog.errors import QuorumlogError
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.protocol.transaction_keys import Ending, Target
+from quorumlog.runtime.delivery_queues import DeliveryQueues
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.rate_limit import RateLimit
-from quorumlog.runtime.tasks import Tasks
 
 _log = get_logger(__name__)
 
@@ -32,9 +31,7 @@ Send = Callable[[Target, Sequence[Ending]], Awaitable[bool]]
 """Returns True when the target has committed the ends or is gone, and False if it is kept."""
 
 _ENDS_PER_REQUEST: Final = 100
-_RETRY_S: Final = 0.2
 _KEPT_RETRY_S: Final = 2.0
-_WARNING_INTERVAL_S: Final = 10.0
 
 
 class Delivery:
@@ -74,10 +71,8 @@ class Deliveries:
         self._send = send
         self._committed = committed
         self._by_id: dict[str, list[Delivery]] = {}
-        self._queues: dict[Target, deque[Delivery]] = {}
-        self._tasks = Tasks()
+        self._queues = DeliveryQueues("transaction-ends", self._deliver, _warn)
         self._is_stopped = False
-        self._warnings = RateLimit(_WARNING_INTERVAL_S)
 
     def __iter__(self) -> Iterator[Delivery]:
         return (delivery for of_id in self._by_id.values() for delivery in of_id)
@@ -92,7 +87,7 @@ class Deliveries:
         self._by_id.setdefault(ending.transactional_id, []).append(delivery)
         self.count += 1
         for partition in ending.partitions:
-            self._enqueue(partition, delivery)
+            self._queues.add(partition, delivery)
         self._release_groups(delivery)
 
     async def wait(
@@ -115,7 +110,7 @@ class Deliveries:
     def stop(self) -> None:
         """Cancel all deliveries, and end all waits."""
         self._is_stopped = True
-        self._tasks.cancel()
+        self._queues.stop()
         for delivery in self:
             delivery.wake()
 
@@ -125,35 +120,18 @@ class Deliveries:
         if delivery.holds_groups and not (ending.is_commit and awaits_partitions):
             delivery.holds_groups = False
             for group in ending.groups:
-                self._enqueue(group, delivery)
+                self._queues.add(group, delivery)
 
-    def _enqueue(self, target: Target, delivery: Delivery) -> None:
-        if target not in self._queues:
-            self._queues[target] = deque()
-            self._tasks.start(self._serve(target), "transaction-ends")
-        self._queues[target].append(delivery)
-
-    async def _serve(self, target: Target) -> None:
-        queue = self._queues[target]
-        while queue:
-            endings = [delivery.ending for delivery in islice(queue, _ENDS_PER_REQUEST)]
-            try:
-                await self._committed(max(ending.revision for ending in endings))
-                has_arrived = await self._send(target, endings)
-            except InvariantViolation:
-                raise
-            except QuorumlogError as error:
-                self._warn(endings[0], error)
-                await asyncio.sleep(_RETRY_S)
-                continue
-            if has_arrived:
-                for _ in endings:
-                    self._arrived(queue.popleft(), target)
-            else:
-                for delivery in queue:
-                    self._stop_waiting(delivery, target)
-                await asyncio.sleep(_KEPT_RETRY_S)
-        del self._queues[target]
+    async def _deliver(self, target: Target, queue: deque[Delivery]) -> None:
+        endings = [delivery.ending for delivery in islice(queue, _ENDS_PER_REQUEST)]
+        await self._committed(max(ending.revision for ending in endings))
+        if await self._send(target, endings):
+            for _ in endings:
+                self._arrived(queue.popleft(), target)
+        else:
+            for delivery in queue:
+                self._stop_waiting(delivery, target)
+            await asyncio.sleep(_KEPT_RETRY_S)
 
     def _arrived(self, delivery: Delivery, target: Target) -> None:
         delivery.remaining.remove(target)
@@ -172,11 +150,11 @@ class Deliveries:
         self._release_groups(delivery)
         delivery.wake()
 
-    def _warn(self, ending: Ending, error: QuorumlogError) -> None:
-        if self._warnings.allows(asyncio.get_running_loop().time()):
-            _log.warning(
-                "kafka_transaction_delayed",
-                table=KAFKA_TRANSACTIONS,
-                transactional_id=ending.transactional_id,
-                error=str(error),
-            )
+
+def _warn(delivery: Delivery, error: QuorumlogError) -> None:
+    _log.warning(
+        "kafka_transaction_delayed",
+        table=KAFKA_TRANSACTIONS,
+        transactional_id=delivery.ending.transactional_id,
+        error=str(error),
+    )

@@ -58,6 +58,7 @@ from quorumlog.cli.positions import parse_event_time
 from quorumlog.errors import (
     ConfigError,
     Corrupt,
+    InvariantViolation,
     NotFound,
     PermissionDenied,
     QuorumlogError,
@@ -325,15 +326,15 @@ def _active_keys(path: str | None) -> "KeyRing | None":
 async def _back_up_every(
     every_s: int, context: CliContext, archive: "Archive", options: "Options"
 ) -> NoReturn:
-    """Take a backup at each interval. Only an error that needs another command line ends this.
-    After other errors, it tries again soon."""
+    """Take a backup at each interval. Only a bug, or an error that needs another command line,
+    ends this. After other errors, it tries again soon."""
     loop = asyncio.get_running_loop()
     while True:
         next_s = loop.time() + every_s
         try:
             await _back_up(context, archive, options)
             options = replace(options, is_full=False)
-        except (BucketRefused, ConfigError, PermissionDenied, WrongCluster):
+        except (BucketRefused, ConfigError, InvariantViolation, PermissionDenied, WrongCluster):
             raise
         except QuorumlogError as error:
             print_error(f"the backup has failed: {error}", error.reason, {}, context.json)

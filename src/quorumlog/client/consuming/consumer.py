@@ -30,6 +30,7 @@ from quorumlog.codec import Codec
 from quorumlog.errors import (
     Closed,
     InvalidArgument,
+    InvariantViolation,
     OffsetOutOfRange,
     PartitionOutOfRange,
     QuorumlogError,
@@ -344,7 +345,7 @@ class Consumer(RecordSource[V]):
                 await services.routes.refresh(self.topic)
                 services.routes.check(self.topic, self._topic_id)
                 layout = await services.routes.identify(self.topic)
-            except TopicRecreated as error:
+            except (TopicRecreated, InvariantViolation) as error:
                 self._fail(error)
                 return
             except QuorumlogError:

@@ -32,7 +32,7 @@ from quorumlog.broker.metadata.levels import LEVEL_0_4
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination.table import AsyncTable
-from quorumlog.errors import NotLeader, QuorumlogError, UnknownTopic
+from quorumlog.errors import InvariantViolation, NotLeader, QuorumlogError, UnknownTopic
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.groups import limits, stored
 from quorumlog.kafka.groups.names import group_in, is_shared
@@ -249,8 +249,12 @@ class LedGroup:
         """Renew the lease of the members until this is cancelled."""
         while True:
             if self._lease:
-                with suppress(QuorumlogError):  # the end of the lease ends `is_current`
+                try:
                     await self._port.write(pb.Command(renew=self._first_token + self._lease))
+                except InvariantViolation:
+                    raise
+                except QuorumlogError:
+                    pass  # the end of the lease ends `is_current`
             await asyncio.sleep(_RENEW_S)
 
     def close(self) -> None:

@@ -31,7 +31,7 @@ from dataclasses import replace
 from typing import Any, Protocol
 
 from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_3
-from quorumlog.errors import QuorumlogError, StorageError, Unavailable
+from quorumlog.errors import InvariantViolation, QuorumlogError, StorageError, Unavailable
 from quorumlog.node.identity import Identity, Proposal, Seat, random_id
 from quorumlog.ports import Member, Membership, MemberState
 from quorumlog.protocol._pb import peer_pb2
@@ -160,6 +160,8 @@ class Bootstrap:
         while not self.identity.cluster_id:
             try:
                 await self._round()
+            except InvariantViolation:
+                raise
             except QuorumlogError as error:
                 _log.debug("bootstrap_round_failed", error=str(error))
             if self.identity.cluster_id:

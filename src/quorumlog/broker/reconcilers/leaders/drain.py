@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.errors import QuorumlogError
+from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
@@ -81,6 +81,8 @@ class DrainReconciler:
             self._attempts[replica.group] += 1
             try:
                 replica.transfer_leadership(successor)
+            except InvariantViolation:
+                raise
             except QuorumlogError as error:
                 _log.debug("leadership_not_drained_yet", group=replica.group, error=str(error))
         return _POLL_S if led else None
