@@ -17,6 +17,7 @@ import grpc
 from bench.servers import Servers
 from examples.local_cluster import free_address
 from quorumlog.net.channels import CLIENT_OPTIONS, open_blocking_channel, open_channel
+from quorumlog.runtime.varints import read_varint, varint
 
 _MEMBERS: Final = 3
 _START_TIMEOUT_S: Final = 20.0
@@ -139,8 +140,8 @@ class EtcdClient:
 
 def _field(number: int, value: bytes | int) -> bytes:
     if isinstance(value, int):
-        return bytes([number << 3]) + _varint(value)
-    return bytes([number << 3 | 2]) + _varint(len(value)) + value
+        return bytes([number << 3]) + varint(value)
+    return bytes([number << 3 | 2]) + varint(len(value)) + value
 
 
 def _leads(status: bytes) -> bool:
@@ -155,8 +156,8 @@ def _fields(message: bytes) -> dict[int, Any]:
     found: dict[int, Any] = {}
     at = 0
     while at < len(message):
-        tag, at = _read_varint(message, at)
-        value, at = _read_varint(message, at)
+        tag, at = read_varint(message, at)
+        value, at = read_varint(message, at)
         if tag & 7 == 0:
             found[tag >> 3] = value
         elif tag & 7 == 2:
@@ -165,23 +166,3 @@ def _fields(message: bytes) -> dict[int, Any]:
         else:
             raise ValueError(f"field {tag >> 3} is of wire type {tag & 7}")
     return found
-
-
-def _varint(number: int) -> bytes:
-    encoded = bytearray()
-    while number > 0x7F:
-        encoded.append(number & 0x7F | 0x80)
-        number >>= 7
-    return bytes([*encoded, number])
-
-
-def _read_varint(message: bytes, at: int) -> tuple[int, int]:
-    """The number at ``at`` and where it ends."""
-    number = shift = 0
-    while True:
-        byte = message[at]
-        number |= (byte & 0x7F) << shift
-        at += 1
-        shift += 7
-        if byte < 0x80:
-            return number, at

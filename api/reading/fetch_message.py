@@ -15,6 +15,7 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.broker.values import Fetch
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.heap import keep_freed_memory
+from quorumlog.runtime.varints import varint
 from quorumlog.types import MAX_PACKED_BYTES, Buffer
 
 _BATCHES_TAG: Final = b"\x0a"
@@ -65,13 +66,4 @@ class FetchMessage:
         ).SerializeToString()
         if not self.batches:
             return other_fields
-        return b"".join((_BATCHES_TAG, _varint(len(self.batches)), self.batches, other_fields))
-
-
-def _varint(number: int) -> bytes:
-    encoded = bytearray()
-    while number > 0x7F:
-        encoded.append(number & 0x7F | 0x80)
-        number >>= 7
-    encoded.append(number)
-    return bytes(encoded)
+        return b"".join((_BATCHES_TAG, varint(len(self.batches)), self.batches, other_fields))

@@ -1,17 +1,17 @@
 """Finds the fields of an encoded protobuf message, without decoding or copying them.
 
 A field begins with a *tag*: a varint that has the number of the field, and in its lowest three bits
-the *wire type*, which tells how the length of the value is found. A *varint* has seven bits in each
-byte, the lowest first, and the top bit is set in all bytes but the last.
+the *wire type*, which tells how the length of the value is found.
 """
 
 from collections.abc import Iterator
 from typing import Final
 
 from quorumlog.errors import InvalidArgument
+from quorumlog.runtime.varints import read_varint
 
 _VARINT, _FIXED64, _LENGTH_DELIMITED, _FIXED32 = 0, 1, 2, 5
-_LONGEST_VARINT: Final = 10
+_ENDLESS: Final = "a request has a number that does not end"
 
 
 def fields_in(encoded: bytes, at: int, end: int) -> Iterator[tuple[int, tuple[int, int] | None]]:
@@ -42,10 +42,10 @@ def fields_in(encoded: bytes, at: int, end: int) -> Iterator[tuple[int, tuple[in
 
 def _varint(encoded: bytes, at: int, end: int) -> tuple[int, int]:
     """Return the number at ``at``, and the byte position after it."""
-    value = 0
-    for byte_position in range(at, min(end, at + _LONGEST_VARINT)):
-        byte = encoded[byte_position]
-        value |= (byte & 0x7F) << 7 * (byte_position - at)
-        if byte < 0x80:
-            return value, byte_position + 1
-    raise InvalidArgument("a request has a number that does not end")
+    try:
+        number, after = read_varint(encoded, at)
+    except IndexError:
+        raise InvalidArgument(_ENDLESS) from None
+    if after > end:
+        raise InvalidArgument(_ENDLESS)
+    return number, after

@@ -45,6 +45,7 @@ from quorumlog.log.format.record_cut import (
     cut_record,
     cut_time,
 )
+from quorumlog.runtime.varints import Encodings, varint
 from quorumlog.scalars import as_bytes, event_time_in_ms
 from quorumlog.types import (
     MAX_RECORD_BYTES,
@@ -69,27 +70,11 @@ header."""
 
 
 _MAX_KNOWN_LENGTH: Final = (1 << 14) - 1
-"""The largest varint of two bytes. The encodings of sizes up to this one are cached."""
+"""The largest varint of two bytes."""
 
 
-class _Varints(dict[int, bytes]):
-    """A cache of the encodings of numbers, which must not be negative. Finding one that has at most
-    two bytes runs no Python code after the first time."""
-
-    def __missing__(self, number: int) -> bytes:
-        parts = bytearray()
-        rest = number
-        while rest > 0x7F:
-            parts.append(rest & 0x7F | 0x80)
-            rest >>= 7
-        parts.append(rest)
-        encoded = bytes(parts)
-        if number <= _MAX_KNOWN_LENGTH:
-            self[number] = encoded
-        return encoded
-
-
-_varint: Final = _Varints().__getitem__
+_varint: Final = Encodings(varint).__getitem__
+"""Runs no Python code for a number of at most two bytes, after the first time."""
 
 
 def _field(tag: bytes, content: bytes) -> bytes:

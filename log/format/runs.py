@@ -24,6 +24,7 @@ from quorumlog.log.format.batch import (
     MAX_COPIED_BYTES,
     MAX_RECORDS_PER_BATCH,
 )
+from quorumlog.runtime.varints import Encodings
 from quorumlog.types import Buffer
 
 MIN_BATCHES: Final = 32
@@ -44,24 +45,14 @@ BASE_OFFSET_AT: Final = 32
 TIMESTAMP_AT: Final = 40
 
 
-class _Formats(dict[int, bytes]):
-    """Formats of ``struct``, by the length that completes their template."""
-
-    def __init__(self, template: bytes) -> None:
-        self._template = template
-
-    def __missing__(self, length: int) -> bytes:
-        self[length] = self._template % length
-        return self[length]
-
-
-_HEAD_AND_BODY: Final = _Formats(b"%ds%%ds" % HEADER_SIZE)
-_HEAD: Final = _Formats(b"%ds%%dx" % HEADER_SIZE)
-_WHOLE: Final = _Formats(b"%ds")
+# Formats of `struct`, by the length that completes them.
+_HEAD_AND_BODY: Final = Encodings(lambda length: b"%ds%ds" % (HEADER_SIZE, length))
+_HEAD: Final = Encodings(lambda length: b"%ds%dx" % (HEADER_SIZE, length))
+_WHOLE: Final = Encodings(lambda length: b"%ds" % length)
 
 
 def cut(
-    data: Buffer, lengths: Iterable[int], formats: _Formats = _WHOLE, at: int = 0
+    data: Buffer, lengths: Iterable[int], formats: Encodings = _WHOLE, at: int = 0
 ) -> tuple[bytes, ...]:
     """Cut consecutive parts of these small lengths out of ``data``, in one call."""
     return struct.Struct(b"".join(map(formats.__getitem__, lengths))).unpack_from(data, at)

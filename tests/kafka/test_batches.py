@@ -30,11 +30,11 @@ from quorumlog.log.format.batch import (
     join_batches,
 )
 from quorumlog.log.format.compression import compress, decompress, readable_methods
-from quorumlog.log.format.kafka.layout import read_varint, varint
 from quorumlog.log.format.libraries import ZSTD_MODULE, zstd_library
 from quorumlog.log.format.record_columns import RecordColumns
 from quorumlog.log.format.records import decode_records, encode_body
 from quorumlog.log.key_index.versions import with_versions
+from quorumlog.runtime.varints import read_varint, varint
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 from quorumlog.types import MAX_BATCH_BYTES, MAX_RECORD_BYTES, RecordData
 from sim.disk import SimDisk

@@ -17,8 +17,8 @@ from quorumlog.log.format.batch import (
     join_batches,
 )
 from quorumlog.log.format.compression import compress
-from quorumlog.log.format.kafka.layout import varint
 from quorumlog.log.format.records import encode_fields, encode_sparse_body, encode_versions
+from quorumlog.runtime.varints import varint
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 from support.call_counts import counted_calls
 from support.kafka_batches import TIME_MS, Sent, batches_in, built, finished, records_in

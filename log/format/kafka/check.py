@@ -19,9 +19,10 @@ from collections.abc import Callable, Generator
 from functools import cache
 from typing import Final, NamedTuple
 
-from quorumlog.log.format.kafka.layout import NULL, BodyFields, read_varint, zigzag
+from quorumlog.log.format.kafka.layout import NULL, BodyFields
 from quorumlog.log.format.kafka.work import HEADER, RECORD, Work
 from quorumlog.log.format.record_cut import MAX_TIME_BYTES, Unusual
+from quorumlog.runtime.varints import read_varint, zigzag
 from quorumlog.scalars import MAX_TIME_MS
 
 _GROWTH_BYTES: Final = 8

@@ -11,8 +11,9 @@ from typing import Final, NamedTuple
 
 from quorumlog.errors import InvalidBatch
 from quorumlog.log.format.compression import UNCOMPRESSED_KAFKA, inflate
-from quorumlog.log.format.kafka.layout import FIELDS, NULL, fields_of, read_varint
+from quorumlog.log.format.kafka.layout import FIELDS, NULL, fields_of
 from quorumlog.log.format.kafka.work import Work, at_once
+from quorumlog.runtime.varints import read_varint
 from quorumlog.types import NO_HEADERS, Buffer
 
 _TIME_AND_COUNT: Final = struct.Struct(">6xq22xi")

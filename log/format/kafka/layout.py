@@ -1,18 +1,15 @@
-"""Kafka's record batch with magic 2, and the varints of that format and of quorumlog's own.
+"""Kafka's record batch with magic 2.
 
 A batch is a header and the records, which may be compressed. A record is its length, a byte of
 attributes, the deltas of its time and offset, its key, its value and its headers. Numbers in a
 record are zigzag varints, and the length -1 means null. The *body* of a batch is the part that its
 checksum covers: all but ``PREFIX``.
 
-The *magic* is the version of the format, which is 2 since Kafka 0.11. A *varint* has seven bits in
-each byte, the lowest first, and the eighth bit says that another byte follows. Protobuf, in which
-our batches are stored, has the same. *Zigzag* maps 0, -1, 1, -2 to 0, 1, 2, 3, so that small
-negative numbers are short too.
+The *magic* is the version of the format, which is 2 since Kafka 0.11. ``runtime/varints.py`` has
+the varints.
 """
 
 import struct
-from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from quorumlog.errors import InvalidBatch
@@ -46,10 +43,6 @@ CONTROL: Final = 0x20
 NULL: Final = 1
 """The length -1 as a zigzag number. All other odd numbers are invalid lengths."""
 
-_MAX_VARINT_BYTES: Final = 10
-_MAX_KNOWN: Final = 1 << 14
-""":class:`Encodings` keeps the numbers whose absolute value is below this."""
-
 
 class BodyFields(NamedTuple):
     """The values of ``FIELDS``. The producer's id, epoch and sequence are -1 if it has none."""
@@ -69,49 +62,3 @@ def fields_of(body: Buffer) -> BodyFields:
     if len(body) < FIELDS.size:
         raise InvalidBatch(f"a Kafka batch body has at least {FIELDS.size} bytes, not {len(body)}")
     return tuple.__new__(BodyFields, FIELDS.unpack_from(body))
-
-
-def varint(number: int) -> bytes:
-    """Encode ``number``, which must not be negative."""
-    parts = []
-    while number > 0x7F:
-        parts.append(number & 0x7F | 0x80)
-        number >>= 7
-    parts.append(number)
-    return bytes(parts)
-
-
-def zigzag(number: int) -> bytes:
-    return varint(number * 2 if number >= 0 else ~number * 2 + 1)
-
-
-def read_varint(data: bytes, at: int) -> tuple[int, int]:
-    """Return the number that begins at byte ``at``, and where it ends. Raises IndexError if it does
-    not end."""
-    number = data[at]
-    if number < 0x80:
-        return number, at + 1
-    byte = data[at + 1]
-    number += (byte << 7) - 0x80
-    if byte < 0x80:
-        return number, at + 2
-    for index in range(2, _MAX_VARINT_BYTES):
-        byte = data[at + index]
-        # The subtraction removes the continuation bit of the previous byte.
-        number += (byte - 1) << 7 * index
-        if byte < 0x80:
-            return number, at + index + 1
-    raise IndexError("a varint is too long")
-
-
-class Encodings(dict[int, bytes]):
-    """The results of ``encode``, kept for small numbers. A lookup is much faster than a call."""
-
-    def __init__(self, encode: Callable[[int], bytes]) -> None:
-        self._encode = encode
-
-    def __missing__(self, number: int) -> bytes:
-        encoded = self._encode(number)
-        if -_MAX_KNOWN < number < _MAX_KNOWN:
-            self[number] = encoded
-        return encoded

@@ -22,16 +22,10 @@ from typing import Final
 from quorumlog.errors import RecordTooLarge
 from quorumlog.log.format.kafka import layout
 from quorumlog.log.format.kafka.errors import BatchTooLarge, InvalidRecord, InvalidTimestamp
-from quorumlog.log.format.kafka.layout import (
-    NULL,
-    BodyFields,
-    Encodings,
-    read_varint,
-    varint,
-    zigzag,
-)
+from quorumlog.log.format.kafka.layout import NULL, BodyFields
 from quorumlog.log.format.kafka.work import HEADER, RECORD, SLICE, Work
 from quorumlog.log.format.record_cut import MAX_TIME_BYTES
+from quorumlog.runtime.varints import Encodings, read_varint, varint, zigzag
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 
 # The bytes before the content of the protobuf fields 1, 2 and 3, by the length of the content.

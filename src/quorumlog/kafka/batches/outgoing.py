@@ -48,13 +48,13 @@ from quorumlog.log.format.batch import (
 )
 from quorumlog.log.format.compression import inflate, method_of, plain_in_steps
 from quorumlog.log.format.kafka import compression, layout
-from quorumlog.log.format.kafka.layout import Encodings, read_varint, varint, zigzag
 from quorumlog.log.format.kafka.work import BATCH, HEADER, RECORD, SLICE, Work
 from quorumlog.log.format.libraries import METHOD_MASK, UNCOMPRESSED, ZSTD
 from quorumlog.log.format.record_cut import KEY_TAG, RECORD_TAG, VALUE_TAG, Unusual, cut_time
 from quorumlog.log.format.records import parse_body, plain_body, time_of
 from quorumlog.log.format.runs import MIN_RUN_BYTES
 from quorumlog.protocol.topic_config import AS_PRODUCED
+from quorumlog.runtime.varints import Encodings, read_varint, varint, zigzag
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 from quorumlog.types import Buffer
 

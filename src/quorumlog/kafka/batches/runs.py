@@ -36,7 +36,6 @@ from quorumlog.log.format.batch import (
 )
 from quorumlog.log.format.kafka import layout
 from quorumlog.log.format.kafka.compression import RECHECKED_METHODS, are_portable_bodies
-from quorumlog.log.format.kafka.layout import Encodings, zigzag
 from quorumlog.log.format.kafka.work import HEADER, RECORD, Work
 from quorumlog.log.format.libraries import METHOD_MASK, NAMES, ZSTD
 from quorumlog.log.format.record_columns import RecordColumns
@@ -51,6 +50,7 @@ from quorumlog.log.format.runs import (
     Run,
     find_run,
 )
+from quorumlog.runtime.varints import Encodings, zigzag
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
 from quorumlog.types import Buffer
 

@@ -19,6 +19,7 @@ from struct import error as StructError
 from typing import Any, ClassVar, Final, Protocol, Self
 
 from quorumlog.errors import ProtocolError
+from quorumlog.runtime.varints import varint
 from quorumlog.types import Buffer
 
 MAX_ELEMENTS: Final = 100_000
@@ -28,7 +29,6 @@ _INT8: Final = Struct(">b")
 _INT16: Final = Struct(">h")
 _INT32: Final = Struct(">i")
 _INT64: Final = Struct(">q")
-_BYTE: Final = tuple(bytes([value]) for value in range(0x80))
 _VARINT_SHIFTS: Final = (0, 7, 14, 21, 28)
 
 
@@ -64,6 +64,7 @@ class Reader:
 
     def varint(self) -> int:
         """Read an unsigned integer of at most 32 bits."""
+        # Not `read_varint`: this runs for every string and array, and has a lower limit.
         data, position, value = self._data, self.position, 0
         try:
             if data[position] < 0x80:  # nearly all lengths and counts
@@ -242,25 +243,25 @@ class Writer:
         data = value.encode(errors="replace")
         if len(data) > MAX_STRING_BYTES:
             data = data[:MAX_STRING_BYTES].decode(errors="ignore").encode()
-        self.add((_varint(len(data) + 1) if flexible else _INT16.pack(len(data))) + data)
+        self.add((varint(len(data) + 1) if flexible else _INT16.pack(len(data))) + data)
 
     def blob(self, value: bytes | None, flexible: bool) -> None:
         size = -1 if value is None else len(value)
-        self.add(_varint(size + 1) if flexible else _INT32.pack(size))
+        self.add(varint(size + 1) if flexible else _INT32.pack(size))
         if value:
             self.add(value)
 
     def parts(self, parts: Sequence[Buffer] | None, flexible: bool) -> None:
         """Write a blob that consists of ``parts``."""
         size = -1 if parts is None else sum(map(len, parts))
-        self.add(_varint(size + 1) if flexible else _INT32.pack(size))
+        self.add(varint(size + 1) if flexible else _INT32.pack(size))
         if parts:
             self._parts += parts
 
     def array(self, values: Sequence[object] | None, flexible: bool) -> None:
         """Write the length of an array. The caller writes its elements."""
         count = -1 if values is None else len(values)
-        self.add(_varint(count + 1) if flexible else _INT32.pack(count))
+        self.add(varint(count + 1) if flexible else _INT32.pack(count))
 
     def int32s(self, values: Sequence[int] | None, flexible: bool) -> None:
         if values is None:
@@ -268,32 +269,21 @@ class Writer:
             return
         count = len(values)
         if flexible:
-            self.add(_varint(count + 1) + pack(f">{count}i", *values))
+            self.add(varint(count + 1) + pack(f">{count}i", *values))
         else:
             self.add(pack(f">i{count}i", count, *values))
 
     def tags(self, fields: "dict[int, Writer]") -> None:
         """Write tagged fields, which must be in the order of their tags."""
-        self.add(_varint(len(fields)))
+        self.add(varint(len(fields)))
         for tag, field in fields.items():
             value = field.getvalue()
-            self.add(_varint(tag) + _varint(len(value)) + value)
+            self.add(varint(tag) + varint(len(value)) + value)
 
 
 @cache
 def _with_one_more_byte(layout: Struct) -> Struct:
     return Struct(layout.format + "x")
-
-
-def _varint(value: int) -> bytes:
-    if value < 0x80:
-        return _BYTE[value]
-    data = bytearray()
-    while value >= 0x80:
-        data.append(value & 0x7F | 0x80)
-        value >>= 7
-    data.append(value)
-    return bytes(data)
 
 
 class Request(Protocol):
