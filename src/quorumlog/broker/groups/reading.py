@@ -17,6 +17,7 @@ letters is to deliver them again: the queue then reads its dead-letter topic as 
 import asyncio
 from bisect import bisect_left, bisect_right
 from collections.abc import Awaitable, Callable, Sequence
+from operator import itemgetter
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -27,8 +28,8 @@ from quorumlog.errors import InvariantViolation, OffsetOutOfRange, QuorumlogErro
 from quorumlog.log._pb.record_pb2 import Header, Record
 from quorumlog.log.format.batch import Batch, Kind, iterate_batches
 from quorumlog.log.format.page import pages_of
-from quorumlog.log.format.records import parse_message, parse_record
-from quorumlog.log.key_index.reading import records_in
+from quorumlog.log.format.records import parse_record
+from quorumlog.log.key_index.reading import EncodedRecord, EncodedRecords, records_in
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol.group_keys import Source, number_of
 from quorumlog.protocol.pending_jobs import IS_SCHEDULED, Content, Pending
@@ -38,6 +39,8 @@ from quorumlog.types import Buffer
 
 _log = get_logger(__name__)
 
+_OFFSET_OF: Final = itemgetter(1)
+"""The offset of an ``EncodedRecord``."""
 _IS_NULL: Final = Header(is_null=True).SerializeToString()
 
 _FETCH_BYTES: Final = 256 * 1024
@@ -169,19 +172,11 @@ class LaneReader:
             self._on_read()
 
 
-_Parsed = tuple[Sequence[int], Sequence[Record], Sequence[int | None]]
-
-
-def _records_of(batch: Batch) -> _Parsed:
-    """The offsets of the records, minus that of the batch, the records, and their versions."""
-    if batch.header.kind is not Kind.RECORDS:
-        return (), (), ()
-    deltas, message = parse_message(batch.header, batch.body)
-    records, stored = message.records, iter(message.key_versions)
-    if not message.key_versions:
-        return deltas, records, [None] * len(records)
-    versions = [next(stored, None) if each.HasField("key") else None for each in records]
-    return deltas, records, versions
+def _records_of(batch: Batch) -> list[EncodedRecord]:
+    records = EncodedRecords()
+    if batch.header.kind is Kind.RECORDS:
+        records.add(batch.header, batch.body, batch.header.base_offset)
+    return list(records.encoded)
 
 
 def _due_ms(record: Record, timestamp_ms: int) -> int:
@@ -223,7 +218,7 @@ class Fetched:
         self.offsets = range(start, batches[-1].header.next_offset if batches else start + 1)
         self._batches = batches
         self._ends = [each.header.next_offset for each in batches]
-        self._parsed: dict[int, _Parsed] = {}
+        self._parsed: dict[int, list[EncodedRecord]] = {}
 
     @property
     def spans(self) -> list[range]:
@@ -239,14 +234,15 @@ class Fetched:
         batch = self._batches[number]
         if number not in self._parsed:
             self._parsed[number] = _records_of(batch)
-        deltas, records, versions = self._parsed[number]
-        # Compaction may have removed records, so the delta is no index into the records.
-        delta = offset - batch.header.base_offset
-        index = bisect_left(deltas, delta)
-        if index == len(deltas) or deltas[index] != delta:
+        records = self._parsed[number]
+        # Compaction may have removed records, so the offset is no index into them.
+        index = bisect_left(records, offset, key=_OFFSET_OF)
+        if index == len(records):
             return None
-        encoded = records[index].SerializeToString()
-        return Content(encoded, batch.header.timestamp_ms, versions[index])
+        encoded, found, timestamp_ms, version = records[index]
+        if found != offset:
+            return None
+        return Content(encoded, timestamp_ms, None if version < 0 else version)
 
 
 class Rereader:
