@@ -21,6 +21,7 @@ from quorumlog.log.log import Log
 from quorumlog.log.segments.paths import LOCK_NAME, first_indexes_of, parent_of
 from quorumlog.log.state_snapshot import snapshot_index_of
 from quorumlog.ports import Disk, Lock
+from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import NodeId, RaftGroupId
 
@@ -28,8 +29,6 @@ HARD_STATE_NAME: Final = "hard-state"
 RECOVERING_NAME: Final = "recovering"
 """Exists while a replica that lost its log may not vote."""
 
-_IDENTITY_NAME: Final = "node.json"
-_GROUPS_NAME: Final = "groups"
 _MAX_SIGNATURE_BYTES: Final = 20
 
 
@@ -50,18 +49,18 @@ def check_not_owned(disk: Disk, directory: str) -> None:
             f"{directory} is a replica of a quorumlog node, and only that node may write to it: "
             "read it with quorumlog.follow, or open another directory"
         )
-    owner = directory if _IDENTITY_NAME in names and not first_indexes_of(names) else None
+    owner = directory if IDENTITY_NAME in names and not first_indexes_of(names) else None
     path = directory
     while owner is None and path not in ("/", "."):
         parent = parent_of(path)
-        is_groups = path.rpartition("/")[2] == _GROUPS_NAME
-        if is_groups and disk.exists(f"{parent}/{_IDENTITY_NAME}"):
+        is_groups = path.rpartition("/")[2] == GROUPS_NAME
+        if is_groups and disk.exists(f"{parent}/{IDENTITY_NAME}"):
             owner = parent
         path = parent
     if owner is not None:
         raise OwnedByNode(
             f"{directory} belongs to the quorumlog node with the data directory {owner}, and only "
-            f"that node may write to it: read the logs in {owner}/{_GROUPS_NAME} with "
+            f"that node may write to it: read the logs in {owner}/{GROUPS_NAME} with "
             "quorumlog.follow, or open another directory"
         )
 
@@ -71,7 +70,7 @@ def node_of(directory: str) -> str | None:
     the place of an embedded log. ``directory`` has no symbolic links."""
     parent, _, group = directory.rpartition("/")
     node, _, groups = parent.rpartition("/")
-    return node if groups == _GROUPS_NAME and group.isdigit() else None
+    return node if groups == GROUPS_NAME and group.isdigit() else None
 
 
 def node_through_links(directory: str) -> str | None:

@@ -5,9 +5,10 @@ from contextlib import suppress
 from typing import Final
 
 from quorumlog.ports import Disk
+from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.runtime.logger import get_logger
 
-_DATA_FOLDERS: Final = ("groups", "logs")
+_DATA_FOLDERS: Final = (GROUPS_NAME, "logs")
 """They have the records of a node, and of the backups of a cluster."""
 _DATA_SUFFIXES: Final = (".log", ".used")
 """Of the segments of a log, and of the files beside embedded tables."""

@@ -8,13 +8,13 @@ from quorumlog.log.inspection.inventory import QUARANTINE_PREFIX, is_log
 from quorumlog.log.journal.anchor import JournalPaths
 from quorumlog.log.segments.paths import QUARANTINE_INFIX, parent_of
 from quorumlog.ports import Disk
+from quorumlog.protocol.shared_directory import GROUPS_NAME, NODE_LOCK_NAME
 
 MAX_DEPTH: Final = 4
 """How many levels of directories are searched: cluster, node, groups, group."""
 
-_LOCKS: Final = ("lock", "node.lock")
-_GROUPS: Final = "groups"
-_JOURNAL: Final = JournalPaths(_GROUPS)
+_LOCKS: Final = ("lock", NODE_LOCK_NAME)
+_JOURNAL: Final = JournalPaths(GROUPS_NAME)
 _JOURNALS: Final = (_JOURNAL.journal, _JOURNAL.emptied, _JOURNAL.damaged)
 """A journal has the files of a log, but is checked and repaired only together with its replicas."""
 
@@ -58,7 +58,7 @@ def _logs_below(disk: Disk, directory: str, depth: int) -> list[str]:
         # Without permission, the directory belongs to another user, unless it is where a node keeps
         # its logs. After another error it may contain a log, so it is not skipped.
         is_of_others = isinstance(error, PermissionError)
-        is_group = parent_of(directory).rpartition("/")[2] == _GROUPS
+        is_group = parent_of(directory).rpartition("/")[2] == GROUPS_NAME
         return [] if is_of_others and not is_group else [directory]
     if is_log(names):
         return [directory]

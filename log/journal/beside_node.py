@@ -18,6 +18,7 @@ from quorumlog.log.journal.anchor import ANCHOR_NAME, JournalPaths, load_anchor
 from quorumlog.log.journal.reading import read_journal
 from quorumlog.log.segments.paths import parent_of
 from quorumlog.ports import Disk
+from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME, NODE_LOCK_NAME
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 if TYPE_CHECKING:
@@ -25,9 +26,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_GROUPS_NAME: Final = "groups"
-_NODE_LOCK_NAME: Final = "node.lock"
-_IDENTITY_NAME: Final = "node.json"
 _MAX_ATTEMPTS: Final = 100
 
 
@@ -49,7 +47,7 @@ def place_of(disk: Disk, directory: str, *, with_metadata: bool = False) -> Repl
             continue
         if int(name) == METADATA_GROUP and not with_metadata:
             return None
-        if os.path.basename(groups) == _GROUPS_NAME:
+        if os.path.basename(groups) == GROUPS_NAME:
             places.append(ReplicaPlace(groups, RaftGroupId(int(name))))
     if places:
         return next((it for it in places if is_in_data_directory(disk, it.groups)), places[0])
@@ -61,13 +59,13 @@ def place_of(disk: Disk, directory: str, *, with_metadata: bool = False) -> Repl
 
 def is_in_data_directory(disk: Disk, groups_directory: str) -> bool:
     """Whether this is the path that the node uses, beside which it has its lock and journal."""
-    return disk.exists(f"{parent_of(groups_directory)}/{_IDENTITY_NAME}")
+    return disk.exists(f"{parent_of(groups_directory)}/{IDENTITY_NAME}")
 
 
 def is_running(disk: Disk, groups_directory: str) -> bool:
     """Whether a process holds the lock of the node, or that lock cannot be read."""
     try:
-        return disk.is_locked(f"{parent_of(groups_directory)}/{_NODE_LOCK_NAME}")
+        return disk.is_locked(f"{parent_of(groups_directory)}/{NODE_LOCK_NAME}")
     except OSError:
         return True
 

@@ -15,7 +15,6 @@ from collections.abc import Mapping
 from contextlib import closing, suppress
 from typing import Any, Final
 
-from quorumlog.backups.new_cluster import GROUPS
 from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import (
@@ -36,6 +35,7 @@ from quorumlog.log.state_snapshot import (
 from quorumlog.node.workers.directories import directory_of
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.releases import release_of
+from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.types import METADATA_GROUP, Offset
 
 KIND: Final = "node"
@@ -105,12 +105,14 @@ def names_in(
     """Return the Raft group of each partition in the backup, by ``TOPIC/NUMBER``. It uses
     ``scratch`` as :func:`read_metadata` does.
     """
-    metadata, _ = read_metadata(disk, f"{backup}/{GROUPS}/{METADATA_GROUP}", scratch, config, clock)
+    metadata, _ = read_metadata(
+        disk, f"{backup}/{GROUPS_NAME}/{METADATA_GROUP}", scratch, config, clock
+    )
     return {
         f"{topic.name}/{each.partition}": each.group
         for topic in metadata.topics()
         for each in topic.partitions
-        if disk.exists(f"{backup}/{GROUPS}/{each.group}")
+        if disk.exists(f"{backup}/{GROUPS_NAME}/{each.group}")
     }
 
 

@@ -31,7 +31,6 @@ from typing import TYPE_CHECKING, Any, Final
 import quorumlog
 from quorumlog._dataclasses import dataclass
 from quorumlog.backups.contents import KIND, SCRATCH, copy_states, names_in
-from quorumlog.backups.new_cluster import GROUPS
 from quorumlog.backups.node_files import NodeFiles, is_state_machine, name_of
 from quorumlog.backups.uploads import find_uploads
 from quorumlog.embedded.directory import typed_errors
@@ -62,7 +61,7 @@ from quorumlog.node.identity import Identity, IdentityFile
 from quorumlog.node.storage import has_used_bucket
 from quorumlog.node.workers.directories import WORKERS, directory_of, further_workers_in
 from quorumlog.ports import Clock, Disk
-from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
 from quorumlog.quoting import command_line
 from quorumlog.replication.catch_up.resync import is_recovering
 from quorumlog.replication.group_list import groups_in
@@ -290,7 +289,7 @@ def _losses_in(
             holders = [] if same is None else [same]
         else:
             holders = [copies for copies in workers.values() if group in copies.logs]
-        path, time_ms = f"{earlier}/{GROUPS}/{name}", manifest["created_ms"]
+        path, time_ms = f"{earlier}/{GROUPS_NAME}/{name}", manifest["created_ms"]
         reasons = [it.find_loss(group, path, described, time_ms) for it in holders]
         if not all(reasons) or (group == METADATA_GROUP and same is None):
             continue
@@ -313,7 +312,7 @@ def joined_workers_in(disk: Disk, data_dir: str) -> list[int]:
     further = [
         number
         for number in further_workers_in(disk, data_dir)
-        if disk.exists(f"{directory_of(data_dir, number)}/{GROUPS}/{METADATA_GROUP}")
+        if disk.exists(f"{directory_of(data_dir, number)}/{GROUPS_NAME}/{METADATA_GROUP}")
     ]
     return [0, *further]
 
@@ -338,7 +337,7 @@ def identity_in(disk: Disk, source: str) -> Identity:
         raise UnusableDirectory(f"{source} is not the data directory of a node")
     identity = IdentityFile(disk, source).load_or_create()
     if is_state_machine(identity):
-        command = command_line("quorumlog backup {} {}", f"{source}/{GROUPS}/1", "BACKUP")
+        command = command_line("quorumlog backup {} {}", f"{source}/{GROUPS_NAME}/1", "BACKUP")
         raise UnusableDirectory(
             f"{source} belongs to a node of a quorumlog.Replicated state machine, which cannot be "
             "restored from a backup: copy only its log, with "
@@ -390,9 +389,9 @@ class _Copies:
         self.logs: dict[RaftGroupId, CopiedLog] = {}
         self.skipped: set[RaftGroupId] = set()
         self._disk = disk
-        self._source = f"{source}/{GROUPS}"
-        self._target = f"{target}/{GROUPS}"
-        self._previous = f"{previous}/{GROUPS}"
+        self._source = f"{source}/{GROUPS_NAME}"
+        self._target = f"{target}/{GROUPS_NAME}"
+        self._previous = f"{previous}/{GROUPS_NAME}"
         self._previous_logs: Mapping[str, Any] = {}
         if disk.exists(f"{previous}/{MANIFEST_NAME}"):
             before = read_manifest(disk, previous)

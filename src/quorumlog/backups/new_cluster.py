@@ -12,7 +12,6 @@ The feature level is the newest one, unless the caller sets ``level``.
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from hashlib import sha256
-from typing import Final
 
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
 from quorumlog.broker.metadata.capacity import PartitionCapacity, descriptors_of
@@ -32,15 +31,13 @@ from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, save_snapshot
 from quorumlog.node.identity import Identity, IdentityFile, Seat, random_id
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.releases import Level
+from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.group_list import GroupList
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import descriptor_limit
 from quorumlog.types import METADATA_GROUP, Buffer, Index, NodeId, RaftGroupId, Term
-
-GROUPS: Final = "groups"
-"""The folder of a data directory that has a subfolder for each Raft group."""
 
 _log = get_logger(__name__)
 
@@ -76,7 +73,7 @@ class NewCluster:
         self._data_dir = data_dir
 
     def path_of(self, group: RaftGroupId) -> str:
-        return f"{self._data_dir}/{GROUPS}/{group}"
+        return f"{self._data_dir}/{GROUPS_NAME}/{group}"
 
     def replicas_of(self, topic: Topic, group: RaftGroupId) -> tuple[NodeId, ...]:
         """Return the nodes that get a partition. They depend only on the number of its Raft group,
@@ -146,12 +143,12 @@ class NewCluster:
             ),
         )
         self.save_term(METADATA_GROUP, end.prev_term)
-        disk.sync_directory(f"{self._data_dir}/{GROUPS}")
+        disk.sync_directory(f"{self._data_dir}/{GROUPS_NAME}")
         # A seat is the id, name and address of a first member of the cluster. The node completes
         # its seat when it starts, and finds the others by gossip.
         seats = tuple(Seat(node, "", "") for node in self._nodes)
         # Without the list, a replica that is lost before the first start would look like a new one.
-        GroupList(disk, f"{self._data_dir}/{GROUPS}").rebuild(is_complete=True)
+        GroupList(disk, f"{self._data_dir}/{GROUPS_NAME}").rebuild(is_complete=True)
         identity = Identity(
             self.node_id, self.cluster_id, seats, lists_groups=True, level=self.level
         )

@@ -17,7 +17,6 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.backups.contents import replay_metadata
-from quorumlog.backups.new_cluster import GROUPS
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import ProtocolError, QuorumlogError
@@ -28,6 +27,7 @@ from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.state_snapshot import load_newest
 from quorumlog.node.identity import Identity, IdentityFile
 from quorumlog.ports import Clock, Disk
+from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.protocol.workers import is_further_worker, machine_of
 from quorumlog.replication.catch_up.replica_removal import removed_at
 from quorumlog.replication.catch_up.resync import has_replica
@@ -86,7 +86,7 @@ class NodeFiles:
 
     def __init__(self, disk: Disk, path: str, clock: Clock, keys: "KeyRing | None") -> None:
         self.path = path
-        self.groups = f"{path}/{GROUPS}"
+        self.groups = f"{path}/{GROUPS_NAME}"
         self._disk = disk
         self._clock = clock
         self._keys = keys

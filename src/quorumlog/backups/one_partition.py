@@ -12,7 +12,6 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.backups.contents import SCRATCH, manifest_of, names_in, with_workers
-from quorumlog.backups.new_cluster import GROUPS
 from quorumlog.backups.old_bucket import OldBucket
 from quorumlog.backups.rewriting import Rewriter
 from quorumlog.backups.selection import Backups, Copy
@@ -31,6 +30,7 @@ from quorumlog.log.config import FSYNC_NEVER, LogConfig
 from quorumlog.log.log import Log
 from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.ports import Disk
+from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.types import METADATA_GROUP
 
@@ -120,7 +120,7 @@ def _find_copy(
         names |= manifest_of(disk, worker).get("partitions", {})
         if ring is not None:
             # The manifest of an encrypted node has no names, so they are read from its metadata.
-            check_keys(disk, f"{worker}/{GROUPS}/{METADATA_GROUP}", ring)
+            check_keys(disk, f"{worker}/{GROUPS_NAME}/{METADATA_GROUP}", ring)
             names |= names_in(disk, worker, scratch, LogConfig(keys=ring), SystemClock())
     newest = Backups(disk, workers).newest
     copies = {str(group): copy for group, copy in newest.items() if group != METADATA_GROUP}

@@ -32,7 +32,6 @@ from quorumlog.backups.contents import read_metadata
 from quorumlog.backups.copying import identity_in, is_node, joined_workers_in
 from quorumlog.backups.losses import partial_note
 from quorumlog.backups.lost_nodes import check_lost
-from quorumlog.backups.new_cluster import GROUPS
 from quorumlog.backups.restore import RestoredNode, restore_survivor
 from quorumlog.backups.selection import Backups
 from quorumlog.broker.metadata.state import MetadataState
@@ -50,10 +49,10 @@ from quorumlog.log.segments.paths import first_indexes_of, parent_of
 from quorumlog.log.state_snapshot import load_newest
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.identity import Identity, IdentityFile, Seat
-from quorumlog.node.storage import LOCK_NAME, has_used_bucket
+from quorumlog.node.storage import has_used_bucket
 from quorumlog.node.workers.directories import WORKERS, directory_of, further_workers_in
 from quorumlog.ports import Clock, Disk
-from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME, NODE_LOCK_NAME
 from quorumlog.protocol.workers import is_part_of
 from quorumlog.quoting import command_line
 from quorumlog.replication.catch_up.resync import is_recovering
@@ -62,8 +61,8 @@ from quorumlog.replication.journal.files import empty_journal
 from quorumlog.runtime.system import SystemClock, SystemDisk, real_path
 from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
 
-_SCRATCH: Final = f"{GROUPS}.recovery"
-_RECOVERED: Final = f"{GROUPS}.recovered"
+_SCRATCH: Final = f"{GROUPS_NAME}.recovery"
+_RECOVERED: Final = f"{GROUPS_NAME}.recovered"
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +105,7 @@ class _Worker(NamedTuple):
     node_id: NodeId
 
     def path_of(self, group: RaftGroupId) -> str:
-        return f"{self.path}/{GROUPS}/{group}"
+        return f"{self.path}/{GROUPS_NAME}/{group}"
 
 
 class _End(NamedTuple):
@@ -152,7 +151,7 @@ def _check_can_replace_files(path: str) -> None:
                 f"{path} belongs to user {owner}, who could not write to the new files: run this "
                 "command as that user"
             )
-    groups = f"{path}/{GROUPS}"
+    groups = f"{path}/{GROUPS_NAME}"
     if os.path.islink(groups) or os.path.ismount(groups):
         raise UnusableDirectory(
             f"{groups} is a link or a mount point, which cannot be replaced: use `quorumlog "
@@ -178,7 +177,7 @@ class Recovery:
         self._object_storage = object_storage
         self._config = LogConfig(keys=key_file)
         self._file = IdentityFile(disk, path)
-        self._groups = f"{path}/{GROUPS}"
+        self._groups = f"{path}/{GROUPS_NAME}"
         self._scratch = f"{path}/{_SCRATCH}"
         self._recovered = f"{path}/{_RECOVERED}"
 
@@ -231,7 +230,7 @@ class Recovery:
         with ExitStack() as locks:
             try:
                 for number in (0, *further_workers_in(disk, self._path)):
-                    lock = f"{directory_of(self._path, number)}/{LOCK_NAME}"
+                    lock = f"{directory_of(self._path, number)}/{NODE_LOCK_NAME}"
                     locks.callback(disk.lock(lock).release)
                     # The lock is a directory. A network file system shows only the lock of the
                     # file in it to other machines.
@@ -278,7 +277,7 @@ class Recovery:
 
     def _empty_journal(self, worker: _Worker) -> None:
         """Write the batches that only the journal of ``worker`` has to their logs."""
-        groups = f"{worker.path}/{GROUPS}"
+        groups = f"{worker.path}/{GROUPS_NAME}"
         try:
             read_journal(self._disk, groups, self._key_file)
         except Corrupt as error:
@@ -376,7 +375,7 @@ class Recovery:
             disk, survivor, self._scratch, self._clock, self._key_file, lost, self._object_storage
         )
         new = IdentityFile(disk, self._scratch).load()
-        disk.rename(f"{self._scratch}/{GROUPS}", self._recovered)
+        disk.rename(f"{self._scratch}/{GROUPS_NAME}", self._recovered)
         disk.remove_directory(self._scratch)
         disk.sync_directory(self._path)
         result = replace(result, notes=tuple(dict.fromkeys([*notes, *result.notes])))
@@ -393,7 +392,7 @@ class Recovery:
         unused = unused_path(self._path, new)
         if disk.exists(self._recovered):
             for number in (0, *further_workers_in(disk, self._path)):
-                self._remove_journal(f"{directory_of(self._path, number)}/{GROUPS}")
+                self._remove_journal(f"{directory_of(self._path, number)}/{GROUPS_NAME}")
             if disk.exists(self._groups):
                 disk.rename(self._groups, unused)
                 disk.sync_directory(self._path)
@@ -407,7 +406,9 @@ class Recovery:
         if disk.exists(unused):
             for number in further_workers_in(disk, unused):
                 worker = directory_of(unused, number)
-                if not disk.exists(f"{worker}/{GROUPS}") or self._prune(f"{worker}/{GROUPS}"):
+                if not disk.exists(f"{worker}/{GROUPS_NAME}") or self._prune(
+                    f"{worker}/{GROUPS_NAME}"
+                ):
                     disk.remove_directory(worker)
             if disk.exists(f"{unused}/{WORKERS}") and not further_workers_in(disk, unused):
                 disk.remove_directory(f"{unused}/{WORKERS}")
@@ -443,7 +444,7 @@ class Recovery:
 
 def unused_path(data_dir: str, new: Identity) -> str:
     """The directory with what a recovery has not used, such as quarantined replicas."""
-    return f"{data_dir}/{GROUPS}.before-{new.cluster_id[:8]}"
+    return f"{data_dir}/{GROUPS_NAME}.before-{new.cluster_id[:8]}"
 
 
 def _has_log(disk: Disk, directory: str) -> bool:

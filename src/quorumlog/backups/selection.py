@@ -15,13 +15,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from quorumlog.backups.contents import had_bucket, manifest_of
-from quorumlog.backups.new_cluster import GROUPS
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.backup.left_out import LeftOut, lost_from_backup
 from quorumlog.log.backup.log_copy import CopiedLog
 from quorumlog.ports import Disk
+from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 _UNKNOWN_DURATION_MS: Final = 3_600_000
@@ -125,7 +125,7 @@ class Backups:
                     point_ms=manifest.get("point_ms", 0),
                     created_ms=manifest["created_ms"],
                     point_index=log.get("point_index", log["last_index"]),
-                    path=f"{path}/{GROUPS}/{name}",
+                    path=f"{path}/{GROUPS_NAME}/{name}",
                     start_offset=log.get("start_offset", 0),
                     had_bucket=had_bucket(manifest),
                     end_offset=log.get("end_offset", 0),
@@ -173,7 +173,7 @@ class Backups:
             # The move may have ended between this backup and the newest one.
             then: PartitionInfo | None = partition
             if str(METADATA_GROUP) in manifest["logs"]:
-                then = metadata_in(f"{path}/{GROUPS}/{METADATA_GROUP}").group(partition.group)
+                then = metadata_in(f"{path}/{GROUPS_NAME}/{METADATA_GROUP}").group(partition.group)
             if then is None or manifest["node_id"] in then.replicas:
                 return False
         return True

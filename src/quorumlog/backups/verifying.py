@@ -15,7 +15,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from quorumlog.backups.contents import KIND
-from quorumlog.backups.new_cluster import GROUPS
 from quorumlog.backups.node_files import NodeFiles, name_of
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.log.backup.destination import LOCK_NAME, MANIFEST_NAME, read_manifest
@@ -36,7 +35,7 @@ from quorumlog.log.state_snapshot import load_newest
 from quorumlog.node.identity import Identity
 from quorumlog.node.workers.directories import directory_of
 from quorumlog.ports import Clock, Disk
-from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
 from quorumlog.protocol.workers import number_of
 from quorumlog.quoting import command_line, shell_word
 from quorumlog.replication.catch_up.resync import is_recovering, read_marker
@@ -97,7 +96,7 @@ def _owners_of(disk: Disk, directory: str) -> list[str]:
     """The directories of nodes, workers and backups that are in ``directory``, or that have it as
     their groups or as one of these."""
     above = parent_of(directory)
-    if os.path.basename(directory) == GROUPS and _is_owner(disk, above):
+    if os.path.basename(directory) == GROUPS_NAME and _is_owner(disk, above):
         return [above]
     if node_through_links(directory) is not None and _is_owner(disk, parent_of(above)):
         return [parent_of(above)]
@@ -113,14 +112,14 @@ def _owners_below(disk: Disk, directory: str, depth: int) -> Iterator[str]:
         yield directory
     if depth and not is_log(names):
         for name in names:
-            if not name.startswith(GROUPS):
+            if not name.startswith(GROUPS_NAME):
                 yield from _owners_below(disk, f"{directory}/{name}", depth - 1)
 
 
 def _is_owner(disk: Disk, directory: str) -> bool:
     if directory.endswith((".partial", ".removed")):
         return False  # a backup that is being written, or a worker that is being deleted
-    names = (IDENTITY_NAME, MANIFEST_NAME, LOCK_NAME, list_path_of(GROUPS), f"{GROUPS}/0")
+    names = (IDENTITY_NAME, MANIFEST_NAME, LOCK_NAME, list_path_of(GROUPS_NAME), f"{GROUPS_NAME}/0")
     return any(disk.exists(f"{directory}/{name}") for name in names)
 
 
@@ -140,7 +139,7 @@ def _check_owner(
         return []
     check = _NodeCheck(disk, path, clock, ring)
     findings = check.findings()
-    if findings and is_running(disk, f"{path}/{GROUPS}"):
+    if findings and is_running(disk, f"{path}/{GROUPS_NAME}"):
         sleep(_SECOND_LOOK_S)
         before = {(finding.file, finding.flaw) for _, finding in findings}
         check = _NodeCheck(disk, path, clock, ring)
@@ -369,7 +368,7 @@ def _check_backup(disk: Disk, path: str, reports: Mapping[str, LogReport]) -> It
         return
     advice = _new_backup_advice(disk, path, manifest)
     for directory, report in reports.items():
-        is_own = directory == path or parent_of(directory) == f"{path}/{GROUPS}"
+        is_own = directory == path or parent_of(directory) == f"{path}/{GROUPS_NAME}"
         flaws = {each.flaw for each in report.findings if each.severity is Severity.DAMAGE}
         if is_own and flaws - {Flaw.LOCKED}:
             found = "a damaged one, whose segments the next backup to it would keep"
@@ -383,15 +382,15 @@ def _check_backup(disk: Disk, path: str, reports: Mapping[str, LogReport]) -> It
     names = {group: name for name, group in manifest.get("partitions", {}).items()}
     for number, described in manifest["logs"].items():
         name = names.get(int(number)) or name_of(RaftGroupId(int(number)), None)
-        yield from _check_copy(disk, f"{path}/{GROUPS}/{number}", name, described, advice)
-    yield from _check_snapshot(disk, f"{path}/{GROUPS}/{METADATA_GROUP}", advice)
+        yield from _check_copy(disk, f"{path}/{GROUPS_NAME}/{number}", name, described, advice)
+    yield from _check_snapshot(disk, f"{path}/{GROUPS_NAME}/{METADATA_GROUP}", advice)
     for number in manifest.get("workers", ()):
         worker = directory_of(path, number)
         if not _is_owner(disk, worker):
             expected = f"the backup of worker {number}"
             yield worker, _damage(Flaw.MISSING_LOG, worker, expected, "none", advice)
     for group in manifest.get("missing", ()):
-        directory = f"{path}/{GROUPS}/{group}"
+        directory = f"{path}/{GROUPS_NAME}/{group}"
         found = "none: the node had lost it, or was recovering it"
         advice = "Keep an earlier backup, or the backup of another node, that has it"
         expected = f"a copy of Raft group {group}"

@@ -27,11 +27,9 @@ from typing import Any, Final, NamedTuple, Protocol, Self
 from quorumlog.errors import DirectoryChanged, UnusableDirectory
 from quorumlog.protocol.directory_address import DirectoryAddress, Mode
 from quorumlog.protocol.runs import Run, includes, read_runs
-from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
 from quorumlog.runtime import unpatched
 
-_LOGS_NAME: Final = "groups"
-"""A folder that each store has, and that no node replaces."""
 _ONLY_HOLD: Final = getattr(os, "O_PATH", os.O_RDONLY)
 
 
@@ -137,7 +135,7 @@ class KnownStore:
         path = self.address.path
         # A program may have hundreds of exclusive directories, and too few descriptors to hold
         # them. Their nodes tell `own_run` instead.
-        inode = None if self.address.exclusive else self._hold(f"{path}/{_LOGS_NAME}")
+        inode = None if self.address.exclusive else self._hold(f"{path}/{GROUPS_NAME}")
         return _Seen(store_id_in(path), inode, run=None)
 
     def _hold(self, folder: str) -> tuple[int, int]:
@@ -154,7 +152,7 @@ class KnownStore:
         """Whether the directory, which lists these ``runs``, still has the store that was seen."""
         path = self.address.path
         try:
-            logs = os.stat(f"{path}/{_LOGS_NAME}")
+            logs = os.stat(f"{path}/{GROUPS_NAME}")
         except (FileNotFoundError, NotADirectoryError):
             return False
         if not _has_store(path) or seen.inode not in (None, inode_of(logs)):

@@ -50,7 +50,6 @@ from quorumlog.local.sessions import Session
 from quorumlog.net import local_calls as calls
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import Executors, Resources, new_threads
-from quorumlog.node.storage import LOCK_NAME
 from quorumlog.ports import Disk
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.surroundings import (
@@ -98,7 +97,7 @@ def serve(path: str, first: socket.socket | None, files: Stamp, *, writes: bool)
     disk = SystemDisk()
     # There are two locks. `process.py` has taken `shared.LOCK_NAME` for a writers' node. This one
     # is the lock that every running node has on its data directory.
-    if disk.is_locked(f"{path}/{LOCK_NAME}"):
+    if disk.is_locked(f"{path}/{shared.NODE_LOCK_NAME}"):
         if not writes and shared.is_served(path):
             return  # the client finds the writers' process
         raise LogLocked(

@@ -22,7 +22,7 @@ from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_3, NEWEST
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.ports import Disk
 from quorumlog.protocol.releases import Level, level_text
-from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
 from quorumlog.runtime.durable_files import replace_file
 from quorumlog.types import NodeId
 
@@ -116,7 +116,7 @@ class IdentityFile:
                 unfinished recovery.
         """
         if not self._disk.exists(self._path):
-            if self._disk.exists(f"{self._directory}/groups"):
+            if self._disk.exists(f"{self._directory}/{GROUPS_NAME}"):
                 raise UnusableDirectory(
                     f"{self._directory} has data but no {IDENTITY_NAME}, so its owner is unknown. "
                     f"{WAY_OUT}"

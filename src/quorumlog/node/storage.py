@@ -29,7 +29,7 @@ from quorumlog.log.segments.disk_errors import is_full
 from quorumlog.log.segments.paths import first_indexes_of, parent_of
 from quorumlog.node.identity import Identity, IdentityFile, random_id
 from quorumlog.ports import Disk
-from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME, NODE_LOCK_NAME
 from quorumlog.protocol.workers import is_further_worker
 from quorumlog.replication.group_list import GroupList, list_path_of
 from quorumlog.runtime.cancellation import finish
@@ -39,7 +39,6 @@ from quorumlog.runtime.system import ThreadExecutor
 
 _log = get_logger(__name__)
 
-LOCK_NAME = "node.lock"
 _INNER_LOCK = "lock"
 """The file in the directory ``node.lock``. It is locked too, because a network file system does not
 show the lock of a directory to other machines."""
@@ -74,7 +73,7 @@ class DataDirectory:
     def __init__(
         self, disk: Disk, path: str, locks: ExitStack, prefix: str, new_id: Callable[[], str]
     ) -> None:
-        self.groups = f"{path}/groups"
+        self.groups = f"{path}/{GROUPS_NAME}"
         self._locks = locks
         self._file = IdentityFile(disk, path, prefix, new_id)
         self.identity: Identity = self._file.load_or_create()
@@ -116,7 +115,7 @@ class DataDirectory:
             UnusableDirectory, DiskFull, Corrupt.
         """
         _check_is_for_a_node(disk, path)
-        lock_path = f"{path}/{LOCK_NAME}"
+        lock_path = f"{path}/{NODE_LOCK_NAME}"
         with ExitStack() as undo:
             locks = undo.enter_context(ExitStack())
             try:

@@ -1,4 +1,4 @@
-"""The files with which processes find the one that serves their data directory.
+"""The names in a node's data directory, and how processes find the one that serves it.
 
 With a ``file:`` address, several programs can use one directory. The first one starts a *serving
 process*, which runs a node, and all programs reach that node through Unix sockets in the directory.
@@ -12,6 +12,11 @@ from typing import Final, NamedTuple
 
 IDENTITY_NAME: Final = "node.json"
 """Its owner and its mode tell which users may write and read."""
+NODE_LOCK_NAME: Final = "node.lock"
+"""Every running node locks it."""
+GROUPS_NAME: Final = "groups"
+"""It has a directory with the log of each Raft group. No node replaces it, so its inode tells a
+client whether the data directory is still the same."""
 LOCK_NAME: Final = "shared.lock"
 """The serving process locks it, and writes its :func:`signature` into it."""
 WRITERS_SOCKET: Final = "write.sock"

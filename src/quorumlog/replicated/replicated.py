@@ -25,6 +25,7 @@ from quorumlog.node.joining.bootstrap import Bootstrap
 from quorumlog.node.lifecycle import Lifecycle
 from quorumlog.node.ports.clear_text import warn_if_exposed
 from quorumlog.node.storage import DataDirectory, hold_directory, unusable
+from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.replicated.command import trim_draft
 from quorumlog.replicated.config import ReplicatedConfig, check_peers, id_prefix, name_of
 from quorumlog.replicated.group_machine import GroupMachine
@@ -117,7 +118,7 @@ class Replicated:
             parse_address("listen", listen)
         self._listen = listen or peers[node]
         self._rng = random.Random()
-        self._group_machine = GroupMachine(machine, f"{self._data_dir}/groups/{GROUP}")
+        self._group_machine = GroupMachine(machine, f"{self._data_dir}/{GROUPS_NAME}/{GROUP}")
         self._replicas: Mapping[RaftGroupId, Replica] = {}
         self._membership: MembershipStatus | None = None
         self._failure: QuorumlogError | None = None

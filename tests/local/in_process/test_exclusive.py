@@ -26,7 +26,7 @@ from quorumlog.eventstore import NewEvent
 from quorumlog.local.node.executor_share import OrderedShare
 from quorumlog.log.cleaning.compaction import Compactor
 from quorumlog.log.key_index.index import KeyIndex
-from quorumlog.node.storage import LOCK_NAME
+from quorumlog.protocol.shared_directory import NODE_LOCK_NAME
 from quorumlog.runtime.system import SystemDisk, ThreadExecutor
 from support.shared_directories import released_afterwards
 from support.waiting import wait_for
@@ -61,7 +61,7 @@ def count(client):
 
 
 def is_locked(path):
-    return SystemDisk().is_locked(f"{path}/{LOCK_NAME}")
+    return SystemDisk().is_locked(f"{path}/{NODE_LOCK_NAME}")
 
 
 def contents(path):

@@ -30,26 +30,26 @@ _SOCKETS: Final = tuple(
 _BEFORE_IDENTITY: Final = {
     # The serving process writes its id, its process group and the namespace of these ids.
     shared.LOCK_NAME: rb"(\d+ \d+ \S+\n *)?",
-    "node.lock": rb"",
-    "node.lock.new": rb"",
-    "node.lock/lock": rb"",
-    "node.lock.new/lock": rb"",
+    shared.NODE_LOCK_NAME: rb"",
+    f"{shared.NODE_LOCK_NAME}.new": rb"",
+    f"{shared.NODE_LOCK_NAME}/lock": rb"",
+    f"{shared.NODE_LOCK_NAME}.new/lock": rb"",
     f"{shared.IDENTITY_NAME}.new": rb'(\{\n  "format".*)?',
 }
 """The files that a first start creates before the identity, and what each begins with. They exist
 without an identity while that start runs, and if it has failed."""
-_LOCK_DIRECTORIES: Final = ("node.lock", "node.lock.new")
+_LOCK_DIRECTORIES: Final = (shared.NODE_LOCK_NAME, f"{shared.NODE_LOCK_NAME}.new")
 """Each is a file at first, and later a directory that has only the file ``lock``. Release 0.1
 cannot lock a directory, and so cannot start on newer data (docs/design/compatibility.md)."""
 _AFTER_IDENTITY: Final = (
-    "groups",
-    "groups.committed",
-    "groups.journal",
-    "groups.journal.damaged",
-    "groups.journal.emptied",
-    "groups.list",
-    "groups.list.new",
-    "groups.reserve",
+    shared.GROUPS_NAME,
+    f"{shared.GROUPS_NAME}.committed",
+    f"{shared.GROUPS_NAME}.journal",
+    f"{shared.GROUPS_NAME}.journal.damaged",
+    f"{shared.GROUPS_NAME}.journal.emptied",
+    f"{shared.GROUPS_NAME}.list",
+    f"{shared.GROUPS_NAME}.list.new",
+    f"{shared.GROUPS_NAME}.reserve",
     "key-indexes",
     "node.last-run",
     RUNS_NAME,
@@ -68,7 +68,7 @@ def check_directory_is_ours(path: str) -> None:
         foreign = _foreign_names(path)
         # Another process may have started a node meanwhile. And for logs without their identity,
         # the node has better advice.
-        if not os.path.exists(identity) and not os.path.isdir(f"{path}/groups/0"):
+        if not os.path.exists(identity) and not os.path.isdir(f"{path}/{shared.GROUPS_NAME}/0"):
             taken += foreign
     if taken:
         raise UnusableDirectory(

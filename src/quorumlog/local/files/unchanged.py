@@ -20,7 +20,6 @@ from typing import Final
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
 from quorumlog.log.journal.anchor import JournalPaths
 from quorumlog.log.key_index.store import KeyStore, MemoryKeyStore
-from quorumlog.node.storage import LOCK_NAME
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.runtime.memory_disk import MemoryDisk
@@ -30,7 +29,7 @@ from quorumlog.types import METADATA_GROUP, RaftGroupId
 _STAMP_BYTES: Final = 16 * 1024
 """How much of each file the stamp of a directory has."""
 
-_JOURNAL: Final = JournalPaths("groups")
+_JOURNAL: Final = JournalPaths(shared.GROUPS_NAME)
 _FOLDERS: Final = (_JOURNAL.groups, _JOURNAL.journal, _JOURNAL.emptied)
 """The folders of the data directory that a node needs to find all its records."""
 
@@ -68,7 +67,9 @@ class UnchangedDirectory:
 
     def has_changed(self) -> bool:
         """Whether a node has the directory, or has had it since this object was created."""
-        is_open = shared.is_served(self._path) or self._real.is_locked(f"{self._path}/{LOCK_NAME}")
+        is_open = shared.is_served(self._path) or self._real.is_locked(
+            f"{self._path}/{shared.NODE_LOCK_NAME}"
+        )
         return is_open or self._present_stamp() != self._stamp
 
     def _present_stamp(self) -> bytes:
@@ -76,7 +77,7 @@ class UnchangedDirectory:
         of the metadata's Raft group. Each start of a node raises that term."""
         try:
             identity = self._read(f"{self._path}/{shared.IDENTITY_NAME}", 0, _STAMP_BYTES)
-            term = f"{self._path}/groups/{METADATA_GROUP}/{HARD_STATE_NAME}"
+            term = f"{self._path}/{shared.GROUPS_NAME}/{METADATA_GROUP}/{HARD_STATE_NAME}"
             return identity + self._read(term, 0, _STAMP_BYTES)
         except FileNotFoundError:
             return b""

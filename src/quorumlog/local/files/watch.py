@@ -14,9 +14,9 @@ from contextlib import suppress
 
 from quorumlog.client.known_store import inode_of, store_id_in, what_happened
 from quorumlog.errors import DirectoryChanged
-from quorumlog.node.storage import LOCK_NAME
 from quorumlog.ports import Disk
 from quorumlog.protocol.runs import RUNS_NAME, SLOT_BYTES, Run, next_run, read_runs
+from quorumlog.protocol.shared_directory import NODE_LOCK_NAME
 from quorumlog.runtime import unpatched
 
 
@@ -36,7 +36,7 @@ class DirectoryWatch:
     def __init__(self, path: str, disk: Disk) -> None:
         self.is_lost = False
         self._path = path
-        self._lock_path = f"{path}/{LOCK_NAME}"
+        self._lock_path = f"{path}/{NODE_LOCK_NAME}"
         self._runs_path = f"{path}/{RUNS_NAME}"
         self._lock = inode_of(os.stat(self._lock_path))
         self._store_id = store_id_in(path)

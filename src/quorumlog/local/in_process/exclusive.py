@@ -41,7 +41,6 @@ from quorumlog.local.in_process.node_thread import (
 from quorumlog.local.node.lone_node import LocalNode
 from quorumlog.local.node.settings import config_of, for_reading
 from quorumlog.node.core import Resources
-from quorumlog.node.storage import LOCK_NAME
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.directory_address import DirectoryAddress, spelling_of
 from quorumlog.runtime.program_end import at_program_end, is_program_ending
@@ -99,7 +98,7 @@ async def _start_writer(path: str, stack: AsyncExitStack) -> OpenNode:
     disk.make_directory(path)
     check_directory_is_ours(path)
     _check_root_is_owner(path)
-    if disk.is_locked(f"{path}/{LOCK_NAME}"):
+    if disk.is_locked(f"{path}/{shared.NODE_LOCK_NAME}"):
         await _stop_moved_nodes()  # one of them may have the lock under its old path
     executors = node_thread().executors()
     capacity = PartitionCapacity(descriptor_limit())
@@ -111,7 +110,7 @@ async def _start_writer(path: str, stack: AsyncExitStack) -> OpenNode:
         await node.start()
     except LogLocked as error:
         raise _in_use(path) from error
-    check_lock(path, f"{path}/{LOCK_NAME}")
+    check_lock(path, f"{path}/{shared.NODE_LOCK_NAME}")
     disk.watch()
     watch = DirectoryWatch(path, disk)
 
@@ -131,7 +130,7 @@ async def _start_reader(path: str, stack: AsyncExitStack) -> OpenNode:
     from quorumlog.local.files.unchanged import UnchangedDirectory
 
     check_file_system(path)
-    if SystemDisk().is_locked(f"{path}/{LOCK_NAME}"):
+    if SystemDisk().is_locked(f"{path}/{shared.NODE_LOCK_NAME}"):
         raise _in_use(path)
     directory = stack.enter_context(closing(UnchangedDirectory(path)))
     config = for_reading(config_of(path))

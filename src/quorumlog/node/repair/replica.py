@@ -56,6 +56,7 @@ from quorumlog.node.repair import lost_end, metadata
 from quorumlog.node.repair.stopped_node import StoppedNode
 from quorumlog.node.repair.stored_members import newest_state, stored_members
 from quorumlog.ports import Clock, Disk
+from quorumlog.protocol.shared_directory import GROUPS_NAME, NODE_LOCK_NAME
 from quorumlog.replication.catch_up import resync
 from quorumlog.replication.catch_up.replica_removal import removed_at
 from quorumlog.replication.core.members import Members
@@ -129,7 +130,9 @@ class ReplicaRepair:
 
     def _decide(self) -> tuple[RepairReport, Copies]:
         disk, now_ms = self._disk, self._clock.wall_ms()
-        if is_locked(disk, self._directory) or disk.is_locked(f"{self._node.path}/node.lock"):
+        if is_locked(disk, self._directory) or disk.is_locked(
+            f"{self._node.path}/{NODE_LOCK_NAME}"
+        ):
             raise in_use(self._directory)
         report = RepairReport(self._directory)
         if self._is_last_resort:
@@ -328,7 +331,7 @@ class ReplicaRepair:
                 )
             report.actions.append(RebuildMetadata(sentence, self._directory))
             for topic in self._adopted(stored):
-                path = f"groups/{topic.partitions[0].group}"
+                path = f"{GROUPS_NAME}/{topic.partitions[0].group}"
                 sentence = f"make {path} the topic {topic.name}, because its name is lost"
                 report.actions.append(RebuildMetadata(sentence, self._directory))
 

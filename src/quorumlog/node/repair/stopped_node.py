@@ -20,7 +20,7 @@ from quorumlog.node.repair.metadata import StoredMetadata, read_metadata
 from quorumlog.node.repair.stored_members import stored_members
 from quorumlog.node.workers.directories import directory_of, further_workers_in
 from quorumlog.ports import Disk
-from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.protocol.shared_directory import GROUPS_NAME, IDENTITY_NAME
 from quorumlog.protocol.workers import is_further_worker, machine_of
 from quorumlog.replication.catch_up.resync import has_replica
 from quorumlog.replication.group_list import GroupList, groups_in
@@ -33,7 +33,7 @@ class StoppedNode:
 
     def __init__(self, disk: Disk, path: str, keys: KeyRing | None) -> None:
         self.path = path
-        self.groups = f"{path}/groups"
+        self.groups = f"{path}/{GROUPS_NAME}"
         self._listed = GroupList(disk, self.groups)
         self._disk = disk
         self._keys = keys

@@ -37,7 +37,7 @@ from quorumlog.backups.cluster.restoring.partition import (
 from quorumlog.backups.cluster.restoring.plan import Plan
 from quorumlog.backups.cluster.restoring.point import LogAtPoint, Point
 from quorumlog.backups.expiry import Expiry, without_limits
-from quorumlog.backups.new_cluster import GROUPS, NewCluster
+from quorumlog.backups.new_cluster import NewCluster
 from quorumlog.backups.restore import RestoredNode, restore_copies
 from quorumlog.backups.selection import Backups
 from quorumlog.backups.uploads import Uploads, find_uploads
@@ -58,6 +58,7 @@ from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import save_snapshot
 from quorumlog.ports import Clock, Disk
+from quorumlog.protocol.shared_directory import GROUPS_NAME
 from quorumlog.protocol.topic_config import UNSET, TopicConfig
 from quorumlog.runtime.tasks import for_each
 from quorumlog.types import METADATA_GROUP, RaftGroupId
@@ -117,12 +118,12 @@ async def restore_cluster(
     # Step 2: download.
     async def copy(group: RaftGroupId) -> None:
         config = _log_config(settings[group], keys)
-        await _download(partitions[group], disk, f"{download}/{GROUPS}/{group}", config, clock)
+        await _download(partitions[group], disk, f"{download}/{GROUPS_NAME}/{group}", config, clock)
 
-    disk.make_directory(f"{download}/{GROUPS}")
+    disk.make_directory(f"{download}/{GROUPS_NAME}")
     await for_each(partitions, copy)
     inherited = {
-        each.name: find_uploads(disk, f"{download}/{GROUPS}/{group}", keys)
+        each.name: find_uploads(disk, f"{download}/{GROUPS_NAME}/{group}", keys)
         for group, each in partitions.items()
         if each.keeps_catalog
     }
