@@ -34,7 +34,6 @@ from quorumlog.broker.admin.topics import TopicAdmin
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.growth import count_active
-from quorumlog.broker.metadata.level_raise import available_level
 from quorumlog.broker.metadata.model import NodeInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reports.replacements import Replacement
@@ -312,6 +311,8 @@ class AdminService:
             restored=_restore_message(metadata.restored),
         )
         if metadata.nodes():
+            from quorumlog.broker.metadata.level_raise import available_level
+
             status.feature_level = level_text(metadata.level)
             status.available_feature_level = level_text(available_level(metadata))
         summary.fill_status(status)

@@ -45,9 +45,8 @@ from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.access.checked_call import CheckedCall
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.broker import Broker
-from quorumlog.broker.limits import Limits
+from quorumlog.broker.limits import MAX_POSITIONS, Limits
 from quorumlog.broker.quotas.rates import Rates
-from quorumlog.broker.status.backlogs import MAX_POSITIONS
 from quorumlog.broker.values import At
 from quorumlog.broker.values import Fetch as Fetched
 from quorumlog.errors import (

@@ -12,11 +12,12 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.controller import Controller
+from quorumlog.broker.limits import MAX_POSITIONS
 from quorumlog.broker.reports.led_groups import led_groups_reply
 from quorumlog.broker.reports.replacements import replacements_reply
 from quorumlog.broker.reports.replica_states import replica_states_reply
 from quorumlog.broker.reports.usage import usage_reply
-from quorumlog.broker.status.backlogs import MAX_POSITIONS, backlogs_here, backlogs_reply
+from quorumlog.broker.status.backlogs import backlogs_here, backlogs_reply
 from quorumlog.broker.status.survey import MAX_GROUPS
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2

@@ -4,6 +4,8 @@ Only ``max_record_bytes`` is a setting of the node, and the other limits keep th
 Clients learn that setting with the metadata, and check the sizes of records before they send them.
 """
 
+from typing import Final
+
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog._dataclasses import dataclass
@@ -17,6 +19,9 @@ from quorumlog.errors import (
 from quorumlog.log.format.batch import MAX_RECORDS_PER_BATCH, Draft
 from quorumlog.log.format.records import check_records
 from quorumlog.types import MAX_BATCH_BYTES, MAX_MESSAGE_BYTES, MAX_RECORD_BYTES
+
+MAX_POSITIONS: Final = 5000
+"""One call may ask for the backlogs at this number of offsets."""
 
 _MAX_UINT64 = (1 << 64) - 1
 

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from broker.tiering.test_reads import LOCAL_BYTES, Tiered
-from quorumlog.broker.metadata import proposer
+from quorumlog.broker.metadata import level_raise
 from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.reconcilers.buckets.erasure import Obstacle
 from quorumlog.broker.reconcilers.cleaning.retention import RetentionConfig
@@ -374,7 +374,7 @@ async def test_a_cleanup_that_cannot_reach_the_objects_is_refused_or_reported(mo
             await asyncio.sleep(ROUND_S)
             assert store.status().obstacle is obstacle
         assert not store.catalog().encode().startswith(b"QLG")
-        monkeypatch.setattr(proposer, "mark_directories", AsyncMock())  # these nodes have none
+        monkeypatch.setattr(level_raise, "mark_directories", AsyncMock())  # these nodes have none
         await store.propose(raise_level={"level": "0.4"})
         await asyncio.sleep(ROUND_S)
         assert store.with_events_of("gone") == []

@@ -7,7 +7,7 @@ import pytest
 
 from quorumlog import AsyncClient, InvalidArgument, LeaseEnded, UnknownTopic
 from quorumlog.broker.groups import queue_state
-from quorumlog.broker.status.backlogs import MAX_POSITIONS
+from quorumlog.broker.limits import MAX_POSITIONS
 from quorumlog.errors import Corrupt
 from quorumlog.net.channels import open_channel
 from quorumlog.net.rpc_status import error_from_rpc

@@ -16,7 +16,6 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.capacity import within_capacity
 from quorumlog.broker.metadata.commands import check_command, raise_for
-from quorumlog.broker.metadata.level_raise import check_releases, nodes_before
 from quorumlog.broker.metadata.levels import LEVELS, NEWEST, check_level, level_of, parse_level
 from quorumlog.broker.metadata.model import ClusterSettings
 from quorumlog.broker.metadata.proposer import wait_for_metadata
@@ -58,12 +57,16 @@ def _check_level(metadata: MetadataState, command: metadata_pb2.Command) -> None
     """Raise InvalidArgument if ``command`` is above the feature level. The leader checks that too,
     but it may run an earlier release."""
     if command.HasField("raise_level"):
+        from quorumlog.broker.metadata.level_raise import check_releases
+
         check_releases(metadata, parse_level(command.raise_level.level))
         return
     _clear_defaults(command, metadata.level)
     try:
         check_level(command, metadata.level)
     except InvalidArgument as error:
+        from quorumlog.broker.metadata.level_raise import nodes_before
+
         # Name the nodes that keep the cluster from the next level.
         next_level = next((level for level in LEVELS if level > metadata.level), NEWEST)
         old = nodes_before(metadata, next_level)

@@ -21,7 +21,6 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.capacity import CHOOSING_NODES, may_take_descriptors, within_capacity
 from quorumlog.broker.metadata.commands import BARRIER, check_command, parse_command, raise_for
 from quorumlog.broker.metadata.events import Change
-from quorumlog.broker.metadata.level_raise import mark_directories
 from quorumlog.broker.metadata.levels import LEVEL_0_3, check_level, parse_level, raise_command
 from quorumlog.broker.metadata.placement import Racks
 from quorumlog.broker.metadata.state import MetadataState
@@ -100,6 +99,8 @@ class MetadataProposer:
             # Its level may be out of date.
             raise NotLeader("this node does not lead the metadata's Raft group")
         if command.HasField("raise_level"):
+            from quorumlog.broker.metadata.level_raise import mark_directories
+
             level = parse_level(command.raise_level.level)
             await mark_directories(self._metadata, level, self._require_level)
         else:

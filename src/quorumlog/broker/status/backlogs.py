@@ -27,9 +27,6 @@ Position = tuple[RaftGroupId, int]
 COUNT_S: Final = 0.5
 """A request for lags counts records for this time. The next one continues."""
 
-MAX_POSITIONS: Final = 5000
-"""The limit for one call between nodes."""
-
 
 class Backlog(NamedTuple):
     """What a reader has not read yet in one partition.

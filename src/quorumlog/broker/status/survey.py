@@ -13,10 +13,9 @@ that was committed before its term. ``outgoing`` are the old voters during a cha
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog.broker.peer_calls import QUICK_TIMEOUT_S, PeerCalls
-from quorumlog.broker.reports.copies import Copy, copies_reply
 from quorumlog.broker.reports.held_back import HeldBack
 from quorumlog.broker.reports.led_groups import LedGroup, LedGroups, led_groups_of
 from quorumlog.broker.reports.replica_states import (
@@ -36,6 +35,9 @@ from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import NodeId, RaftGroupId
+
+if TYPE_CHECKING:
+    from quorumlog.broker.reports.copies import Copy
 
 MAX_GROUPS: Final = 5000
 """Groups in one request. The answer is about 1 MB."""
@@ -134,9 +136,11 @@ class GroupSurvey:
     # -- copies --------------------------------------------------------------------------------
 
     def copies_here(self, groups: Iterable[int]) -> peer_pb2.CopiesReply:
+        from quorumlog.broker.reports.copies import copies_reply
+
         return copies_reply(self._host, self._closed(), groups)
 
-    async def copies_on(self, node: NodeId, groups: Sequence[RaftGroupId]) -> Sequence[Copy]:
+    async def copies_on(self, node: NodeId, groups: Sequence[RaftGroupId]) -> Sequence["Copy"]:
         """What ``node`` has of at most ``MAX_GROUPS`` groups. Raises the error of the call."""
         if node == self._node_id:
             return self.copies_here(groups).copies

@@ -29,9 +29,10 @@ from typing import Final, NamedTuple
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.groups.control import scopes_of
 from quorumlog.broker.groups.progress import GroupProgress, read_progress
+from quorumlog.broker.limits import MAX_POSITIONS
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.status.backlogs import MAX_POSITIONS, Backlog, Position, backlogs_here
+from quorumlog.broker.status.backlogs import Backlog, Position, backlogs_here
 from quorumlog.broker.tables import NodeTables
 from quorumlog.errors import QuorumlogError
 from quorumlog.node.metrics import families as f
