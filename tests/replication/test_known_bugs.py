@@ -18,6 +18,7 @@ from quorumlog.replication.core import (
     reads,
 )
 from sim.mutant import Edit, Mutant, find_failing_seed
+from sim.mutants import MUTANTS
 from sim.raft.conditions import (
     draw_conditions,
     draw_lease_conditions,
@@ -385,3 +386,8 @@ def test_random_groups_find(bug: Mutant) -> None:
 @pytest.mark.parametrize("bug", BUGS_FOR_SCRIPTS, ids=lambda bug: bug.name.replace(" ", "-"))
 def test_scripts_detect(bug: Mutant) -> None:
     assert bug.failure_of(_replay_scripts) is not None
+
+
+def test_no_bug_shares_its_name_and_so_its_recorded_seed_with_one_of_a_cluster() -> None:
+    names = [bug.name for bug in (*BUGS_FOR_RANDOM_GROUPS, *MUTANTS)]
+    assert len(set(names)) == len(names)
