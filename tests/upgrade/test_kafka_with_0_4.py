@@ -1,23 +1,25 @@
-"""Packed transactional ids and counts of records, with a node of release 0.4."""
+"""Packed transactional ids, counts of records and changed passwords, with a node of release 0.4."""
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from copy import copy
 from datetime import timedelta
 
 import pytest
 
 from examples.local_cluster import NodeProcess, free_address
-from quorumlog import AsyncClient, Node, NodeConfig
+from quorumlog import AsyncClient, Node, NodeConfig, Rule
 from quorumlog.broker.groups.control import rows_of
 from quorumlog.broker.transactions import limits
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
 from quorumlog.protocol.transaction_keys import IDLE, PACKED
 from support.command_line import succeed
-from support.kafka_groups import find
+from support.kafka_groups import delete, delete_offset, find
+from support.kafka_security import log_in, set_natively
 from support.kafka_transactions import TRANSACTION_KEY, WireProducer
 from support.kafka_wire import connected, schema
+from support.permissions import token_settings, turn_on
 from support.waiting import until
 from upgrade.release import RELEASE_0_4, environment_of
 
@@ -109,3 +111,33 @@ async def test_release_0_4_takes_packed_ids_for_expired_and_its_changes_win(tmp_
             assert await zombie.send("out", 0, b"zombie") != OK
             assert (await zombie.describe()).producer_id == successor.id
             await pack(node)
+
+
+async def test_a_login_outlasts_its_password_beside_a_node_of_release_0_4(tmp_path):
+    settings, kafka = token_settings(tmp_path), free_address()
+    variables = {f"QUORUMLOG_{name.upper()}": value for name, value in settings.items()}
+    addresses = {"listen": free_address(), "gossip": free_address(), "kafka": kafka}
+
+    async def accepts(password):
+        with suppress(EOFError):  # the node has not caught up yet
+            async with connected(kafka) as wire:
+                return (await log_in(wire, "app", password)).error_code == OK
+
+    async with old_node(tmp_path, free_address(), free_address(), **variables) as old:
+        async with AsyncClient(old.listen) as first:
+            await first.create_topic("orders", replicas=1)
+            async with first.group_consumer("orders", "g"):
+                pass
+            token = await turn_on(first)
+        config = NodeConfig(data_dir=tmp_path / "b", join=[old.gossip], **addresses, **settings)
+        async with Node(config), AsyncClient(old.listen, token=token) as operator:
+            await operator.permissions.add(Rule("app", "all", "*"))
+            await set_natively(operator, "app", "old")
+            await until(lambda: accepts("old"), 60)
+            async with connected(kafka) as wire:
+                assert (await log_in(wire, "app", "old")).error_code == OK
+                await set_natively(operator, "app", "new")
+                await until(lambda: accepts("new"))
+                # The other node has the group, and leads the metadata.
+                assert await delete_offset(wire, 0) == OK
+                assert await delete(wire) == OK
