@@ -32,7 +32,8 @@ from quorumlog.log.journal.beside_node import is_running, place_of
 from quorumlog.log.journal.entries import continuation, stranded
 from quorumlog.log.opening.install import install_index_of
 from quorumlog.log.ownership import HARD_STATE_NAME, RECOVERING_NAME
-from quorumlog.log.replica.commit_file import CommitEntry
+from quorumlog.log.replica.commit_file import CommitEntry, KnownCommit
+from quorumlog.log.replica.single_node import is_single_node
 from quorumlog.log.replica.stored import stored_end, stored_headers
 from quorumlog.ports import Clock, Disk
 from quorumlog.types import Index, Offset, RaftGroupId, Term
@@ -78,6 +79,8 @@ class ReplicaReader:
         self._commit_entry = None if self.place is None else CommitEntry(disk, *self.place)
         self._alone_through = (Term(0), Index(0))
         """In this term, the node was the only member at this index."""
+        self._of_single_node: KnownCommit | None = None
+        """Takes the place of a missing entry in the commit file."""
 
     # Segments and journal.
 
@@ -169,6 +172,17 @@ class ReplicaReader:
 
     # What is committed.
 
+    def notice_single_node(self, end: LogEnd) -> None:
+        """If the commit file is silent about a replica that reaches ``end``, check whether its
+        cluster has no other node. Only a change of the members ends that."""
+        if self.place is None or self._commit_entry is None or end.next_index == 1:
+            return
+        known = self._commit_entry.load()
+        is_silent = known is None or known.term != end.term
+        if is_silent and is_single_node(self._disk, self.place.groups):
+            last_index, term = Index(end.next_index - 1), Term(end.term)
+            self._of_single_node = KnownCommit(self.place.group, last_index, term, is_alone=True)
+
     def committed_index(
         self, end: LogEnd, floor: int, headers_from: Callable[[Index], Iterable[BatchHeader]]
     ) -> Index:
@@ -183,6 +197,8 @@ class ReplicaReader:
             return last_index
         known = None if self._commit_entry is None else self._commit_entry.load()
         if known is None or known.term != end.term:
+            known = self._of_single_node
+        if known is None:
             return Index(floor)
         index = known.commit_index
         if known.is_alone:

@@ -16,13 +16,17 @@ from quorumlog.log.inspection.dump import dump
 from quorumlog.log.replica.commit_file import KnownCommit, commit_path_of, load_commits
 from quorumlog.log.replica.following import follow_log
 from quorumlog.log.replica.reader import ReplicaReader
+from quorumlog.log.replica.single_node import is_single_node
 from quorumlog.node.identity import Identity, IdentityFile
+from quorumlog.node.node import Node
 from quorumlog.runtime.durable_files import replace_file
-from quorumlog.runtime.system import SystemClock
+from quorumlog.runtime.system import SystemClock, SystemDisk
 from quorumlog.types import RecordData
 from sim.disk import SimDisk
 from sim.node import SimNode
+from support.local_nodes import config_in
 from support.moving_cluster import RECORDS, MovingCluster
+from support.waiting import until
 
 pytestmark = pytest.mark.long
 
@@ -128,6 +132,22 @@ def test_an_only_member_shows_records_at_once_until_it_gets_peers():
             assert new_values(follower) == [b"first", b"second"]
 
     run(scenario, "n1")
+
+
+def test_a_first_node_that_has_got_peers_is_no_single_node(tmp_path):
+    def is_single(name: str) -> bool:
+        return is_single_node(SystemDisk(), str(tmp_path / name / "groups"))
+
+    async def grow() -> None:
+        async with Node(config_in(tmp_path / "a")) as first:
+            assert is_single("a")
+            async with Node(config_in(tmp_path / "b", join=(first.gossip_address,))):
+                assert not is_single("b")
+                await until(lambda: not is_single("a"))
+        assert not is_single("a")
+
+    asyncio.run(grow())
+    assert not is_single("missing")
 
 
 def test_verify_and_backup_raise_no_alarm_at_any_moment_of_a_move():

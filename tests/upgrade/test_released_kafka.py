@@ -9,6 +9,7 @@ import json
 import pytest
 from confluent_kafka import TopicPartition, admin
 
+import quorumlog
 from quorumlog.cli.main import run
 from quorumlog.log.format.batch import CODEC_BOUNDED, CODEC_KAFKA, CODEC_PACKED, TRANSACTIONAL, Kind
 from quorumlog.log.inspection.dump import dump
@@ -88,6 +89,14 @@ def test_the_killed_node_has_records_only_in_its_journal(data):
     for value in JOURNALED[1:]:
         assert value in b"".join(rounds)
         assert value not in segments
+
+
+def test_follow_reads_the_journal_of_the_killed_node_without_a_commit_file(data):
+    found = []
+    for replica in (data / "killed/groups").glob("[1-9]*"):
+        with quorumlog.follow(replica) as log:
+            found += [record.value for record in log.read() if record.value in JOURNALED]
+    assert sorted(found) == sorted(JOURNALED * 2)
 
 
 @pytest.mark.slow

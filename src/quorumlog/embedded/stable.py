@@ -42,6 +42,8 @@ class StableLog:
         self._readable = log.readable()
         self._is_replica = is_replica(log.disk, log.directory)
         self._reader = ReplicaReader(log.disk, log.directory) if log.is_member else None
+        if self._reader is not None:
+            self._reader.notice_single_node(LogEnd(*log.end()))
         self._mutex = Lock()
         self._outcomes: TransactionOutcomes | None = None
         """None: no transaction has turned up."""
