@@ -34,6 +34,7 @@ from quorumlog.client.groups import joining
 from quorumlog.eventstore import event_ids
 from quorumlog.log.segments.key_ring import KeyRing
 from quorumlog.net.buckets.locations import open_bucket
+from quorumlog.node import node
 from quorumlog.ports import Bucket
 from quorumlog.replication import trimmer
 from quorumlog.runtime import logger, time_slices
@@ -200,6 +201,7 @@ class SimulatedWorld:
                 (joining, "socket", SimpleNamespace(gethostname=lambda: "host")),
                 (joining, "os", SimpleNamespace(getpid=lambda: 1)),
                 (lost_nodes, "asyncio", SimpleNamespace(run=run, gather=asyncio.gather)),
+                (node, "PinnedDisk", lambda: present_process().host.disk),
                 (lost_nodes, "_accepts", _no_other_program_listens),
                 (self.loop, "run_in_executor", self._run_in_executor),
             ):
