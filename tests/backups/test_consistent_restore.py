@@ -23,6 +23,7 @@ from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.errors import UnusableDirectory
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
+from quorumlog.replication.commit_publisher import CommitPublisher
 from quorumlog.runtime.system import SystemClock, SystemDisk
 from support.command_line import succeed
 from support.waiting import until
@@ -266,10 +267,14 @@ def test_a_tail_that_no_majority_of_the_backups_has_is_not_trusted(tmp_path: Pat
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("has_commit_file", [False, True])
 async def test_old_backups_of_other_replicas_do_not_discredit_an_idle_partition(
-    tmp_path: Path,
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_commit_file: bool
 ) -> None:
-    """No later batch of the inputs records that the last one is committed."""
+    """No later batch of the inputs records that the last one is committed. Only the commit file
+    does, which earlier releases do not write."""
+    if not has_commit_file:
+        monkeypatch.setattr(CommitPublisher, "start", lambda self: None)
     old = tmp_path / "old"
     async with running(old / "node") as client:
         for topic in ("inputs", "copies"):
@@ -285,7 +290,7 @@ async def test_old_backups_of_other_replicas_do_not_discredit_an_idle_partition(
         await asyncio.to_thread(back_up_node, old / "node", old / "late")
     early, late = mixed(old, tmp_path, [])
     written_ms = json.loads((early / "backup.json").read_text())["created_ms"]
-    for idle_ms, is_trusted in ((1, False), (3_600_000, True)):
+    for idle_ms, is_trusted in ((1, has_commit_file), (3_600_000, True)):
         edit_manifest(late, methodcaller("update", point_ms=written_ms + idle_ms))
         restored = restore_node([early, late], tmp_path / str(idle_ms))
         assert ("copies/0: left out" not in notes_of(restored)) == is_trusted

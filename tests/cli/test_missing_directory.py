@@ -61,6 +61,8 @@ topic list
 topic purge t --yes
 topic trim t --partition 0 --before 1
 topic undelete t
+transaction abort id --yes
+transaction list
 whoami
 """.strip().splitlines()
 

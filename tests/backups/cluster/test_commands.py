@@ -24,7 +24,7 @@ from support.virtual_time import simulated
         ("cluster backup here --keep 0d", 2, "is not a duration"),
         ("cluster backup ftp://host/x", 2, "must be a folder, or begin with"),
         ("cluster backups missing", 2, "is not a folder"),
-        ("cluster restore here new", 1, "has no complete backup"),
+        ("cluster restore here new", 1, "has no complete cluster backup"),
         ("cluster restore here . ", 1, "is not empty"),
         ("cluster restore here new --plan x", 2, "plan is not valid"),
         ("cluster restore here new --plan x --nodes 3", 2, "--plan excludes"),

@@ -209,7 +209,7 @@ async def test_a_key_index_and_transactions_exclude_each_other():
         assert not keyed.transactions.is_used
         await one.send(b"x")
         request = pb.AlterTopicRequest(name="t", config={"key_index": True}, force=True)
-        with pytest.raises(InvalidArgument, match="has had transactions"):
+        with pytest.raises(InvalidArgument, match="has had Kafka transactions"):
             await brokers.admin().AlterTopic(request, LOCAL_CALLER)
         await brokers.propose(alter_topic={"name": "t", "config": {"key_index": True}})
         await asyncio.sleep(2)

@@ -21,9 +21,9 @@ MEMBERS, PARTITIONS = 12, 12
 def offset_calls(monkeypatch):
     calls, find = Counter(), OffsetLists.find
 
-    def counted(self, partition, start, more_partitions=()):
+    def counted(self, partition, start, more_partitions=(), records_before=0):
         calls.update([partition, *more_partitions])
-        return find(self, partition, start, more_partitions)
+        return find(self, partition, start, more_partitions, records_before)
 
     monkeypatch.setattr(OffsetLists, "find", counted)
     return calls
