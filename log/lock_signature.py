@@ -25,6 +25,14 @@ def was_open_in_release_0_1(disk: Disk, directory: str) -> bool:
     return signature[-1:] == b"\n" and signature[:-1].isdigit()
 
 
+def names_a_replica(disk: Disk, directory: str) -> bool:
+    """Whether a node after release 0.1 has opened the log (:mod:`quorumlog.log.ownership`). Unlike
+    the list of segments, this sign is durable."""
+    with IgnoredOSErrors():
+        return bool(disk.list_directory(f"{directory}/{LOCK_NAME}"))
+    return False
+
+
 def sign(disk: Disk, directory: str, process_id: int) -> None:
     """Write the process id to the lock file, which exists. Not durable. Raises OSError."""
     file = disk.open(f"{directory}/{LOCK_NAME}")

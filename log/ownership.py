@@ -141,8 +141,11 @@ class ReplicaOwner:
         """Whether the directory names another replica, so that it must be a copy."""
         return bool(self._others())
 
-    def take(self) -> Lock | None:
+    def take(self, *, marks_later: bool = False) -> Lock | None:
         """Prevent ``quorumlog.open`` from using the directory, which exists.
+
+        With ``marks_later``, call :meth:`mark` once the log is open. Until then, a log of release
+        0.1 must still look like one (:func:`~quorumlog.log.opening.completeness.check_start`).
 
         Returns:
             None. Or a lock, if ``quorumlog.open`` of release 0.1 has used the directory: then open
@@ -158,7 +161,8 @@ class ReplicaOwner:
             return self._take_file()
         if others:
             raise self._foreign(f"a copy of {', '.join(others)}")
-        self._mark()
+        if not marks_later:
+            self.mark()
         return None
 
     def take_over(self, lock: Lock, log: Log) -> None:
@@ -208,10 +212,10 @@ class ReplicaOwner:
 
     def _replace_file(self, lock: Lock) -> None:
         self._disk.remove(self._path)
-        self._mark()
+        self.mark()
         lock.release()
 
-    def _mark(self) -> None:
+    def mark(self) -> None:
         """Name the replica in its directory.
 
         On a full disk, the replica is opened without it, because it may have to delete records to

@@ -133,7 +133,8 @@ class GroupFiles:
         self._check_in_place()
         finish_replacement(self._disk, directory)
         self.journal.load()
-        if not has_replica(self._disk, directory):
+        has_files = has_replica(self._disk, directory)
+        if not has_files:
             self._check_is_new(group)
         self._disk.make_directory(directory)
         if self._identity is None:
@@ -141,7 +142,7 @@ class GroupFiles:
         check_not_lost(self._disk, directory)
         # Before term and vote are read, because in a copied directory they are those of another
         # node.
-        embedded_lock = owner.take()
+        embedded_lock = owner.take(marks_later=has_files)
         # The hard state first: if it is damaged, the log must not be opened.
         hard_state_file = _ListedHardState(
             self._disk, f"{directory}/{HARD_STATE_NAME}", partial(self.listed.cover, group)
@@ -165,6 +166,8 @@ class GroupFiles:
             undo.callback(log.close)
             if embedded_lock is not None:
                 owner.take_over(embedded_lock, log)
+            elif has_files:
+                owner.mark()
             bound = self.listed.term_bound(group)
             if log.last_index > 0:
                 check_hard_state(self._disk, directory)

@@ -2,6 +2,7 @@
 
 from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
 from quorumlog.log.inspection.examined import Examined
+from quorumlog.log.lock_signature import names_a_replica
 from quorumlog.log.opening.segment_list import LIST_NAME, load_list
 from quorumlog.log.segments.paths import segment_name
 from quorumlog.ports import Disk
@@ -25,7 +26,7 @@ class LogEnds:
         # Release 0.1 keeps no list, and syncs the mark only after it has removed the files.
         if said >= found or (self._is_open and not self._listed.is_kept):
             return []
-        is_lost = last.was_closed or self._is_open
+        is_lost = last.was_closed or self._is_open or names_a_replica(self._disk, self._directory)
         return [
             Finding(
                 Severity.DAMAGE if is_lost else Severity.REPAIRABLE,

@@ -27,6 +27,7 @@ from itertools import pairwise
 from typing import Final
 
 from quorumlog.errors import Corrupt, IncompleteLog
+from quorumlog.log.lock_signature import names_a_replica
 from quorumlog.log.opening.interrupted_operations import indexed_end
 from quorumlog.log.opening.segment_list import LIST_NAME, Listed, entries_of
 from quorumlog.log.segments.mark import Mark, MarkPages
@@ -91,8 +92,8 @@ def check_start(
     """Raise IncompleteLog if segments before the first one are missing.
 
     On a full disk, release 0.1 may remove segments before their deletion is durable. So a missing
-    segment counts as lost only if the log has a list, which that release does not write, or if the
-    index file of the segment exists.
+    segment counts as lost only if the index file of the segment exists, or if a later release has
+    had the log: it has a list, or names its replica.
 
     Args:
         names: the names of the files in ``directory``, sorted.
@@ -103,7 +104,7 @@ def check_start(
         return
     before = listed.before(first.first_index)
     missing = f"{directory}/{'*.log' if before is None else segment_name(before)}"
-    is_lost = listed.is_kept
+    is_lost = listed.is_kept or names_a_replica(disk, directory)
     for name in names:
         lost = first_index_of_index(name)
         if lost is None or lost >= first.first_index:

@@ -7,10 +7,13 @@ from random import Random
 import pytest
 from structlog.testing import capture_logs
 
-from quorumlog.errors import ForeignLog, LogLocked
+from quorumlog.errors import ForeignLog, IncompleteLog, LogLocked
 from quorumlog.log.config import LogConfig
 from quorumlog.log.hard_state import HardState, read_hard_state
+from quorumlog.log.inspection.damage import Severity
+from quorumlog.log.inspection.verify import verify_log
 from quorumlog.log.log import Log
+from quorumlog.log.segments.paths import LIST_NAME, segment_name
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.group_files import GroupFiles, OpenedFiles
 from quorumlog.replication.replica import Replica
@@ -256,3 +259,41 @@ async def test_the_only_replica_with_foreign_records_stays_closed_and_unchanged(
     again = await cluster.leader()
     await until(lambda: len(values_of(again)) == 2)
     await cluster.close()
+
+
+# -- a lost first segment ----------------------------------------------------------------------
+
+
+def disk_without_first_segment() -> SimDisk:
+    """A power failure has also taken the files that are never synced."""
+    disk = SimDisk(Random(1))
+    opened = files_of(disk).open(SEVEN, LogConfig(segment_bytes=4096))
+    opened.hard_state_file.save(HardState(Term(1), OWN))
+    for index in range(1, 10):
+        opened.log.append([draft(bytes(2000)).stamp(index, 1, index - 1, 0)])
+        opened.log.flush()
+    disk.crash()
+    for name in disk.list_directory("groups/7"):
+        if name in (segment_name(1), LIST_NAME) or name.endswith(".index"):
+            disk.remove(f"groups/7/{name}")
+    return disk
+
+
+def test_a_replica_without_its_first_segment_is_refused_even_without_list_and_index() -> None:
+    disk = disk_without_first_segment()
+    for _ in range(2):
+        with pytest.raises(IncompleteLog, match="where the log starts"):
+            open_files(disk)
+    findings = verify_log(disk, "groups/7").report.findings
+    assert Severity.DAMAGE in [each.severity for each in findings]
+
+
+def test_the_same_files_open_if_release_0_1_has_left_them() -> None:
+    """On a full disk, it removes segments before it notes that they are deleted."""
+    disk = disk_without_first_segment()
+    disk.remove_directory("groups/7/lock")
+    for _ in range(2):
+        opened = open_files(disk)
+        assert opened.log.start_index > 1
+        opened.close()
+    assert disk.list_directory("groups/7/lock") == ["group-7-of-n1"]
