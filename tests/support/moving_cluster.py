@@ -288,3 +288,13 @@ class MovingCluster:
         self.checker.check_metadata()
         self.checker.check_starts()
         assert len(self.checker.history(self.group).records) == RECORDS
+
+
+def without_checks(size: int = 3) -> MovingCluster:
+    """For repairs and older files, which the checker would take for a loss."""
+    cluster = MovingCluster(size)
+    cluster.loop.after_turn = lambda ran: None
+    cluster.network.tap(lambda *_: None)
+    for node in cluster.nodes.values():
+        node.on_crash = lambda *_, **__: None
+    return cluster

@@ -24,7 +24,7 @@ from sim.disk import SimDisk, SimulatedCrash
 from sim.node import SimNode
 from sim.storage.batches import FixedClock
 from support.events import logged
-from support.moving_cluster import RECORDS, MovingCluster
+from support.moving_cluster import RECORDS, MovingCluster, without_checks
 
 DATA = "data"
 REPLICA = f"{DATA}/groups/1"
@@ -66,16 +66,6 @@ def records_in(log: Log) -> dict[int, bytes | None]:
     return {
         it.offset: it.value for each in batches for it in decode_records(each.header, each.body)
     }
-
-
-def without_checks(size: int = 3) -> MovingCluster:
-    """The checker would take the repair for a loss."""
-    cluster = MovingCluster(size)
-    cluster.loop.after_turn = lambda ran: None
-    cluster.network.tap(lambda *_: None)
-    for node in cluster.nodes.values():
-        node.on_crash = lambda *_, **__: None
-    return cluster
 
 
 @pytest.mark.parametrize(
@@ -132,6 +122,27 @@ def test_the_printed_last_resort_revives_a_partition_whose_replicas_have_the_sam
         for node in nodes:
             records = records_in(cluster.replica(node, 1).log)
             assert sorted(records) == [*range(20), 21, 22, 23]
+
+    without_checks().run(scenario)
+
+
+@pytest.mark.long
+def test_the_printed_move_heals_an_active_segment_that_nothing_reads():
+    async def scenario(cluster: MovingCluster) -> None:
+        await cluster.start("n1", "n2", "n3")
+        for value in (DAMAGED, b"a", b"b"):
+            await append(cluster, value)
+        await asyncio.sleep(1)
+        node = cluster.nodes["n1"]
+        disk = await stop(cluster, node)
+        damage(disk)
+        disk.rename(*shlex.split(re.search(r"`mv ([^`]+)`", repair(disk).refusals[-1])[1]))
+        cluster.restart(node)
+        await asyncio.sleep(10)
+        replica = cluster.replica(node, 1)
+        assert not replica.core.recovering
+        assert records_in(replica.log)[RECORDS] == DAMAGED
+        assert not repair(await stop(cluster, node)).refusals
 
     without_checks().run(scenario)
 

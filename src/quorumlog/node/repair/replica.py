@@ -57,6 +57,7 @@ from quorumlog.node.repair.stopped_node import StoppedNode
 from quorumlog.node.repair.stored_members import newest_state, stored_members
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import GROUPS_NAME, NODE_LOCK_NAME
+from quorumlog.quoting import shell_words
 from quorumlog.replication.catch_up import resync
 from quorumlog.replication.catch_up.replica_removal import removed_at
 from quorumlog.replication.core.members import Members
@@ -276,6 +277,11 @@ class ReplicaRepair:
             return refusals
         command = repair_command(self._directory, self._keys, LAST_RESORT)
         advice = f"If no replica is intact, stop their nodes, and run {command} on each"
+        if self._disk.exists(self._directory):
+            # A node finds corruption in the active segment only if something reads it there.
+            _, target = resync.next_quarantine(self._disk, self._directory)
+            move = shell_words(("mv", self._directory, target))
+            advice = f"If a start does not heal it, run `{move}` before the next one. {advice}"
         return [*refusals[:-1], f"{refusals[-1]}. {advice}"]
 
     # -- the metadata --------------------------------------------------------------------------
