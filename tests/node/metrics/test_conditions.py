@@ -269,6 +269,20 @@ def test_a_node_that_does_not_report_is_not_healthy_unless_it_was_removed():
     assert names_in(partitions_unknown=1) == [("ProblemsUnknown", "")]
 
 
+def test_no_removal_is_advised_while_gossip_misses_a_majority_that_runs():
+    def actions(*states):
+        nodes = [
+            {"id": name, "name": name, "state": state, "role": "voter", "standing": "active"}
+            for name, state in zip("abc", states, strict=True)
+        ]
+        message = pb.ClusterStatus(nodes=nodes, node_id="a", has_majority=True)
+        found = of_cluster.status_of(message).problems
+        return ["cluster remove" in each.action for each in found if each.name == "NodeDown"]
+
+    assert actions("alive", "", "") == [False, False]
+    assert actions("alive", "alive", "") == [True]
+
+
 def test_a_node_that_reports_may_still_be_unreachable_or_run_twice():
     for reporting in (["a"], ["a", "b"]):
         assert names_in({"unreachable": "b:1"}, reporting_nodes=reporting) == [("NodeDown", "b")]

@@ -145,6 +145,16 @@ def _node_down(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding
 
 def _not_running(node: NodeInfo, info: ClusterInfo) -> _Finding:
     """Return the finding for a node that gossip does not show as running."""
+    voters = [each.state in _RUNNING for each in info.nodes if each.role == "voter"]
+    misses_majority = len(voters) > 1 and sum(voters) <= len(voters) // 2
+    if info.has_majority and misses_majority and node.state not in ("failed", "left"):
+        # A majority runs, so gossip misses running nodes, as after a start without seeds.
+        return _Finding(
+            f"{_name_of(info, info.node_id)} has not found {_name(node)} in gossip",
+            "Wait half a minute, or ask another node. A node that has the setting join finds the "
+            "others at once.",
+            node.id,
+        )
     reason = "it is not in gossip"
     if node.state in ("failed", "left"):
         reason = f"it has {node.state}"
