@@ -447,6 +447,7 @@ class GroupHost:
             self.journal.group_opened()
         self.replicas[group] = replica
         replica.start_empty = partial(self.clean_points.empty, group)
+        replica.set_aside = partial(self._set_aside, replica)
         self._quiescer.opened(replica)
         if not self._config.is_alone:
             self._clocks.start()
@@ -525,6 +526,18 @@ class GroupHost:
             _log.error("only_copy_damaged", group=replica.group, way_out=self.only_copy_advice)
         else:
             self._reopener.begin(replica, partial(self._repair_or_resync, replica, error))
+
+    def _set_aside(self, replica: Replica) -> None:
+        group = replica.group
+
+        async def quarantine() -> None:
+            reason = "it was an older copy, from when it was the only voter"
+            start_resync = partial(self._files.start_resync, group, reason, is_outdated=True)
+            path = await self.executor.run(start_resync)
+            _log.error("outdated_log_set_aside", group=group, path=path)
+            raise Closed("it opens again with a new state machine, at the next start")
+
+        self._reopener.begin(replica, quarantine)
 
     async def _repair_or_resync(self, replica: Replica, error: Corrupt) -> None:
         """Repair the closed log of ``replica``, or quarantine it. Raises as

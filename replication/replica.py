@@ -7,7 +7,7 @@ committed batches. Every failure in any of them ends in :meth:`Replica._fence`.
 
 import asyncio
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Protocol
 
 from quorumlog.errors import (
@@ -31,10 +31,17 @@ from quorumlog.replication.applier import Applier
 from quorumlog.replication.barriers import Barriers
 from quorumlog.replication.catch_up.catch_up import CatchUp
 from quorumlog.replication.catch_up.generations import Admission, admission_of, first_index_in
+from quorumlog.replication.catch_up.outdated import OutdatedReplica, is_from_outdated, is_outdated
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.leadership import Responses
 from quorumlog.replication.core.members import Members
-from quorumlog.replication.core.messages import AppendResponse, Message, TimeoutNow, VoteRequest
+from quorumlog.replication.core.messages import (
+    AppendRequest,
+    AppendResponse,
+    Message,
+    TimeoutNow,
+    VoteRequest,
+)
 from quorumlog.replication.core.raft import RaftCore, Role
 from quorumlog.replication.core.ready import (
     Event,
@@ -52,7 +59,7 @@ from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.state_machine import StateMachine
 from quorumlog.replication.trimmer import Trimmer
-from quorumlog.replication.wire import decode
+from quorumlog.replication.wire import decode, encode
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import Index, NodeId, RaftGroupId, Term
@@ -130,9 +137,13 @@ class Replica:
         self.start_empty: Callable[[Index], None] = lambda settled_index: None
         """Replaces this replica by an empty one. Its group was recovered without it, and has
         committed everything through the index."""
+        self.set_aside: Callable[[], None] = lambda: None
+        """Closes this fenced replica, and quarantines its files."""
+        self._outdated_peer: NodeId | None = None
         self._config = config
         self._clock = clock
         self._saver = saver
+        self._send = send
         self._on_event = on_event
         self._timers = timers
         self._on_damage = on_damage
@@ -407,6 +418,12 @@ class Replica:
         core, now = self.core, self._clock.monotonic_s()
         commit_index = core.commit_index
         try:
+            if (
+                isinstance(message, AppendRequest)
+                and (message.prev_index < commit_index or sender != core.leader_id)
+                and self._is_of_another_history(sender, message)
+            ):
+                return
             if core.quiesced and isinstance(message, VoteRequest):
                 # A quiesced leader counts as alive as long as its node does.
                 core.unquiesce(now, self._timers.last_contact_at(core.leader_id))
@@ -429,6 +446,27 @@ class Replica:
         if admission is Admission.START_EMPTY:
             self.start_empty(first_index_in(message.term))
         return admission is Admission.ACCEPT
+
+    def _is_of_another_history(self, sender: NodeId, request: AppendRequest) -> bool:
+        """See :mod:`~quorumlog.replication.catch_up.outdated`. Fences an outdated replica."""
+        if is_outdated(self.core, self.log, request):
+            self._fence(OutdatedReplica(sender))
+            self.set_aside()
+            return True
+        if not is_from_outdated(self.core, self.log, sender, request):
+            return False
+        if self._outdated_peer != sender:
+            self._outdated_peer = sender
+            _log.warning("outdated_leader_ignored", group=self.group, peer=sender)
+        if self.core.role is Role.LEADER:
+            self.unquiesce(None)  # so that its requests reach the sender
+        return True
+
+    def provoke(self, peers: Iterable[NodeId]) -> None:
+        """Ask ``peers`` for a pre-vote, which changes nothing but unquiesces their leader."""
+        request = VoteRequest(self.core.term, self.log.last_index, self.log.last_term, True, False)
+        for peer in peers:
+            self._send(peer, self.group, encode(request))
 
     def receive_catch_up(self, sender: NodeId, payload: memoryview) -> None:
         """Handle a message of :mod:`quorumlog.replication.catch_up.messages`."""

@@ -166,6 +166,11 @@ class RaftCore:
         to make progress (dissertation §4.2.2)."""
         return self._configurations.may_be_voter(self._node_id) and not self.recovering
 
+    @property
+    def is_only_voter(self) -> bool:
+        """Whether it can elect itself, and commit alone."""
+        return self.members.voting == (self._node_id,) and not self.recovering
+
     def recovered(self) -> None:
         """The log has, durably, every batch that this member ever acknowledged. It may vote
         again."""

@@ -66,12 +66,19 @@ from quorumlog.broker.status.usage import UsageSurvey
 from quorumlog.broker.status.warnings import ClusterWatch
 from quorumlog.broker.tiering.reader import BucketReader
 from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig
-from quorumlog.errors import InvariantViolation, ProtocolError, QuorumlogError, Unavailable
+from quorumlog.errors import (
+    InvariantViolation,
+    LogFenced,
+    ProtocolError,
+    QuorumlogError,
+    Unavailable,
+)
 from quorumlog.log.log import LogConfig
 from quorumlog.ports import Clock, Executor, Membership, MemberState
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.releases import Level
 from quorumlog.protocol.topic_config import TopicConfig
+from quorumlog.replication.catch_up.outdated import OutdatedReplica
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.ready import Event, Unquiesced
 from quorumlog.replication.host import GroupHost
@@ -926,7 +933,9 @@ class _UnknownMetadata:
             raise InvariantViolation(str(replica.failure)) from replica.failure
         # Not after the loss of its directory: a restart would form a new cluster without an error.
         if replica is not None and replica.log.loss is None:
-            damage = self._host.damage_of_only_copy(replica)
+            damage: QuorumlogError | None = self._host.damage_of_only_copy(replica)
+            if isinstance(replica.failure, OutdatedReplica):
+                damage = LogFenced(f"the metadata of this node is fenced: {replica.failure}")
             if damage is not None and self._on_failure is not None:
                 on_failure, self._on_failure = self._on_failure, None
                 on_failure(damage)

@@ -138,6 +138,8 @@ class AccidentScenario:
         self._cluster_id = ""
         self._first_copy_ms = 0
         self._is_unnoticed = False
+        self._grows_late = accident.seed % 2 and accident.nodes > 1 and accident.harm == OLDER
+        """In the first copy, the first node is still the only voter of the metadata."""
 
     @property
     def counts(self) -> Counter[str]:
@@ -191,7 +193,8 @@ class AccidentScenario:
         office.begin_backups()
         self._operator.survivors = set(site.hosts)
         await self._start_all()
-        await office.until(self._lack_of_voters)
+        if not self._grows_late:
+            await office.until(self._lack_of_voters)
         await topics.set_quota(office)
         replicas = f"--replicas={accident.replicas}"
         local = "--local-retention-ms=-1", f"--segment-bytes={_SEGMENT_BYTES}"
@@ -221,6 +224,8 @@ class AccidentScenario:
         await backups.back_up_now(office)
         self._first_copy_ms = office.world.now_ms()
         await self._copy()
+        if self._grows_late:
+            await office.until(self._lack_of_voters)
         await asyncio.gather(*(host.stop() for host in office.site.hosts))
         await self._start_all()
         await self._write()
@@ -299,12 +304,20 @@ class AccidentScenario:
             return
         self._echo(f"{path} is {accident.harm}")
         await self._store().replace(path, left)
+        if self._grows_late and (path, accident.place, accident.moment) == (TOP, NODE, STOPPED):
+            await self._start_victim_first()
         has_several_replicas = sum(it.endswith("/hard-state") for it in left) > 1
         if has_several_replicas and may_go_unnoticed(accident):
             # A node that notices the loss of one of them may still not know of the others.
             self._office.ledger.allow_cut(self._first_copy_ms)
         if accident.moment == RUNNING:
             await self._write_to_plain_topics(self._checks.wait_s / 3)
+
+    async def _start_victim_first(self) -> None:
+        """So that it elects itself, if it can, before it hears from the others."""
+        await asyncio.gather(*(it.stop() for it in self._office.site.hosts if it.is_running))
+        self._checks.start(self._victim)
+        await asyncio.sleep(self._checks.wait_s)
 
     # -- after the accident --------------------------------------------------------------------
 

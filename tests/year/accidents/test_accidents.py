@@ -59,6 +59,13 @@ def test_the_first_node_of_the_tutorial_returns_with_an_empty_disk():
 
 
 @pytest.mark.slow
+def test_the_first_node_returns_with_the_files_from_when_it_was_the_only_voter():
+    lines: list[str] = []
+    simulate(Accident.parse("3of3:node:stopped:.:older", seed=1), log=lines.append)
+    assert [line for line in lines if "outdated_log_set_aside" in line]
+
+
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("harm", ["missing", "emptied", "older"])
 @pytest.mark.parametrize("place", ["node:stopped", "bucket:running", "backups:running"])

@@ -205,6 +205,8 @@ class LocalReplicaReconciler:
         await self._open_assigned()
         if self._waits_for_disk:
             waits_s.append(_DURABLE_POLL_S)
+        if self._provoke_leaders_of_outdated():
+            waits_s.append(_CONFIRMED_POLL_S)
         self.has_tried_all = self.has_tried_all or not self._waits_for_disk
         if self._failures:
             retry_at = min(failure.retry_at for failure in self._failures.values())
@@ -406,6 +408,21 @@ class LocalReplicaReconciler:
             await self._open_round(deque(due[first : first + ROUND_SIZE]))
             await self._elections.end_round()
         await self._elections.end_round()
+
+    def _provoke_leaders_of_outdated(self) -> bool:
+        """Returns whether a replica takes itself for the only voter, although its partition has
+        grown since. A quiesced leader would never tell it (``catch_up/outdated.py``)."""
+        has_any = False
+        for _, partition in self._metadata.groups_of(self._node_id):
+            if not partition.config_index or len(partition.replicas) == 1:
+                continue
+            replica = self._host.replicas.get(partition.group)
+            if replica is None or not replica.takes_part or not replica.core.is_only_voter:
+                continue
+            if partition.config_index > max(replica.core.members_index, replica.restored_index):
+                replica.provoke(each for each in partition.replicas if each != self._node_id)
+                has_any = True
+        return has_any
 
     async def _open_round(self, due: deque[tuple[RaftGroupId, LogConfig]]) -> None:
         """Open the partitions in ``due``, ``_OPENED_AT_ONCE`` at a time."""

@@ -1,0 +1,68 @@
+"""Recognises a replica whose files were put back from a time when it was the only voter.
+
+Such a replica elects itself and commits batches alone, in the place of those that its group has
+committed since. Raft cannot reconcile the two logs. So the other replicas ignore it, and it gives
+up its log as soon as their leader reaches it.
+
+Both rules need two commits that contradict each other, or a leader beside an only voter. No message
+of a correct group shows either, however late it is.
+"""
+
+from quorumlog.errors import LogFenced
+from quorumlog.replication.core.log_port import RaftLog
+from quorumlog.replication.core.messages import AppendRequest
+from quorumlog.replication.core.raft import RaftCore, Role
+from quorumlog.types import NodeId
+
+
+class OutdatedReplica(LogFenced):
+    """The reason for which such a replica is fenced. Its state machine has applied batches that the
+    group never had, so it cannot continue in this process."""
+
+    def __init__(self, sender: NodeId) -> None:
+        super().__init__(
+            f"its files are an older copy, from when it was the only voter, and {sender} leads the "
+            "group now. They are quarantined, with all that was written to them since the start. "
+            "Restart the node, which then copies the log from the others"
+        )
+
+
+def is_outdated(core: RaftCore, log: RaftLog, request: AppendRequest) -> bool:
+    """Whether this replica takes itself for the only voter, and ``request`` disproves that."""
+    if not core.is_only_voter:
+        return False
+    if core.role is not Role.LEADER:
+        return _contradicts(core, log, request)
+    # No other member wins a term, or commits a batch, without the only voter.
+    index = request.commit_index
+    return (
+        request.term >= core.term
+        or index > log.last_index
+        or (index >= log.start_index and log.term_at(index) > request.term)
+    )
+
+
+def is_from_outdated(core: RaftCore, log: RaftLog, sender: NodeId, request: AppendRequest) -> bool:
+    """Whether ``sender`` has committed other batches than this replica."""
+    if request.term < core.term:
+        return False  # the core refuses it
+    if core.members.voting == (sender,):
+        return False  # no other leader can come, so the core has to report the contradiction
+    has_other_leader = request.term == core.term and core.leader_id not in (None, sender)
+    if has_other_leader and request.prev_index < min(core.commit_index, request.commit_index):
+        return True
+    return _contradicts(core, log, request)
+
+
+def _contradicts(core: RaftCore, log: RaftLog, request: AppendRequest) -> bool:
+    """Whether ``request`` has another term at an index that both sides have committed."""
+    committed = min(core.commit_index, request.commit_index)
+    named = [(request.prev_index, request.prev_term)]
+    named += [(each.header.index, each.header.term) for each in request.batches]
+    before = log.start_index - 1
+    return any(
+        # Terms never decrease along a log.
+        log.term_at(index) != term if index > before else term > log.term_at(before)
+        for index, term in named
+        if index <= committed
+    )
