@@ -251,7 +251,7 @@ def test_the_table_is_protected_and_its_loss_leaves_nothing_open(either_store):
             await table.delete("open/x")
         with pytest.raises(InvalidArgument, match="only nodes write"):
             await client.table("t2").transaction().put_in(table, "k", b"").commit()
-        with pytest.raises(UnsafeChange, match="unfinished transactions"):
+        with pytest.raises(UnsafeChange, match="unfinished Kafka transactions"):
             await client.delete_topic(KAFKA_TRANSACTIONS)
         await asyncio.sleep(2 * SWEEP_S + 1)
         assert await positions(cluster) == [UNSTABLE, -1]
