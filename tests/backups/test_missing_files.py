@@ -307,6 +307,10 @@ def test_dump_and_restore_name_the_records_that_are_not_known_to_be_committed(da
     with closing(Log.open(SystemDisk(), f"{data}/{ORDERS}", LogConfig(), SystemClock())) as log:
         draft = Draft.of(encode_body([RecordData(b"new")]), 1)
         log.append([draft.stamp(log.next_index, log.last_term + 1, 6, log.last_timestamp_ms)])
+    assert end_of(data / ORDERS) == 7  # no other node could replace it
+    identity = json.loads((data / "node.json").read_text())
+    identity["voters"].append({"node_id": "b", "name": "b", "address": "127.0.0.1:1"})
+    (data / "node.json").write_text(json.dumps(identity))
     assert end_of(data / ORDERS) == 6
     for kind in ("--batches", "--records"):
         *lines, last = run("log", "dump", data / ORDERS, kind).out.splitlines()
