@@ -84,7 +84,8 @@ class Fetcher(Client):
             if leader.address == address and at in self.read
         }
         for at, leader in led.items():
-            has_epoch = self.KNOWS_EPOCHS and self.read[at].epoch != _NO_EPOCH
+            # As in Java's client, a position is validated only if both epochs are known.
+            has_epoch = self.KNOWS_EPOCHS and _NO_EPOCH not in (self.read[at].epoch, leader.epoch)
             if has_epoch and self._checked_in.get(at) != leader.epoch:
                 await self._check_position(at, leader)
         async with self.connected(address, self.WAIT_S) as wire:
