@@ -23,6 +23,7 @@ RECENT_COMMITS: Final = 100
 _ESTIMATES_S: Final = {
     "tests/year/test_year.py": 160,
     "tests/year/accidents/test_accidents.py::test_each_kind": 60,
+    "tests/year/accidents/test_accidents.py::test_an_accident_of_real": 60,
     "tests/upgrade/rolling/": 50,
     "tests/sim/test_kafka.py": 35,
     "tests/sim/test_transactions.py": 35,
