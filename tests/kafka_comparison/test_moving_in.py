@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
 from quorumlog import QuorumlogError, Rule
@@ -17,6 +17,7 @@ from support.kafka_brokers import BrokerPlace, running_brokers
 from support.kafka_clients import STEADY_LEADERS
 from support.kafka_java import MIRRORMAKER_JARS, java, needs_mirrormaker, running
 from support.permissions import token_settings
+from support.waiting import wait_for
 
 pytestmark = [*SCENARIOS, needs_mirrormaker]
 
@@ -103,11 +104,21 @@ def produce_in_transactions(login, topic):
         end(WAIT_S)
 
 
+def has_coordinator(consumer, partitions):
+    """A new Kafka cluster has none until it has created and loaded its topic of offsets."""
+    try:
+        return bool(consumer.committed(partitions, WAIT_S))
+    except KafkaException:
+        return False
+
+
 def consume(login, group, partitions, count):
     """Return ``count`` records from the group's committed offsets on, and commit."""
     settings = {"group.id": group, "auto.offset.reset": "earliest", "enable.auto.commit": False}
     with closing(Consumer(login | settings)) as consumer:
-        consumer.assign([TopicPartition(*each) for each in partitions])
+        assigned = [TopicPartition(*each) for each in partitions]
+        wait_for("a coordinator", lambda: has_coordinator(consumer, assigned), WAIT_S)
+        consumer.assign(assigned)
         messages = []
         while len(messages) < count:
             message = consumer.poll(WAIT_S)

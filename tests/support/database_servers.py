@@ -158,6 +158,9 @@ def mariadb(directory: Path) -> Iterator[DatabaseServer]:
     installer = _find("mariadb-install-db") or pytest.skip("needs MariaDB")
     options = ["--no-defaults", f"--datadir={directory / 'data'}", *_SMALL_INNODB]
     options += ["--innodb-log-file-size=8M", "--character-set-server=utf8mb4"]
+    # A server that starts deletes the temporary tables of all others in that directory.
+    directory.mkdir(parents=True, exist_ok=True)
+    options += [f"--tmpdir={directory}"]
     install([installer, *options, "--auth-root-authentication-method=normal"])
     yield from _started_mysql("mariadb", directory, [program, *options])
 
