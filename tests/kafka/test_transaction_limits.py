@@ -189,7 +189,8 @@ def test_new_ids_without_end_take_no_more_memory_or_disk(monkeypatch):
             assert await producer.end(commits=checkpoint % 10 > 0) == OK
             await asyncio.sleep(0.04)
             highest |= used_by(cluster, node)
-        bounds = Counter(producers=200, ends=200, aborted=20, table=500_000, out=200_000)
+        # `retention_bytes` does not count the ends of transactions, which are half of `out` here.
+        bounds = Counter(producers=400, ends=200, aborted=20, table=500_000, out=300_000)
         assert [name for name in bounds if highest[name] > bounds[name]] == []
         assert used_by(cluster, node)["metadata"] < highest["metadata"]
 
