@@ -70,6 +70,9 @@ MAX_COPIED_BYTES: Final = 4096
 batches, and the garbage collector would visit each view of them, but not bytes."""
 
 _FIELDS = struct.Struct("<IIIIQQQQQQIBBHI")
+_MAGIC_BYTES: Final = MAGIC.to_bytes(4, "little")
+_HEADER_FIELDS: Final = struct.Struct("<4xIIIQQQQQQIBBHI4x")
+"""The fields of a :class:`BatchHeader` in a whole header."""
 _EXTENT: Final = struct.Struct("<8xII16xQ")
 """``body_length``, ``record_count`` and ``base_offset`` of a header."""
 _GAP_FIELDS: Final = struct.Struct("<I8xI16xQ28xQ")
@@ -300,15 +303,15 @@ def decode_fields(buffer: Buffer, at: int) -> Fields:
         computed = crc32c(head[:_CRC_AT])
         raise ProtocolError(f"header checksum is {header_crc:#010x}, computed {computed:#010x}")
     # The kind RECORDS is 0.
-    if kind or flags or index_count != 1 or body_length > MAX_BODY_BYTES:
+    is_plain = not kind and not flags and index_count == 1 and body_length <= MAX_BODY_BYTES
+    if not (is_plain and 0 < record_count <= MAX_RECORDS_PER_BATCH):
         _check_unusual(fields)
-    elif not 0 < record_count <= MAX_RECORDS_PER_BATCH:
-        raise ProtocolError(f"a RECORDS batch cannot have {record_count} records")
     return fields
 
 
 def _check_unusual(fields: Fields) -> None:
-    """Check the limits of a header that is not that of a plain RECORDS batch."""
+    """Check the limits of a header. Callers skip this for a RECORDS batch of ordinary size without
+    flags."""
     body_length, record_count = fields[2:4]
     kind, _, flags, index_count = fields[11:]
     if kind > Kind.GAP:
@@ -349,25 +352,51 @@ def check_body(header: BatchHeader, body: Buffer) -> None:
         raise ProtocolError(f"body checksum is {header.body_crc:#010x}, computed {computed:#010x}")
 
 
-def iterate_batches(buffer: Buffer) -> Iterator[Batch]:
-    """The consecutive batches in ``buffer``. Headers and bodies are checked. Large bodies are views
-    of ``buffer``.
+def decode_batches(buffer: Buffer, at: int = 0, before: int | None = None) -> list[Batch]:
+    """The consecutive batches from byte ``at`` of ``buffer`` on: all, or those that begin before
+    byte ``before``. Headers and bodies are checked. Large bodies are views of ``buffer``.
 
     Raises:
-        ProtocolError: at the first batch that is damaged or incomplete.
+        ProtocolError: a batch is damaged or incomplete.
     """
+    view = memoryview(buffer)
+    if before is None:
+        before = len(view)
+    batches = []
+    while at < before:
+        body_at = at + HEADER_SIZE
+        head = view[at:body_at].tobytes()
+        if len(head) < HEADER_SIZE or crc32c(head) != INTACT_CRC or head[:4] != _MAGIC_BYTES:
+            decode_fields(head, 0)  # raises the error
+        header = BatchHeader(*_HEADER_FIELDS.unpack(head))
+        header.kind = _KINDS.get(header.kind, header.kind)  # type: ignore[misc]  # see header_of
+        body_length = header.body_length
+        if (
+            header.kind
+            or header.flags
+            or header.index_count != 1
+            or body_length > MAX_BODY_BYTES
+            or not 0 < header.record_count <= MAX_RECORDS_PER_BATCH
+        ):
+            _check_unusual(_FIELDS.unpack_from(head))
+        at = body_at + body_length
+        stored = view[body_at:at]
+        body = stored.tobytes() if HEADER_SIZE + body_length <= MAX_COPIED_BYTES else stored
+        if len(body) < body_length or crc32c(body) != header.body_crc:
+            check_body(header, body)  # raises the error
+        batches.append(Batch(header, head, body))
+    return batches
+
+
+def iterate_batches(buffer: Buffer) -> Iterator[Batch]:
+    """As :func:`decode_batches`, one batch at a time. The error is raised after the intact batches
+    were returned."""
     view = memoryview(buffer)
     at, size_bytes = 0, len(view)
     while at < size_bytes:
-        header = header_of(decode_fields(view, at))
-        body_at = at + HEADER_SIZE
-        end = body_at + header.body_length
-        body = view[body_at:end]
-        if end > size_bytes or crc32c(body) != header.body_crc:
-            check_body(header, body)  # raises the error
-        head = view[at:body_at].tobytes()
-        yield Batch(header, head, body.tobytes() if end - at <= MAX_COPIED_BYTES else body)
-        at = end
+        (batch,) = decode_batches(view, at, at + 1)
+        yield batch
+        at += HEADER_SIZE + len(batch.body)
 
 
 def size_of(batches: Sequence[Batch]) -> int:
