@@ -53,6 +53,8 @@ def test_a_script_imports_only_what_a_lone_node_uses(tmp_path):
         *("broker.reports.copies", "broker.status.backlogs"),
         *("log.format.kafka.translation", "replication.catch_up.segment_repair"),
         *("eventstore.dataclass_codec", "log.cleaning.compaction", "tables.server"),
+        *("eventstore.aggregates.engine", "eventstore.aggregates.snapshots", "eventstore.aio"),
+        *("eventstore.subscription", "runtime.cursor"),
     ]
     assert all(find_spec(f"quorumlog.{it}") for it in rare)
     assert not modules & {"zoneinfo", *(f"quorumlog.{it}" for it in rare)}

@@ -3,9 +3,9 @@
 ``quorumlog.open_event_store`` and ``quorumlog.open_event_store_async`` open one.
 """
 
-from quorumlog.eventstore.aggregates.api import Aggregates, AsyncAggregates
-from quorumlog.eventstore.aggregates.engine import Aggregate
-from quorumlog.eventstore.aio import AsyncEventStore
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final
+
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import (
     STREAM_DELETED,
@@ -18,7 +18,12 @@ from quorumlog.eventstore.models import (
 )
 from quorumlog.eventstore.store import EventStore
 from quorumlog.eventstore.subject_keys import SqliteSubjectKeys, SubjectKey, SubjectKeys
-from quorumlog.eventstore.subscription import AsyncSubscription, Subscription
+
+if TYPE_CHECKING:
+    from quorumlog.eventstore.aggregates.api import Aggregates, AsyncAggregates
+    from quorumlog.eventstore.aggregates.engine import Aggregate
+    from quorumlog.eventstore.aio import AsyncEventStore
+    from quorumlog.eventstore.subscription import AsyncSubscription, Subscription
 
 __all__ = [
     "STREAM_DELETED",
@@ -40,3 +45,26 @@ __all__ = [
     "SubjectKeys",
     "Subscription",
 ]
+
+_LAZY: Final = {
+    "Aggregate": "quorumlog.eventstore.aggregates.engine",
+    "Aggregates": "quorumlog.eventstore.aggregates.api",
+    "AsyncAggregates": "quorumlog.eventstore.aggregates.api",
+    "AsyncEventStore": "quorumlog.eventstore.aio",
+    "AsyncSubscription": "quorumlog.eventstore.subscription",
+    "Subscription": "quorumlog.eventstore.subscription",
+}
+"""The module of each name that ``__getattr__`` imports at its first use. A script that only appends
+or loads events needs none of them."""
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *_LAZY})
+
+
+if not TYPE_CHECKING:  # so that type checkers still report unknown names
+
+    def __getattr__(name: str) -> Any:
+        if name not in _LAZY:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(import_module(_LAZY[name]), name)

@@ -21,13 +21,11 @@ from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from types import TracebackType
+from typing import TYPE_CHECKING, TypeVar
 
 from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange, TimedOut
-from quorumlog.eventstore.aggregates.api import AsyncAggregates
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import TaskCalls
-from quorumlog.eventstore.aggregates.engine import Engine
-from quorumlog.eventstore.aggregates.states import S
 from quorumlog.eventstore.encryption import subjects_of
 from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
@@ -41,7 +39,6 @@ from quorumlog.eventstore.ports import (
 from quorumlog.eventstore.selection import EventFilter
 from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.eventstore.subjects import Subjects, UsedKey, ranges_from_end, used_keys
-from quorumlog.eventstore.subscription import AsyncSubscription
 from quorumlog.eventstore.translation import (
     conditions,
     conflict_of,
@@ -60,6 +57,12 @@ from quorumlog.runtime.complete_reads import complete_items, complete_read
 from quorumlog.runtime.threads import to_thread
 from quorumlog.scalars import argument
 from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, VersionedRecord
+
+if TYPE_CHECKING:
+    from quorumlog.eventstore.aggregates.api import AsyncAggregates
+    from quorumlog.eventstore.subscription import AsyncSubscription
+
+S = TypeVar("S")
 
 
 class AsyncEventStore:
@@ -171,7 +174,7 @@ class AsyncEventStore:
         version: int = 1,
         snapshot_every: int | None = 16,
         max_attempts: int = 50,
-    ) -> AsyncAggregates[S]:
+    ) -> "AsyncAggregates[S]":
         """Return an object that loads streams as instances of ``cls``, and runs commands on them.
 
         Args:
@@ -183,6 +186,9 @@ class AsyncEventStore:
                 in memory.
             max_attempts: how often a command is tried while other writers are faster.
         """
+        from quorumlog.eventstore.aggregates.api import AsyncAggregates
+        from quorumlog.eventstore.aggregates.engine import Engine
+
         engine = Engine(self, cls, fold, version, snapshot_every, max_attempts)
         return AsyncAggregates(engine, self._calls)
 
@@ -243,7 +249,7 @@ class AsyncEventStore:
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         allow_follower: bool = False,
-    ) -> AsyncSubscription:
+    ) -> "AsyncSubscription":
         """Read events, then :class:`CaughtUp`, and then new events as they are appended.
 
         There is no gap and no duplicate. To continue in another process, store the ``position`` of
@@ -254,6 +260,8 @@ class AsyncEventStore:
 
         Otherwise as :meth:`read_all`.
         """
+        from quorumlog.eventstore.subscription import AsyncSubscription
+
         chosen = EventFilter(self._types, types, prefix)
         key = None if stream is None else stream_key(stream)
         return AsyncSubscription(

@@ -31,13 +31,11 @@ from datetime import datetime
 from itertools import islice
 from threading import Timer
 from types import TracebackType
+from typing import TYPE_CHECKING, TypeVar
 
 from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange, TimedOut
-from quorumlog.eventstore.aggregates.api import Aggregates
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import ThreadCalls
-from quorumlog.eventstore.aggregates.engine import Engine
-from quorumlog.eventstore.aggregates.states import S
 from quorumlog.eventstore.encryption import subjects_of
 from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
@@ -52,7 +50,6 @@ from quorumlog.eventstore.ports import (
 from quorumlog.eventstore.selection import EventFilter
 from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.eventstore.subjects import Subjects, UsedKey, ranges_from_end, used_keys
-from quorumlog.eventstore.subscription import Subscription
 from quorumlog.eventstore.translation import (
     conditions,
     conflict_of,
@@ -70,6 +67,12 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.runtime.complete_reads import complete_read
 from quorumlog.scalars import argument
 from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, VersionedRecord
+
+if TYPE_CHECKING:
+    from quorumlog.eventstore.aggregates.api import Aggregates
+    from quorumlog.eventstore.subscription import Subscription
+
+S = TypeVar("S")
 
 
 class EventStore:
@@ -162,7 +165,7 @@ class EventStore:
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         allow_follower: bool = False,
-    ) -> Subscription:
+    ) -> "Subscription":
         """Read events, then :class:`CaughtUp`, and then new events as they are appended.
 
         There is no gap and no duplicate. To continue in another process, store the ``position`` of
@@ -173,6 +176,8 @@ class EventStore:
 
         Otherwise as :meth:`read_all`.
         """
+        from quorumlog.eventstore.subscription import Subscription
+
         chosen = EventFilter(self._types, types, prefix)
         key = None if stream is None else stream_key(stream)
         return Subscription(self._opener(allow_follower)(start, key), chosen, self._events_of)
@@ -312,7 +317,7 @@ class EventStore:
         version: int = 1,
         snapshot_every: int | None = 16,
         max_attempts: int = 50,
-    ) -> Aggregates[S]:
+    ) -> "Aggregates[S]":
         """Return an object that loads streams as instances of ``cls``, and runs commands on them.
 
         Args:
@@ -324,6 +329,9 @@ class EventStore:
                 in memory.
             max_attempts: how often a command is tried while other writers are faster.
         """
+        from quorumlog.eventstore.aggregates.api import Aggregates
+        from quorumlog.eventstore.aggregates.engine import Engine
+
         engine = Engine(self, cls, fold, version, snapshot_every, max_attempts)
         return Aggregates(engine, self._calls)
 

@@ -18,7 +18,6 @@ from quorumlog.errors import Closed
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
-from quorumlog.runtime.cursor import Stoppable
 from quorumlog.types import (
     Appended,
     Conditions,
@@ -139,6 +138,9 @@ class SyncTopicReader:
     """Implements ``RecordReader`` (:mod:`quorumlog.eventstore.ports`)."""
 
     def __init__(self, reader: TopicReader, background: BackgroundLoop) -> None:
+        # Not at the top: a script that only appends or loads events opens no reader.
+        from quorumlog.runtime.cursor import Stoppable
+
         self._reader = reader
         self._background = background
         self._stop = Stoppable()

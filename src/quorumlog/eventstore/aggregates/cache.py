@@ -17,15 +17,17 @@ from collections.abc import Hashable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from threading import Lock
 from time import monotonic
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import Closed, PermissionDenied
-from quorumlog.eventstore.aggregates.snapshots import Snapshot
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.signal_handlers import reraise_interruption
 from quorumlog.types import KeySpan, RecordData
+
+if TYPE_CHECKING:
+    from quorumlog.eventstore.aggregates.snapshots import Snapshot
 
 _log = get_logger(__name__)
 
@@ -66,11 +68,11 @@ class SnapshotCache:
         self._warnings = RateLimit(_WARNING_INTERVAL_S)
         self._paused_until_s = 0.0
 
-    def get(self, key: CacheKey) -> Snapshot | None:
+    def get(self, key: CacheKey) -> "Snapshot | None":
         with _lock:
             return self._snapshots.get(key)
 
-    def put(self, key: CacheKey, snapshot: Snapshot | None) -> None:
+    def put(self, key: CacheKey, snapshot: "Snapshot | None") -> None:
         """Replace the snapshot for ``key``. None only removes the old snapshot."""
         stream, _ = key
         with _lock:
