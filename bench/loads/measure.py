@@ -24,7 +24,7 @@ RESULTS: Final = Path(".run/loads.json")
 
 
 def measure_steady(directory: Path, scale: Scale) -> Report:
-    """Some 22 minutes at full scale."""
+    """Some 24 minutes at full scale."""
     return tables.steady_report(_measure_all(steady.LOADS, directory, scale))
 
 

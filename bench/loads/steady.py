@@ -58,7 +58,8 @@ MANY_PARTITIONS: Final = SteadyLoad(2_000, 100, seconds=60)
 HIGH_RATE: Final = SteadyLoad(10_000, 100, seconds=60)
 LOW_RATE: Final = SteadyLoad(200, 100, seconds=15)
 SLOW_DISK: Final = SteadyLoad(10_000, 1_000, seconds=20, on_slow_disk=True)
-LOADS: Final = (ONE_PARTITION, MANY_PARTITIONS, HIGH_RATE, LOW_RATE, SLOW_DISK)
+SLOW_DISK_BASELINE: Final = replace(SLOW_DISK, partitions=100)
+LOADS: Final = (ONE_PARTITION, MANY_PARTITIONS, HIGH_RATE, LOW_RATE, SLOW_DISK_BASELINE, SLOW_DISK)
 
 
 @dataclass(frozen=True)

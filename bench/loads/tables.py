@@ -8,7 +8,7 @@ from bench.loads import compressed, steady
 from bench.loads.compressed import ToolFigures, ToolLoad
 from bench.loads.results import Load, Result, Results
 from bench.loads.steady import SteadyFigures, SteadyLoad
-from bench.loads.systems import KAFKA, NATIVE, PORT, SYSTEMS, System
+from bench.loads.systems import JETSTREAM, KAFKA, NATIVE, PORT, SYSTEMS, System
 from bench.markdown import markdown_list, markdown_table
 from bench.report import Report
 
@@ -155,32 +155,57 @@ def _carried(results: Results, system: System, load: SteadyLoad) -> SteadyFigure
     return figures if figures and figures.is_carried else None
 
 
+class _Ratio(NamedTuple):
+    """A goal: the ``figures`` of ``system`` under ``load`` are at most ``limit`` times the same
+    figures of ``other`` under ``other_load``."""
+
+    title: str
+    figures: Sequence[str]
+    limit: float
+    system: System
+    load: SteadyLoad
+    other: System
+    other_load: SteadyLoad
+
+
+_FIGURE_TITLES: Final = {
+    "acknowledged_p50_ms": "p50 to acknowledgement",
+    "acknowledged_p99_ms": "p99 to acknowledgement",
+    "delivered_p50_ms": "p50 to delivery",
+    "delivered_p99_ms": "p99 to delivery",
+    "server_cores": "CPU time",
+}
+
+
+def _ratios_of(system: System) -> Iterator[_Ratio]:
+    medians = ("acknowledged_p50_ms", "delivered_p50_ms")
+    many, one = steady.MANY_PARTITIONS, steady.ONE_PARTITION
+    high, low = steady.HIGH_RATE, steady.LOW_RATE
+    figures: Sequence[str] = (*medians, "server_cores")
+    yield _Ratio("100 partitions against 1", figures, 2, system, many, system, one)
+    figures = ("acknowledged_p99_ms", "delivered_p99_ms")
+    yield _Ratio("10,000/s against Kafka", figures, 0.1, system, high, KAFKA, high)
+    if system is NATIVE:
+        figures = ("delivered_p50_ms", "delivered_p99_ms")
+        yield _Ratio("10,000/s against JetStream", figures, 0.5, system, high, JETSTREAM, high)
+        yield _Ratio("200/s against JetStream", ["server_cores"], 1, system, low, JETSTREAM, low)
+        title = "slow disk, 1,000 partitions against 100"
+        yield _Ratio(title, medians, 3, system, steady.SLOW_DISK, system, steady.SLOW_DISK_BASELINE)
+
+
 def _steady_goals(results: Results) -> Iterator[str]:
     for system in (NATIVE, PORT):
-        one = _carried(results, system, steady.ONE_PARTITION)
-        many = _carried(results, system, steady.MANY_PARTITIONS)
-        if one and many:
-            ratios = {
-                "p50 to acknowledgement": many.acknowledged_p50_ms / one.acknowledged_p50_ms,
-                "p50 to delivery": many.delivered_p50_ms / one.delivered_p50_ms,
-                "CPU time": many.server_cores / one.server_cores,
-            }
-            for what, ratio in ratios.items():
-                yield _at_most(f"{system.title}, {what}, 100 partitions against 1", ratio, 2)
-        ours = _carried(results, system, steady.HIGH_RATE)
-        theirs = _carried(results, KAFKA, steady.HIGH_RATE)
-        if ours and theirs:
-            ratios = {
-                "p99 to acknowledgement": ours.acknowledged_p99_ms / theirs.acknowledged_p99_ms,
-                "p99 to delivery": ours.delivered_p99_ms / theirs.delivered_p99_ms,
-            }
-            for what, ratio in ratios.items():
-                yield _at_most(f"{system.title}, {what} at 10,000/s, against Kafka", ratio, 0.1)
+        for goal in _ratios_of(system):
+            ours = _carried(results, goal.system, goal.load)
+            theirs = _carried(results, goal.other, goal.other_load)
+            for figure in goal.figures if ours and theirs else ():
+                what = f"{system.title}, {_FIGURE_TITLES[figure]}, {goal.title}"
+                yield _at_most(what, getattr(ours, figure) / getattr(theirs, figure), goal.limit)
         for load in steady.LOADS:
             figures = _steady_figures(results, system, load)
             if figures and (load.on_slow_disk or not figures.is_carried):
                 what = f"{system.title}, {load.title}: {_rate(figures.delivered_per_s)}"
-                yield _goal(what, "carried", is_met=figures.is_carried)
+                yield goal_line(what, "carried", is_met=figures.is_carried)
 
 
 class _Pair(NamedTuple):
@@ -219,14 +244,16 @@ def _pairs(results: Results) -> list[_Pair]:
 def _tool_goals(results: Results) -> Iterator[str]:
     for pair in _pairs(results):
         for what, ratio in pair.rate_ratios.items():
-            yield _goal(f"{pair.title}, {what}: {ratio:.2f} x", "at least 1 x", is_met=ratio >= 1)
+            yield goal_line(
+                f"{pair.title}, {what}: {ratio:.2f} x", "at least 1 x", is_met=ratio >= 1
+            )
         for what, ratio in pair.size_ratios.items():
             yield _at_most(f"{pair.title}, bytes {what}", ratio, 1.2)
 
 
 def _at_most(what: str, ratio: float, limit: float) -> str:
-    return _goal(f"{what}: {ratio:.2f} x", f"at most {limit:g} x", is_met=ratio <= limit)
+    return goal_line(f"{what}: {ratio:.2f} x", f"at most {limit:g} x", is_met=ratio <= limit)
 
 
-def _goal(measured: str, goal: str, *, is_met: bool) -> str:
+def goal_line(measured: str, goal: str, is_met: bool) -> str:
     return f"{'met' if is_met else 'MISSED'}: {measured} (goal: {goal})"

@@ -191,6 +191,30 @@ def test_the_terminal_says_which_goals_are_missed(results):
     ]
 
 
+def test_the_goals_against_jetstream_and_on_the_slow_disk_have_their_own_limits(tmp_path):
+    results = Results(tmp_path / "loads.json")
+    for system, load, figures in [
+        (NATIVE, steady.HIGH_RATE, carried(40, 300)),
+        (JETSTREAM, steady.HIGH_RATE, carried(100, 500)),
+        (NATIVE, steady.LOW_RATE, carried(3, 9, cores=0.4)),
+        (JETSTREAM, steady.LOW_RATE, carried(3, 9, cores=0.5)),
+        (NATIVE, steady.SLOW_DISK_BASELINE, carried(20, 90)),
+        (NATIVE, steady.SLOW_DISK, carried(70, 90)),
+    ]:
+        results.add(Result(system.name, load.name, steady=figures))
+    goals = tables.steady_report(results).goals.replace("quorumlog, ", "").splitlines()
+    slow = "slow disk, 1,000 partitions against 100: 3.50 x (goal: at most 3 x)"
+    assert goals == [
+        "- met: p50 to delivery, 10,000/s against JetStream: 0.40 x (goal: at most 0.5 x)",
+        "- MISSED: p99 to delivery, 10,000/s against JetStream: 0.60 x (goal: at most 0.5 x)",
+        "- met: CPU time, 200/s against JetStream: 0.80 x (goal: at most 1 x)",
+        f"- MISSED: p50 to acknowledgement, {slow}",
+        f"- MISSED: p50 to delivery, {slow}",
+        "- met: 10,000/s, 100 partitions, slow disk: 2,000/s (goal: carried)",
+        "- met: 10,000/s, 1,000 partitions, slow disk: 2,000/s (goal: carried)",
+    ]
+
+
 def test_saved_results_are_published_also_where_quorumlog_loses(tmp_path, results, monkeypatch):
     results.add(replace(results.get(KAFKA.name, steady.ONE_PARTITION.name), steady=carried(3, 20)))
     failed = results.get(KAFKA.name, steady.HIGH_RATE.name)
