@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.aggregates import measure_aggregates
+from bench.calls import measure_calls
 from bench.client import measure_client
 from bench.consumers import measure_consumers
 from bench.coordination import measure_coordination
@@ -62,6 +63,7 @@ def _table_of(
 
 PARTS: Final[dict[str, Callable[[Path, Scale], Report]]] = {
     "steady": measure_steady,
+    "calls": measure_calls,
     "compressed": measure_compressed,
     "transactions": measure_transactions,
     "soak": measure_soak,
@@ -100,6 +102,7 @@ _USUAL_PARTS: Final = [part for part in PARTS if part != "soak"]
 PUBLISHED_PARTS: Final = {
     *("peers", "steady", "compressed", "transactions", "reading", "objects", "eventstore"),
     *("eventsourcing", "directory", "storage", "coordination", "workers", "tls", "partitions"),
+    "calls",
 }
 """These help a user to choose or size a system. The others are printed for developers."""
 
