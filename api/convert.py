@@ -79,24 +79,10 @@ def draft_of(batch: quorumlog_pb2.Batch, limits: Limits) -> Draft:
     return limits.checked(draft)
 
 
-def produce_response(
-    outcome: ProduceAck | QuorumlogError, request_id: int = 0
-) -> quorumlog_pb2.ProduceResponse:
-    response = quorumlog_pb2.ProduceResponse()
-    fill_response(response, outcome, request_id)
-    return response
-
-
-def fill_response(
-    response: quorumlog_pb2.ProduceResponse, outcome: ProduceAck | QuorumlogError, request_id: int
-) -> None:
-    """Set the fields of ``response``, a new message, from the outcome of a request."""
-    response.request_id = request_id
-    if isinstance(outcome, ProduceAck):
-        response.base_offset = outcome.base_offset
-        response.timestamp_ms = outcome.timestamp_ms
-    else:
-        response.error.CopyFrom(error_message(outcome))
+def produce_response(ack: ProduceAck, request_id: int = 0) -> quorumlog_pb2.ProduceResponse:
+    return quorumlog_pb2.ProduceResponse(
+        request_id=request_id, base_offset=ack.base_offset, timestamp_ms=ack.timestamp_ms
+    )
 
 
 def error_message(error: QuorumlogError) -> quorumlog_pb2.Error:

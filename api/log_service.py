@@ -39,6 +39,7 @@ from quorumlog.api.convert import (
 )
 from quorumlog.api.reading.fetch_message import FetchMessage
 from quorumlog.api.serving.call_streams import one_by_one
+from quorumlog.api.serving.duplex import Duplex
 from quorumlog.api.writing.write_attempts import in_its_epoch
 from quorumlog.broker.access.call_rules import rule_of
 from quorumlog.broker.access.callers import Caller
@@ -146,16 +147,14 @@ class LogService:
         )
         return produce_response(ack)
 
-    async def ProduceStream(
-        self, requests: AsyncIterable[quorumlog_pb2.ProduceRequest], caller: Caller
+    def ProduceStream(
+        self, duplex: Duplex[quorumlog_pb2.ProduceRequest], caller: Caller
     ) -> AsyncIterator[quorumlog_pb2.ProduceResponse]:
         from quorumlog.api.writing.produce_stream import METHOD, ProduceStream
 
         call = CheckedCall(self._gate, METHOD, rule_of(METHOD), caller)
-        stream = ProduceStream(self._broker, self._limits, self._metrics, call, self._rates)
-        async with aclosing(stream.responses(requests)) as responses:
-            async for response in responses:
-                yield response
+        stream = ProduceStream(self._broker, self._limits, self._metrics, call, self._rates, duplex)
+        return stream.responses()
 
     async def Fetch(self, request: quorumlog_pb2.FetchRequest, caller: Caller) -> FetchMessage:
         topic, partition = request.topic, request.partition

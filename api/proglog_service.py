@@ -7,15 +7,15 @@ records that it knows to be committed. The topic is created on first use.
 """
 
 import asyncio
-from collections.abc import AsyncIterable, AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing
-from functools import partial
 from time import perf_counter
 from typing import Final
 
 from quorumlog.api.reading.topic_reader import fetched_slices
+from quorumlog.api.serving.duplex import Duplex, Pause
 from quorumlog.api.writing.append_queue import AppendQueue
-from quorumlog.api.writing.pipeline import ProducePipeline, Submission
+from quorumlog.api.writing.pipeline import ProducePipeline, Submission, error_of, refused
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.admin.metadata_commands import CATCH_UP_TIMEOUT_S, apply_command
 from quorumlog.broker.admin.topics import creation
@@ -24,7 +24,7 @@ from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.translation import NO_METHODS
-from quorumlog.broker.values import Fetch, ProduceAck
+from quorumlog.broker.values import Fetch
 from quorumlog.errors import (
     NotLeader,
     OffsetOutOfRange,
@@ -70,19 +70,20 @@ class ProglogService:
         return proglog_pb2.ProduceResponse(offset=ack.base_offset)
 
     async def ProduceStream(
-        self, requests: AsyncIterable[proglog_pb2.ProduceRequest], caller: Caller
+        self, duplex: Duplex[proglog_pb2.ProduceRequest], caller: Caller
     ) -> AsyncIterator[proglog_pb2.ProduceResponse]:
         """Respond in order. The first error ends the stream."""
         topic_id = await self._ensure_topic()
         queue = AppendQueue(self._relay, DEFAULT_TOPIC, PARTITION, topic_id)
         durations = self._metrics.durations["/log.v1.Log/ProduceStream"]
-        pipeline = ProducePipeline(partial(self._accept, queue), self._limits, durations)
-        async with aclosing(queue), aclosing(pipeline.answers(requests)) as answers:
-            async for ready in answers:
-                for answer in ready:
-                    if isinstance(answer.outcome, QuorumlogError):
-                        raise answer.outcome
-                    yield proglog_pb2.ProduceResponse(offset=answer.outcome.base_offset)
+        pipeline = ProducePipeline(duplex, _acknowledgements, self._limits, durations)
+
+        def accept(request: proglog_pb2.ProduceRequest) -> Pause | None:
+            return pipeline.add([self._submit(queue, request)])
+
+        async with aclosing(queue), aclosing(pipeline.responses(accept)) as responses:
+            async for response in responses:
+                yield response
 
     async def Consume(
         self, request: proglog_pb2.ConsumeRequest, caller: Caller
@@ -140,14 +141,12 @@ class ProglogService:
     def _encoded(self, request: proglog_pb2.ProduceRequest) -> bytes:
         return encode_record(RecordData(request.record.value), self._limits.max_record_bytes)
 
-    def _accept(self, queue: AppendQueue, request: proglog_pb2.ProduceRequest) -> tuple[Submission]:
-        outcome: asyncio.Future[ProduceAck] | QuorumlogError
+    def _submit(self, queue: AppendQueue, request: proglog_pb2.ProduceRequest) -> Submission:
         try:
             outcome = queue.append(self._encoded(request))
         except QuorumlogError as error:
-            outcome = error
-        size_bytes = len(request.record.value)
-        return (Submission((DEFAULT_TOPIC, PARTITION), 0, size_bytes, outcome, perf_counter()),)
+            outcome = refused(error)
+        return outcome, (DEFAULT_TOPIC, PARTITION), 0, len(request.record.value), perf_counter()
 
     async def _fetch(self, offset: int, max_bytes: int, wait_s: float, topic_id: TopicId) -> Fetch:
         place = (DEFAULT_TOPIC, PARTITION, offset, max_bytes, wait_s)
@@ -206,6 +205,13 @@ class ProglogService:
             if status.exact or (status.term and status.leader not in (None, self._broker.node_id)):
                 break
             await asyncio.sleep(_POLL_S)
+
+
+def _acknowledgements(answered: list[Submission]) -> Iterator[proglog_pb2.ProduceResponse]:
+    for outcome, *_ in answered:
+        if outcome.cancelled() or outcome.exception() is not None:
+            raise error_of(outcome)
+        yield proglog_pb2.ProduceResponse(offset=outcome.result().base_offset)
 
 
 def _responses(

@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import uvloop
 
@@ -17,7 +17,7 @@ from bench.figures import Figure, Scale
 from bench.partitions import process_usage
 from examples.local_cluster import LocalCluster, NodeProcess, free_address
 from quorumlog import AsyncClient, RecordData
-from quorumlog.api.writing.pipeline import Submission, observe_durations
+from quorumlog.api.writing.pipeline import observe_durations
 from quorumlog.broker.partition.traffic import Traffic
 from quorumlog.errors import Unavailable
 from quorumlog.log.format.batch import Draft
@@ -131,7 +131,7 @@ def _counting_s(messages: int) -> float:
     """The CPU time of the calls with which a node counts, for each request. Each message has its
     own flush."""
     durations, flushes, traffic = Histogram(), Histogram(), Traffic()
-    answered = [Submission(("load", 0), 0, 100, Unavailable(""), time.perf_counter())] * _PACKED
+    answered: list[Any] = [(None, ("load", 0), 0, 100, time.perf_counter())] * _PACKED
     began_s = time.process_time()
     for _ in range(messages):
         time.perf_counter()

@@ -46,7 +46,7 @@ class FrameStream(Protocol):
         """Send ``frame`` if that is possible without waiting. Returns whether it was."""
         ...
 
-    async def deliver(self, handler: Callable[[bytes], None]) -> None:
+    async def deliver(self, handler: Callable[[bytes], None]) -> object:
         """Call ``handler`` with each frame until the stream ends."""
         ...
 

@@ -14,8 +14,9 @@ from typing import Any, Final
 
 import grpc
 
+from quorumlog.api.serving.duplex import AwaitedMessages, Messages
 from quorumlog.api.serving.grpc_caller import CALL_DETAILS, GrpcCaller
-from quorumlog.api.serving.methods import Method, MethodTable, Receive, Send
+from quorumlog.api.serving.methods import Method, MethodTable
 from quorumlog.broker.access.call_rules import rule_of
 from quorumlog.broker.access.checked_call import CheckedCall
 from quorumlog.broker.access.gate import Gate
@@ -106,18 +107,18 @@ async def _serve_duplex(method: Method, context: Any, listener: StreamListener) 
     is_admitted = False
 
     # The method calls this only after it has admitted the caller.
-    async def connect() -> tuple[Receive, Send]:
+    async def connect() -> Messages:
         nonlocal is_admitted
         is_admitted = True
         if not any(key == METADATA_KEY for key, _ in context.invocation_metadata() or ()):
-            return reader_of(context), context.write
+            return AwaitedMessages(reader_of(context), context.write)
         stream = SwitchingStream(reader_of(context), context.write, is_caller=False)
         stack.enter_context(closing(stream))
         # The result is None only for a call in clear text, also if the caller shows no certificate.
         needs_tls = caller.certificate() is not None
         offer = stack.enter_context(listener.offering(stream, needs_tls=needs_tls))
         await context.send_initial_metadata(((METADATA_KEY, offer),))
-        return stream.receive, stream.send
+        return stream
 
     # The stack closes the TCP connection only after `abort` has sent the status.
     with ExitStack() as stack:

@@ -18,7 +18,7 @@ for quotas: the open connections and the rates. A request *books* its cost in th
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import aclosing
 from time import perf_counter
 from typing import Any, Final
@@ -27,6 +27,7 @@ from google.protobuf.descriptor import ServiceDescriptor
 from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
+from quorumlog.api.serving.duplex import AwaitedMessages, Duplex, Messages, Receive, Send
 from quorumlog.api.serving.unknown_fields import decode_known
 from quorumlog.broker.access.call_rules import Callers, rule_of
 from quorumlog.broker.access.callers import Caller
@@ -44,11 +45,6 @@ _MAX_OPEN_REQUEST_BYTES: Final = 300 * 1024
 """The largest request of a method that needs no credentials. A decoded request can take forty times
 its size."""
 
-Receive = Callable[[], Awaitable[bytes | None]]
-"""Returns the next request, or None after the last one."""
-Send = Callable[[bytes], Awaitable[object]]
-"""Sends a response, and waits for flow control."""
-
 _Decode = Callable[[bytes], Any]
 
 _log = get_logger(__name__)
@@ -65,7 +61,7 @@ class Method:
         path: ``/package.Service/Name``.
         is_stream: :meth:`stream` serves it, and not :meth:`unary`.
         is_duplex: its stream takes any number of requests, and not exactly one.
-        handler: takes the checked request, or an iterator of them, and the caller.
+        handler: takes the checked request, or the ``Duplex`` of a duplex stream, and the caller.
     """
 
     def __init__(
@@ -128,14 +124,12 @@ class Method:
     async def stream(self, receive: Receive, send: Send, caller: Caller) -> None:
         """Return after the last response."""
 
-        async def connect() -> tuple[Receive, Send]:
-            return receive, send
+        async def connect() -> Messages:
+            return AwaitedMessages(receive, send)
 
         await self.stream_on(connect, caller)
 
-    async def stream_on(
-        self, connect: Callable[[], Awaitable[tuple[Receive, Send]]], caller: Caller
-    ) -> None:
+    async def stream_on(self, connect: Callable[[], Awaitable[Messages]], caller: Caller) -> None:
         """Like :meth:`stream`. ``connect`` is called only if the caller is admitted. gRPC uses
         it to offer the caller a TCP connection for the messages of the stream."""
         count = self._requests.open_streams[self.path]
@@ -192,7 +186,7 @@ class Method:
     async def _respond(
         self,
         call: CheckedCall,
-        connect: Callable[[], Awaitable[tuple[Receive, Send]]],
+        connect: Callable[[], Awaitable[Messages]],
         caller: Caller,
     ) -> None:
         """Run the handler of a stream, and send its responses.
@@ -200,26 +194,28 @@ class Method:
         If the rule says ``checks_itself``, the handler of a duplex stream checks each request, so
         that a refusal does not end the stream. ``read_from`` is the result of :meth:`_take_turn`.
         """
-        receive, send = await connect()
-        decode, checks_itself, rates = self._decode, self._rule.checks_itself, self._rates
+        messages = await connect()
+        rates = self._rates
         read_from: str | None = None
 
-        async def requests() -> AsyncIterator[Any]:
+        def checked(encoded: bytes) -> Any:
+            return call.check(self._decode(encoded))
+
+        async def take_turn(request: Any, size_bytes: int) -> None:
             nonlocal read_from
-            while (encoded := await receive()) is not None:
-                request = decode(encoded) if checks_itself else call.check(decode(encoded))
-                # A stream that waits for records may get a quota before its next request.
-                if rates.are_set or self._rule.waits:
-                    read_from = await self._take_turn(call, caller, request, len(encoded))
-                yield request
+            # A stream that waits for records may get a quota before its next request.
+            if rates.are_set or self._rule.waits:
+                read_from = await self._take_turn(call, caller, request, size_bytes)
 
         if self.is_duplex:
-            argument = requests()
+            decode = self._decode if self._rule.checks_itself else checked
+            has_cost = self._costs is not None and self._costs.cost is not None
+            argument: Any = Duplex(messages, decode, take_turn if has_cost else None)
         else:
-            only = await receive()
+            only = await messages.receive()
             if only is None:
                 raise InvalidArgument(f"a call of {self.path} must have a request")
-            argument = call.check(decode(only))
+            argument = checked(only)
             # Also without quotas, because one may be set while the stream is open.
             read_from = await self._take_turn(call, caller, argument, len(only))
         async with aclosing(self.handler(argument, caller)) as responses:
@@ -231,7 +227,7 @@ class Method:
                     )
                     if self._rule.waits:  # otherwise its next request waits
                         await turn.wait()
-                await send(encoded)
+                await messages.send(encoded)
 
 
 class MethodTable:

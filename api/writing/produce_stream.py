@@ -5,33 +5,25 @@ not, and get one per message.
 """
 
 import asyncio
-from collections.abc import (
-    AsyncGenerator,
-    AsyncIterable,
-    AsyncIterator,
-    Callable,
-    Iterable,
-    Sequence,
-)
-from contextlib import aclosing
-from itertools import chain
+from collections.abc import AsyncGenerator, Iterator, Sequence
+from functools import partial
+from operator import attrgetter
 from time import perf_counter
 from typing import Final
 
-from quorumlog.api.convert import draft_of, fill_response
-from quorumlog.api.writing.pipeline import Answer, ProducePipeline, Submission
+from quorumlog.api.convert import draft_of, error_message
+from quorumlog.api.serving.duplex import Duplex, Pause
+from quorumlog.api.writing.pipeline import ProducePipeline, Submission, error_of, refused
 from quorumlog.api.writing.produce_request import bad_pack
 from quorumlog.broker.access.call_rules import produce_cost
 from quorumlog.broker.access.checked_call import CheckedCall
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.quotas.rates import Rates
-from quorumlog.broker.values import ProduceAck
+from quorumlog.broker.quotas.rates import Rates, Turn
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import CODEC_NONE
 from quorumlog.log.format.compression import stated_size
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.types import MAX_PACKED_REQUESTS
 
@@ -43,6 +35,8 @@ _REPORTED_S: Final = 0.05
 _TURN_BYTES: Final = 256 * 1024
 """Other tasks run after the batches of a message have been decompressed or converted to this
 size."""
+
+_MORE: Final = attrgetter("more")
 
 
 class ProduceStream:
@@ -61,114 +55,129 @@ class ProduceStream:
         metrics: RequestMetrics,
         call: CheckedCall,
         rates: Rates,
+        duplex: Duplex[pb.ProduceRequest],
     ) -> None:
         self._call = call
         self._rates = rates
         self._metrics = metrics
         self._broker = broker
+        self._metadata = broker.known_metadata
         self._limits = limits
+        self._pipeline = ProducePipeline(duplex, self._respond, limits, metrics.durations[METHOD])
         self._takes_packed = self._takes_throttle = False
         self._throttled_s = 0.0
-        self._arrived_s = 0.0
-        self._turn_bytes = 0
 
-    async def responses(
-        self, requests: AsyncIterable[pb.ProduceRequest]
-    ) -> AsyncGenerator[pb.ProduceResponse]:
-        """Iterate over the responses until ``requests`` ends. Close the iterator to stop reading.
+    def responses(self) -> AsyncGenerator[pb.ProduceResponse]:
+        """Serve the call, as :meth:`ProducePipeline.responses` does.
 
         Raises:
             InvalidArgument: a message has too many requests. None of them was submitted.
         """
-        pipeline = ProducePipeline(self._accept, self._limits, self._metrics.durations[METHOD])
+        return self._pipeline.responses(self._accept)
 
-        def throttled(delay_s: float) -> None:
-            # Only a client that has set `takes_throttle` understands a report of the delay.
-            if self._takes_throttle:
-                self._throttled_s += delay_s
-            if self._throttled_s >= _REPORTED_S:
-                pipeline.interrupt()
-
-        async with aclosing(pipeline.answers(self._paced(requests, throttled))) as ready:
-            async for answers in ready:
-                if self._throttled_s >= _REPORTED_S:
-                    throttled_s, self._throttled_s = self._throttled_s, 0.0
-                    yield pb.ProduceResponse(throttled_ms=round(1000 * throttled_s))
-                most = MAX_PACKED_REQUESTS if self._takes_packed else 1
-                for first in range(0, len(answers), most):
-                    yield self._packed(answers[first : first + most])
-
-    async def _paced(
-        self, requests: AsyncIterable[pb.ProduceRequest], on_delay: Callable[[float], None]
-    ) -> AsyncIterator[pb.ProduceRequest]:
-        """Stop reading until a message has its turn by the quotas. So no batch is refused or
-        overtaken, which would break the producer's sequence."""
-        async for message in requests:
-            if message.takes_throttle:
-                self._takes_throttle = True
-            if self._rates.are_set:
-                cost = produce_cost(message, self._call.allows)
-                await self._rates.book(self._call.principal, cost).wait(on_delay)
-            yield message
-
-    def _accept(self, message: pb.ProduceRequest) -> Iterable[Submission]:
-        self._arrived_s = perf_counter()
-        self._turn_bytes = 0
+    def _accept(self, message: pb.ProduceRequest) -> Pause | None:
         if message.takes_packed:
             self._takes_packed = True
+        if message.takes_throttle:
+            self._takes_throttle = True
         more = message.more
-        if not more:
-            return (self._submit(message),)
-        if len(more) >= MAX_PACKED_REQUESTS or any(request.more for request in more):
+        if len(more) >= MAX_PACKED_REQUESTS:
             raise bad_pack()
-        return map(self._submit, chain((message,), more))
+        packed = more[:]
+        if any(map(_MORE, packed)):
+            raise bad_pack()
+        requests = iter([message, *packed])
+        if self._rates.are_set:
+            turn = self._rates.book(self._call.principal, produce_cost(message, self._call.allows))
+            if turn.wait_s:
+                return partial(self._submit_in_turn, turn, requests)
+        return self._submit(requests, perf_counter())
 
-    def _submit(self, request: pb.ProduceRequest) -> Submission:
-        outcome: asyncio.Future[ProduceAck] | QuorumlogError
-        batch, topic, number = request.batch, request.topic, request.partition
-        draft = None
-        converted_before = self._broker.converted_bytes
-        try:
-            self._call.check(request)
-            draft = draft_of(batch, self._limits)
-            outcome = self._broker.produce(
-                topic, number, draft, batch.fencing_token, TopicId(request.topic_id)
+    async def _submit_in_turn(
+        self, turn: Turn, requests: Iterator[pb.ProduceRequest]
+    ) -> Pause | None:
+        """Stop reading until a message has its turn by the quotas. So no batch is refused or
+        overtaken, which would break the producer's sequence."""
+        await turn.wait(self._throttled)
+        return self._submit(requests, perf_counter())
+
+    def _throttled(self, delay_s: float) -> None:
+        # Only a client that has set `takes_throttle` understands a report of the delay.
+        if self._takes_throttle:
+            self._throttled_s += delay_s
+        if self._throttled_s >= _REPORTED_S:
+            self._pipeline.flush()
+
+    def _submit(self, requests: Iterator[pb.ProduceRequest], arrived_s: float) -> Pause | None:
+        """Pass ``requests`` to the broker. If that takes long, the pause submits the rest."""
+        broker, limits = self._broker, self._limits
+        needs_checks = self._call.needs_checks
+        converted_before, plain_bytes = broker.converted_bytes, 0
+        submissions: list[Submission] = []
+        for request in requests:
+            batch, topic, number = request.batch, request.topic, request.partition
+            draft = None
+            try:
+                if needs_checks:
+                    self._call.check(request)
+                draft = draft_of(batch, limits)
+                outcome = broker.produce(
+                    topic,
+                    number,
+                    draft,
+                    batch.fencing_token,
+                    request.topic_id,  # type: ignore[arg-type]  # a call of TopicId takes time
+                )
+            except QuorumlogError as error:
+                outcome = refused(error)
+            # The name counts too: the name of an unknown topic may be as long as a message.
+            size_bytes = len(batch.body if draft is None else draft.body) + len(topic)
+            submissions.append(
+                (outcome, (topic, number), request.request_id, size_bytes, arrived_s)
             )
-        except QuorumlogError as error:
-            outcome = error
-        # The name counts as well: that of a topic that does not exist may be as long as a message.
-        size_bytes = len(batch.body if draft is None else draft.body) + len(topic)
-        work_bytes = self._broker.converted_bytes - converted_before
-        if batch.codec != CODEC_NONE:
-            # The work is unknown for a frame that does not state its size, or was refused.
-            plain_bytes = None if draft is None else stated_size(draft.body)
-            work_bytes += plain_bytes or _TURN_BYTES
-        ends_turn = work_bytes > 0 and self._ends_turn(work_bytes)
-        return Submission(
-            (topic, number), request.request_id, size_bytes, outcome, self._arrived_s, ends_turn
-        )
+            if batch.codec != CODEC_NONE:
+                # The work is unknown for a frame that does not state its size, or was refused.
+                stated_bytes = None if draft is None else stated_size(draft.body)
+                plain_bytes += stated_bytes or _TURN_BYTES
+            if plain_bytes + broker.converted_bytes - converted_before >= _TURN_BYTES:
+                self._pipeline.add(submissions)
+                return partial(self._submit_later, requests, arrived_s)
+        return self._pipeline.add(submissions)
 
-    def _ends_turn(self, work_bytes: int) -> bool:
-        """Count the work for a batch, and return whether other tasks have to run now."""
-        self._turn_bytes += work_bytes
-        if self._turn_bytes < _TURN_BYTES:
-            return False
-        self._turn_bytes = 0
-        return True
+    async def _submit_later(
+        self, requests: Iterator[pb.ProduceRequest], arrived_s: float
+    ) -> Pause | None:
+        await asyncio.sleep(0)
+        return self._submit(requests, arrived_s)
 
-    def _packed(self, answers: Sequence[Answer]) -> pb.ProduceResponse:
-        """Pack ``answers``, at least one, into one message."""
+    def _respond(self, answered: list[Submission]) -> list[pb.ProduceResponse]:
+        messages = []
+        if self._throttled_s >= _REPORTED_S:
+            messages.append(pb.ProduceResponse(throttled_ms=round(1000 * self._throttled_s)))
+            self._throttled_s = 0.0
+        most = MAX_PACKED_REQUESTS if self._takes_packed else 1
+        for first in range(0, len(answered), most):
+            messages.append(self._packed(answered[first : first + most]))
+        return messages
+
+    def _packed(self, answered: Sequence[Submission]) -> pb.ProduceResponse:
+        """Pack the responses to ``answered``, at least one, into one message."""
         message = pb.ProduceResponse()
         message.takes_packed = True
-        self._fill(message, answers[0])
-        for answer in answers[1:]:
-            self._fill(message.more.add(), answer)
-        return message
-
-    def _fill(self, response: pb.ProduceResponse, answer: Answer) -> None:
-        fill_response(response, answer.outcome, answer.request_id)
-        if isinstance(answer.outcome, ProduceAck):
+        add = message.more.add
+        counted_topic, partition_count = None, 0
+        for number, (outcome, (topic, _), request_id, _, _) in enumerate(answered):
+            response = add() if number else message
+            response.request_id = request_id
+            if outcome.cancelled() or outcome.exception() is not None:
+                response.error.CopyFrom(error_message(error_of(outcome)))
+                self._metrics.errors[METHOD, response.error.reason].value += 1
+                continue
+            ack = outcome.result()
+            response.base_offset = ack.base_offset
+            response.timestamp_ms = ack.timestamp_ms
+            if topic != counted_topic:
+                counted_topic, partition_count = topic, self._metadata.partition_count(topic)
             # So producers notice added partitions with their next record.
-            response.topic_partitions = self._broker.metadata.partition_count(answer.partition[0])
-        else:
-            self._metrics.errors[METHOD, response.error.reason].value += 1
+            response.topic_partitions = partition_count
+        return message

@@ -28,7 +28,7 @@ from quorumlog.log.format.records import encode_body, encode_record, encode_spar
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import RecordData
 from support.brokers import Brokers
-from support.handler_calls import failure, settle
+from support.handler_calls import duplex_of, failure, settle
 from support.libraries import without_zstd
 from support.requests import batch, produce, values_of
 
@@ -240,7 +240,7 @@ class Stream:
             yield request
 
     async def _run(self, service: LogService) -> None:
-        async for answer in service.ProduceStream(self._requests(), LOCAL_CALLER):
+        async for answer in service.ProduceStream(duplex_of(self._requests()), LOCAL_CALLER):
             self.answers.append(answer)
 
     async def send(self, *requests: pb.ProduceRequest) -> None:
@@ -382,7 +382,7 @@ async def test_reading_stops_if_the_client_does_not_read_responses(cluster: Brok
             sent += 1
             yield produce(b"a")
 
-    responses = service.ProduceStream(requests(), LOCAL_CALLER)
+    responses = service.ProduceStream(duplex_of(requests()), LOCAL_CALLER)
     await anext(aiter(responses))
     await settle()
     # One response was read, but not the next one, so it still counts.
@@ -643,7 +643,7 @@ async def test_a_batch_with_a_stale_fencing_token_is_refused(
         stale.batch.fencing_token = 7
         yield stale
 
-    answers = [each async for each in service.ProduceStream(requests(), caller)]
+    answers = [each async for each in service.ProduceStream(duplex_of(requests()), caller)]
     assert [each.error.reason for each in answers] == ["STALE_FENCING_TOKEN", ""]
 
 

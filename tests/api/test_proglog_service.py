@@ -16,7 +16,7 @@ from quorumlog.log.format.records import encode_body
 from quorumlog.protocol._pb import proglog_pb2 as pb
 from quorumlog.types import RecordData
 from support.brokers import Brokers
-from support.handler_calls import failure, settle
+from support.handler_calls import duplex_of, failure, settle
 
 
 @pytest.fixture
@@ -142,7 +142,7 @@ async def test_records_of_a_stream_are_batched_during_a_commit(
             await settle()
 
     async def offsets() -> list[int]:
-        return [each.offset async for each in service.ProduceStream(requests(), caller)]
+        return [each.offset async for each in service.ProduceStream(duplex_of(requests()), caller)]
 
     producing = asyncio.create_task(offsets())
     while not cluster.submitted:
@@ -166,7 +166,7 @@ async def test_a_produce_stream_stays_in_order_during_leader_changes(
             yield record(b"%d" % at)
             await asyncio.sleep(0)
 
-    offsets = [each.offset async for each in service.ProduceStream(requests(), caller)]
+    offsets = [each.offset async for each in service.ProduceStream(duplex_of(requests()), caller)]
     assert offsets == list(range(40))
     await cluster.lead("default", "a")
     for at in range(40):
@@ -185,7 +185,7 @@ async def test_an_error_ends_a_produce_stream_after_all_earlier_responses(
             yield record(value)
 
     async def run() -> AsyncIterator[None]:
-        async for each in service.ProduceStream(requests(), caller):
+        async for each in service.ProduceStream(duplex_of(requests()), caller):
             answers.append(each.offset)
             yield
 

@@ -17,7 +17,7 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id, text_of, topic_id_of
 from quorumlog.protocol.wire_errors import error_from
 from support.brokers import Brokers
-from support.handler_calls import failure
+from support.handler_calls import duplex_of, failure
 from support.requests import batch, produce
 
 START = pb.Start(offset=0)
@@ -48,7 +48,9 @@ async def error_of(cluster: Brokers, name: str, request: Any) -> QuorumlogError 
     """Return the error of a call, or None if it succeeds."""
     service: Any = LogService(cluster.broker) if hasattr(LogService, name) else cluster.admin()
     if name == "ProduceStream":
-        (response,) = [each async for each in service.ProduceStream(stream_of(request), None)]
+        (response,) = [
+            each async for each in service.ProduceStream(duplex_of(stream_of(request)), None)
+        ]
         error = response.error
         return error_from(error.reason, error.message, error.metadata) if error.reason else None
     if name == "ConsumeSelected":
@@ -140,7 +142,9 @@ async def test_responses_have_the_number_of_partitions(cluster: Brokers) -> None
         yield produce(b"a")
         yield produce(b"b")
 
-    answers = [answer async for answer in service.ProduceStream(requests(), LOCAL_CALLER)]
+    answers = [
+        answer async for answer in service.ProduceStream(duplex_of(requests()), LOCAL_CALLER)
+    ]
     assert {answer.topic_partitions for answer in answers} == {2}
     fetched = await service.Fetch(REQUESTS["Fetch"], LOCAL_CALLER)
     assert pb.FetchResponse.FromString(fetched.SerializeToString()).topic_partitions == 2

@@ -2,10 +2,12 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable
+from typing import Any
 
 import grpc
 import pytest
 
+from quorumlog.api.serving.duplex import AwaitedMessages, Duplex
 from quorumlog.errors import QuorumlogError
 from quorumlog.net.rpc_status import TrailingMetadata, error_from_rpc, status_of
 from sim.loop import SimLoop
@@ -51,6 +53,18 @@ async def aborted(call: Awaitable[object] | AsyncIterator[object]) -> Aborted:
 async def failure(call: Awaitable[object] | AsyncIterator[object]) -> QuorumlogError:
     """Return the typed error of a failed call, as a client decodes it."""
     return error_from_rpc(await aborted(call))
+
+
+def duplex_of(requests: AsyncIterator[Any]) -> Duplex[Any]:
+    """The argument for a handler that has its requests delivered. It yields all responses."""
+
+    async def receive() -> bytes | None:
+        nonlocal request
+        request = await anext(requests, None)
+        return None if request is None else b""
+
+    request = None
+    return Duplex(AwaitedMessages(receive, None), lambda _: request)
 
 
 async def settle() -> None:

@@ -78,9 +78,9 @@ class Histogram:
         self.counts = [0] * (len(BUCKETS_S) + 1)
         self.sum_s = 0.0
 
-    def observe(self, duration_s: float) -> None:
-        self.counts[bisect_left(BUCKETS_S, duration_s)] += 1
-        self.sum_s += duration_s
+    def observe(self, duration_s: float, count: int = 1) -> None:
+        self.counts[bisect_left(BUCKETS_S, duration_s)] += count
+        self.sum_s += count * duration_s
 
     def buckets(self) -> list[tuple[str, int]]:
         """Each upper bound as a label, with the number of durations that do not exceed it."""

@@ -15,7 +15,7 @@ from quorumlog.log.format.compression import compress
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import MAX_MESSAGE_BYTES, MAX_PACKED_REQUESTS
 from support.brokers import Brokers
-from support.handler_calls import failure, settle
+from support.handler_calls import duplex_of, failure, settle
 from support.requests import produce
 
 
@@ -32,7 +32,7 @@ class Stream:
             yield request
 
     async def _run(self, service: LogService) -> None:
-        async for message in service.ProduceStream(self._requests(), LOCAL_CALLER):
+        async for message in service.ProduceStream(duplex_of(self._requests()), LOCAL_CALLER):
             self.messages.append(pb.ProduceResponse.FromString(message.SerializeToString()))
 
     async def send(self, *messages: pb.ProduceRequest) -> None:
@@ -204,7 +204,7 @@ async def test_an_invalid_pack_ends_the_stream_and_appends_nothing(
     async def requests() -> AsyncIterator[pb.ProduceRequest]:
         yield message
 
-    error = await failure(aiter(service.ProduceStream(requests(), LOCAL_CALLER)))
+    error = await failure(aiter(service.ProduceStream(duplex_of(requests()), LOCAL_CALLER)))
     assert isinstance(error, InvalidArgument)
     assert cluster.submitted == []
 
@@ -243,7 +243,7 @@ async def test_the_limit_of_unanswered_bytes_includes_topic_names(cluster: Broke
             yield produce(b"a", topic="x" * 1000)
 
     limits = Limits(max_unanswered_bytes=MAX_MESSAGE_BYTES + 2500)
-    answers = LogService(cluster.broker, limits).ProduceStream(requests(), LOCAL_CALLER)
+    answers = LogService(cluster.broker, limits).ProduceStream(duplex_of(requests()), LOCAL_CALLER)
     await anext(answers)
     # The client does not read the next response.
     await settle()

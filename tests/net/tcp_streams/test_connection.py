@@ -66,6 +66,26 @@ async def test_an_error_of_the_handler_ends_the_connection(ends: Ends) -> None:
     assert seen == [b"one"]
 
 
+async def test_messages_wait_in_order_while_the_handler_pauses(ends: Ends) -> None:
+    connection, other = ends
+    seen = []
+
+    def handler(message: bytes) -> bool:
+        seen.append(message)
+        return message == b"pause"
+
+    other.sendall(framed(b"one", b"pause", b"two", b"pause", b"three"))
+    assert await connection.deliver(handler)
+    other.sendall(framed(b"four"))
+    other.close()
+    await connection.lost
+    assert seen == [b"one", b"pause"]
+    assert await connection.deliver(handler)
+    assert seen[2:] == [b"two", b"pause"]
+    assert not await connection.deliver(handler)
+    assert seen[4:] == [b"three", b"four"]
+
+
 @pytest.mark.parametrize("size_bytes", [10, LIMIT_BYTES])
 @pytest.mark.parametrize("was_read", [False, True])
 async def test_sending_after_a_reset_raises_no_error_and_logs_nothing(

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.api.serving.methods import Receive, Send
+from quorumlog.api.serving.duplex import Receive, Send
 from quorumlog.broker.access.callers import Caller, Credentials
 from quorumlog.broker.status.gossip_view import KAFKA_TAG, GossipView
 from quorumlog.client.client import AsyncClient

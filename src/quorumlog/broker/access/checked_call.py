@@ -69,6 +69,11 @@ class CheckedCall:
         """Whether the needs of ``denials.py`` can be refused to this caller."""
         return self._permit is not None and self._permit.has_denials
 
+    @property
+    def needs_checks(self) -> bool:
+        """False: :meth:`check` has nothing to do for any request, until another task has run."""
+        return self._permit is not None or self._version != self._gate.version or self._rule.waits
+
     def check(self, request: T) -> T:
         """Return ``request`` if the caller may send it."""
         if self._version != self._gate.version:

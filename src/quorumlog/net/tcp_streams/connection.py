@@ -11,7 +11,7 @@ from typing import Final, cast
 from quorumlog.errors import ProtocolError
 from quorumlog.net.silence import SilenceWatch
 from quorumlog.net.tcp_streams.framing import PREFIX_BYTES, MessageDecoder, length_prefix
-from quorumlog.net.tls.session import TlsSession
+from quorumlog.net.tls.session import TlsSession, begins_tls
 from quorumlog.runtime.tasks import Wakeup
 
 MAX_UNREAD_BYTES: Final = 1024 * 1024
@@ -31,17 +31,24 @@ _ENCRYPTED_BYTES: Final = 64 * 1024
 """A message is encrypted and written in pieces of this size. They stay in the cache, and the other
 side decrypts the first while this side encrypts the next."""
 
+Handler = Callable[[bytes], bool | None]
+"""Takes a message, and returns True if the next one has to wait."""
+
 
 class TcpConnection(asyncio.Protocol):
     """One side of a connection to the stream port. One task can send while another one receives."""
 
-    def __init__(self, max_message_bytes: int) -> None:
+    def __init__(self, max_message_bytes: int, accepts_tls: ssl.SSLContext | None = None) -> None:
+        """With ``accepts_tls``, the connection turns TLS on if the other side begins with it."""
+        self._accepts_tls = accepts_tls
         self.decoder = MessageDecoder(max_message_bytes)
         self.is_closed = False
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Done when the socket is closed."""
         self._error: Exception | None = None
-        self._handler: Callable[[bytes], None] | None = None
+        self._handler: Handler | None = None
+        """Set while :meth:`deliver` waits, and no message is unread."""
+        self._is_paused = False
         self._unread: deque[bytes] = deque()
         self._unread_bytes = 0
         self._is_reading = True
@@ -112,19 +119,29 @@ class TcpConnection(asyncio.Protocol):
             await self._readable.wait()
         return self._take()
 
-    async def deliver(self, handler: Callable[[bytes], None]) -> None:
-        """Call ``handler`` with each message as it arrives, until the connection ends. This saves
-        the turn of the event loop that :meth:`receive` takes.
+    async def deliver(self, handler: Handler) -> bool:
+        """Call ``handler`` with each message as it arrives. This saves the turn of the event loop
+        that :meth:`receive` takes.
 
-        Raises as :meth:`receive`, and what ``handler`` raises.
+        Returns False when the connection has ended, and True when ``handler`` has returned True.
+        Further messages then wait for the next call. Raises as :meth:`receive`, and what
+        ``handler`` raises.
         """
-        while self._unread:
-            handler(self._take())
-        self._handler = handler
-        try:
-            await self.receive()
-        finally:
-            self._handler = None
+        self._is_paused = False
+        while not self._is_paused:
+            if self._unread or self.is_closed:
+                message = await self.receive()
+                if message is None:
+                    return False
+                self._is_paused = bool(handler(message))
+                continue
+            self._received_in_a_row = 0
+            self._handler = handler
+            try:
+                await self._readable.wait()
+            finally:
+                self._handler = None
+        return True
 
     def close(self) -> None:
         """End the connection. Messages that the kernel has not taken yet are lost."""
@@ -182,6 +199,11 @@ class TcpConnection(asyncio.Protocol):
             self._silence = SilenceWatch(connected, self.close)
 
     def data_received(self, data: bytes) -> None:
+        if self._accepts_tls is not None:
+            # Only the first byte counts. In clear text it is the length of a ticket, which differs.
+            context, self._accepts_tls = self._accepts_tls, None
+            if begins_tls(data):
+                self.start_tls(TlsSession(context))
         try:
             if self._tls is None:
                 messages = self.decoder.feed(data)
@@ -189,9 +211,14 @@ class TcpConnection(asyncio.Protocol):
                 records = self._decrypt(self._tls, data)
                 messages = [each for record in records for each in self.decoder.feed(record)]
             if self._handler is not None:
-                for message in messages:
-                    self._handler(message)
-                return
+                for count, message in enumerate(messages, 1):
+                    if self._handler(message):
+                        self._handler, self._is_paused = None, True
+                        self._readable.notify()
+                        del messages[:count]
+                        break
+                else:
+                    return
         except Exception as error:  # the receiving task raises it
             self._error = error
             self.close()

@@ -19,7 +19,6 @@ from quorumlog.net.tcp_streams.connection import TcpConnection
 from quorumlog.net.tcp_streams.handshake import ACCEPTED, HANDSHAKE_S, TOKEN_BYTES, Offer
 from quorumlog.net.tcp_streams.switching import SwitchingStream
 from quorumlog.net.tls.certificates import NodeCertificates
-from quorumlog.net.tls.session import TlsSession, begins_tls
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import MAX_MESSAGE_BYTES
 
@@ -147,23 +146,14 @@ class StreamListener:
 
 
 class _Accepted(TcpConnection):
-    """A connection to the stream port, which turns TLS on if the caller begins with it."""
+    """A connection to the stream port."""
 
     def __init__(
         self, on_made: Callable[[TcpConnection], None], context: ssl.SSLContext | None
     ) -> None:
-        super().__init__(TOKEN_BYTES)
+        super().__init__(TOKEN_BYTES, context)
         self._on_made = on_made
-        self._context = context
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self._on_made(self)
-
-    def data_received(self, data: bytes) -> None:
-        if self._context is not None:
-            # Only the first byte counts. That of a ticket is its length, which differs.
-            context, self._context = self._context, None
-            if begins_tls(data):
-                self.start_tls(TlsSession(context))
-        super().data_received(data)

@@ -14,7 +14,7 @@ from typing import Final
 
 from quorumlog.errors import ProtocolError, Unavailable
 from quorumlog.net.addresses import parse_address
-from quorumlog.net.tcp_streams.connection import TcpConnection
+from quorumlog.net.tcp_streams.connection import Handler, TcpConnection
 from quorumlog.net.tcp_streams.handshake import Offer, connect
 from quorumlog.net.tls.certificates import Certificates
 from quorumlog.runtime.tasks import Tasks
@@ -80,7 +80,10 @@ class SwitchingStream:
     def send_now(self, message: bytes) -> bool:
         """Send a message if that is possible without waiting. Returns whether it was. Do not call
         this during :meth:`send`."""
-        return self._sending is not None and self._sending.send_now(message)
+        connection = self._sending
+        if connection is None or len(message) > MAX_MESSAGE_BYTES:
+            return False
+        return connection.send_now(message)
 
     async def receive(self) -> bytes | None:
         """Return the next message, or None at the end of the stream.
@@ -100,14 +103,18 @@ class SwitchingStream:
             await self._end()
         return message
 
-    async def deliver(self, handler: Callable[[bytes], None]) -> None:
-        """Call ``handler`` with each message until the stream ends. Raises as :meth:`receive`."""
-        while (message := await self._read()) != SWITCH:
+    async def deliver(self, handler: Handler) -> bool:
+        """Call ``handler`` with each message. Returns as :meth:`TcpConnection.deliver`, and raises
+        as :meth:`receive`."""
+        while self._receiving is None and (message := await self._read()) != SWITCH:
             if message is None:
-                return
-            handler(message)
-        await self._begin_receiving().deliver(handler)
+                return False
+            if handler(message):
+                return True
+        if await (self._receiving or self._begin_receiving()).deliver(handler):
+            return True
         await self._end()
+        return False
 
     def attach(self, connection: TcpConnection) -> bool:
         """Use ``connection`` from the switch on. Returns False if it is too late for that."""
