@@ -11,7 +11,7 @@ restore, other records can have the same offsets, so they are valid only for tha
 
 from collections.abc import Iterable
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from google.protobuf.message import Message
 
@@ -33,7 +33,7 @@ from quorumlog.errors import (
     ConditionFailed,
     QuorumlogError,
 )
-from quorumlog.log.format.batch import Draft
+from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.key_index.joining import MAX_JOINED_BYTES
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.topic_config import kafka_edits_between
@@ -50,6 +50,8 @@ from quorumlog.types import (
 
 if TYPE_CHECKING:
     from quorumlog.broker.reconcilers.placement.balance import Plan
+
+_RECORDS: Final = Kind.RECORDS  # an attribute of an enum is slow
 
 
 def start_of(message: quorumlog_pb2.Start) -> Start:
@@ -71,10 +73,11 @@ def draft_of(batch: quorumlog_pb2.Batch, limits: Limits) -> Draft:
         batch.body,
         batch.body_crc,
         batch.record_count,
-        codec=batch.codec,
-        producer_id=batch.producer_id,
-        producer_epoch=batch.producer_epoch,
-        sequence=batch.sequence,
+        _RECORDS,
+        batch.codec,
+        batch.producer_id,
+        batch.producer_epoch,
+        batch.sequence,
     )
     return limits.checked(draft)
 

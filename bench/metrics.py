@@ -136,7 +136,8 @@ def _counting_s(messages: int) -> float:
     for _ in range(messages):
         time.perf_counter()
         for _ in answered:
-            traffic.count_append(1, 100)
+            traffic.appended_records += 1
+            traffic.appended_bytes += 100
         flushes.observe(0.001)
         observe_durations(durations, answered)
     return (time.process_time() - began_s) / (messages * _PACKED)

@@ -306,15 +306,18 @@ def check_records(
             exceed the limit by less than the framing.
         CodecUnavailable: the library of the codec is not installed.
     """
-    require_codec(codec)
-    data = bytes(decompress(body, codec, body_limit_bytes))
-    batch = _parse_dense(data)
+    if codec != CODEC_NONE:
+        require_codec(codec)
+        body = decompress(body, codec, body_limit_bytes)
+    batch = parse_body(body)
+    if batch.offset_deltas:
+        raise _not_sparse()
     if batch.key_versions:
         raise InvalidBatch("the body has key_versions, which only the leader may add")
     records = batch.records
     if len(records) != record_count:
         raise _wrong_count(record_count, len(records))
-    if len(data) > limit_bytes:
+    if len(body) > limit_bytes:
         for record in records:
             size_bytes = record.ByteSize()
             if size_bytes > limit_bytes + _MAX_FRAMING_BYTES * (1 + len(record.headers)):
@@ -573,16 +576,11 @@ def _key_of(record: "RecordMessage") -> tuple[bytes | None, bool]:
 
 def _parse_rest(data: bytes, deltas: Sequence[int], number: int) -> "RecordBatch":
     """The message in ``data``. It must have as many records as ``deltas`` from ``number`` on."""
-    batch = _parse_dense(data)
-    if number + len(batch.records) != len(deltas):
-        raise _wrong_count(len(deltas), number + len(batch.records))
-    return batch
-
-
-def _parse_dense(data: bytes) -> "RecordBatch":
     batch = parse_body(data)
     if batch.offset_deltas:
-        raise InvalidBatch("the body has offset deltas, but the batch is not sparse")
+        raise _not_sparse()
+    if number + len(batch.records) != len(deltas):
+        raise _wrong_count(len(deltas), number + len(batch.records))
     return batch
 
 
@@ -613,6 +611,10 @@ def parse_record(data: bytes) -> "RecordMessage":
         return record.FromString(data)
     except undecodable as error:
         raise InvalidBatch(f"a record is not an encoded Record: {error}") from error
+
+
+def _not_sparse() -> InvalidBatch:
+    return InvalidBatch("the body has offset deltas, but the batch is not sparse")
 
 
 def _wrong_count(expected: int, got: int) -> InvalidBatch:

@@ -14,8 +14,8 @@ from quorumlog.broker.partition.producer_snapshot import (
     REMEMBERED_BATCHES,
     AppliedBatch,
     batches_of,
-    epoch_and_next_sequence,
     join_entries,
+    next_sequence_and_epoch,
     split_entries,
     with_batch,
 )
@@ -166,7 +166,7 @@ def _check_producers(data: bytes) -> None:
     entries = split_entries(data)
     expect(join_entries(entries.values()) == data, "a decoded table encodes to the same bytes")
     for entry in entries.values():
-        epoch_and_next_sequence(entry)
+        next_sequence_and_epoch(entry)
         expect(
             0 < len(batches_of(entry)) <= REMEMBERED_BATCHES,
             "a producer has a limited number of batches, and at least one",

@@ -19,13 +19,13 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.levels import LEVEL_0_4, too_low
-from quorumlog.broker.metadata.model import PartitionInfo
+from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state import ClientState
 from quorumlog.broker.partition.keyed_records import KeyedRecordHandler
@@ -143,12 +143,15 @@ class Broker:
         self._led: dict[tuple[str, int, TopicId], LedPartition] = {}
         """The results of :meth:`led` since the last change of the metadata."""
         self._metadata.on_change(lambda _: self._led.clear())
+        self._topics: dict[RaftGroupId, Topic] = {}
+        """The topics of the groups that got records since the last change of the metadata."""
+        self._metadata.on_change(lambda _: self._topics.clear())
         self._client_state = ClientStateHandler(self.led)
         self._key_indexes = controller.key_indexes
         self._keyed_records = KeyedRecordHandler(
             lead=self.led,
             indexes=self._key_indexes,
-            append_records=self._append_records,
+            append_records=partial(self._append_records, has_versions=True),
             client_state=self._client_state,
             has_index=lambda topic: self._metadata.topic(topic).config.key_index,
         )
@@ -161,7 +164,7 @@ class Broker:
             hosted=self.hosted,
             lead=self.led,
             append_moving=lambda led, draft, move: self._append_records(
-                led, self._with_versions(led, draft), 0, move, is_committed=True
+                led, draft, 0, move, is_committed=True
             ),
             propose=self.propose_metadata,
         )
@@ -248,9 +251,14 @@ class Broker:
             OutcomeUnknown, NotLeader, OutOfOrderSequence.
         """
         led = self.led(topic, partition, topic_id)
-        return self._sent_before(led, draft) or self._append_records(
-            led, self._with_versions(led, draft), fencing_token
-        )
+        # A batch that begins where the last one has ended cannot have been sent before. One that
+        # begins at 0 may be of an old epoch.
+        next_sequence = led.machine.pending.next_sequence(draft.producer_id, draft.producer_epoch)
+        if draft.producer_id and (not next_sequence or draft.sequence != next_sequence):
+            outcome = self._sent_before(led, draft)
+            if outcome is not None:
+                return outcome
+        return self._append_records(led, draft, fencing_token)
 
     def produce_for_kafka(
         self, topic: str, partition: int, draft: Draft
@@ -259,10 +267,8 @@ class Broker:
         producer that the partition does not know can begin at any of them."""
         led = self.led(topic, partition)
         next_sequence = led.machine.pending.next_sequence(draft.producer_id, draft.producer_epoch)
-        # A batch that begins where the last one has ended cannot have been sent before. One that
-        # begins at 0 may be of an old epoch.
         if next_sequence is None or next_sequence == draft.sequence != 0:
-            return self._append_records(led, self._with_versions(led, draft), 0)
+            return self._append_records(led, draft, 0)
         sequence = unwrapped(draft.sequence, next_sequence)
         return self.produce(topic, partition, replace(draft, sequence=sequence))
 
@@ -380,7 +386,6 @@ class Broker:
             transactions = led.machine.transactions
             has_open = transactions.is_used and (transactions.open or transactions.latest.open)
             if outcome is None and not has_open and led.replica.log.end_offset == expected_end:
-                draft = self._with_versions(led, draft)
                 outcome = self._append_records(led, draft, fencing_token)
             if outcome is not None:
                 return await outcome
@@ -438,9 +443,9 @@ class Broker:
         return done
 
     def _with_versions(self, led: LedPartition, draft: Draft) -> Draft:
-        """Add the versions of the records, if the topic has a key index."""
-        index = self._key_indexes.get(led.group)
-        if index is None or index.replica is not led.replica:
+        """Add the versions of the records, for a partition that has a key index."""
+        index = self._key_indexes[led.group]
+        if index.replica is not led.replica:
             return draft
         if draft.codec != CODEC_NONE:
             led.check_has_room(draft)  # the versions make it necessary to compress again
@@ -453,36 +458,36 @@ class Broker:
         fencing_token: int,
         checkpoint: CheckpointMove | None = None,
         *,
+        has_versions: bool = False,
         is_committed: bool = False,
         confirmation: Confirmation | None = None,
     ) -> "asyncio.Future[ProduceAck]":
         """Append a new batch of records. Every append of every service passes this method, so this
-        is the place to refuse records. ``is_committed``: a transaction has accepted them."""
-        self._check_not_a_table(led, "appended to")
+        is the place to refuse records. ``has_versions``: the key index has prepared them.
+        ``is_committed``: a transaction has accepted them."""
+        topic = self._topics.get(led.group)
+        if topic is None:
+            topic = self._topics[led.group] = self._metadata.topic_of(led.group)
+        if topic.config.table:
+            raise _is_a_table(topic, "appended to")
+        if led.group in self._key_indexes and not (has_versions or draft.flags):
+            draft = self._with_versions(led, draft)
         if draft.flags:
-            self.check_takes_transactions(self._metadata.topic_of(led.group).name)
+            self.check_takes_transactions(topic.name)
         elif draft.producer_id and led.machine.transactions.is_used:
             led.machine.transactions.check_outside(draft)
-        compression = self._metadata.topic_of(led.group).config.compression
+        compression = topic.config.compression
         if compression != AS_PRODUCED and compression != NAMES[method_of(draft.codec)]:
             led.check_has_room(draft)
             self.converted_bytes += len(draft.body)
             draft = with_method(draft, compression)
         if self._metadata.quotas.by_subject and not is_committed:
-            self.storage.admit(self._metadata.topic_of(led.group), len(draft.body))
+            self.storage.admit(topic, len(draft.body))
         if fencing_token:
             self._client_state.admit(led, fencing_token)
         if draft.flags:
             return led.append_in_transaction(draft, confirmation)
         return led.append(draft) if checkpoint is None else led.append_moving(draft, checkpoint)
-
-    def _check_not_a_table(self, led: LedPartition, action: str) -> None:
-        topic = self._metadata.topic_of(led.group)
-        if topic.config.table:
-            raise InvalidArgument(
-                f"topic {topic.name!r} is a table, and cannot be {action}: change its keys with "
-                "`client.table` or `quorumlog kv`"
-            )
 
     def leader_epochs(
         self, topic: str, partition: int, topic_id: TopicId
@@ -925,7 +930,9 @@ class Broker:
             OutcomeUnknown: the records may still be deleted. The call can be repeated.
         """
         led = self.led(topic, partition, topic_id)
-        self._check_not_a_table(led, "trimmed")
+        known = self._metadata.topic_of(led.group)
+        if known.config.table:
+            raise _is_a_table(known, "trimmed")
         if offset > led.readable[1]:
             # A deposed leader that does not know of its successor may know an old end of the log.
             await led.read_barrier()
@@ -1285,6 +1292,13 @@ class Broker:
 
 def _end_for(isolation: Isolation, replica: Replica) -> int:
     return stable_offset_of(replica) if isolation is _STABLE else replica.high_watermark.value
+
+
+def _is_a_table(topic: Topic, action: str) -> InvalidArgument:
+    return InvalidArgument(
+        f"topic {topic.name!r} is a table, and cannot be {action}: change its keys with "
+        "`client.table` or `quorumlog kv`"
+    )
 
 
 def _held_back(topic: str, partition: int, stable_offset: int) -> Unavailable:

@@ -145,7 +145,7 @@ def test_a_retry_in_an_open_transaction_is_recognized_after_the_producer_was_evi
     leader.send(1)
     leader.send(2)
     leader.apply()
-    assert machine.producers.next_sequence(1, 0) is None
+    assert 1 not in machine.producers.entries
     assert machine.producers_with(1).check(1, 0, 0, 1) == Duplicate(0, 0)
 
 

@@ -78,7 +78,8 @@ def test_series_of_different_lengths_are_aligned_at_the_newest_interval():
 def test_the_metrics_and_the_rates_each_get_all_traffic():
     traffic, metrics = Traffic(), Traffic()
     for _ in range(2):
-        traffic.count_append(1, 10)
+        traffic.appended_records += 1
+        traffic.appended_bytes += 10
         metrics.take_from(traffic)
     assert (traffic.take("rates"), traffic.take("rates")) == ((2, 20, 0, 0), None)
     assert metrics.appended_bytes == 20

@@ -57,8 +57,9 @@ any larger id. If it counted as forgotten, the partition would refuse all new pr
 
 
 class PartitionMachine:
-    """A replication ``StateMachine``. The result of a RECORDS batch is its :class:`ProduceAck`, and
-    the result of a command is the new :class:`LogStart` or :class:`ClientState`.
+    """A replication ``StateMachine``. The result of a RECORDS batch is its :class:`ProduceAck` on
+    the replica that has proposed it. The result of a command is the new :class:`LogStart` or
+    :class:`ClientState`.
 
     A replica whose first segments were removed can rebuild this state from the rest of its log.
     The command that deleted those segments is always in the rest, and repeats what they contained.
@@ -99,6 +100,8 @@ class PartitionMachine:
         self._staged: ClientStateCommand | None = None
         """A checkpoint that takes effect only together with the records of the next batch."""
         self._appended_client_state: ClientState | None = None
+        self._proposed_index = 0
+        """The index of the last records that this replica has appended as a leader."""
 
     @property
     def needs_saved_state(self) -> bool:
@@ -140,7 +143,8 @@ class PartitionMachine:
 
     def apply(self, batch: Batch) -> ProduceAck | LogStart | ClientState | None:
         header = batch.header
-        self.watchers.tell()
+        if self.watchers.waiting:
+            self.watchers.tell()
         if self.selections.readers and not self._is_held_back(header):
             self.selections.applied(batch)
         if self._staged is not None:
@@ -152,16 +156,24 @@ class PartitionMachine:
             return self._command(batch) if header.kind is Kind.COMMAND else None
         if header.producer_id:
             self.producers.applied(header)
-            self.pending.applied(header)
             if header.flags & TRANSACTIONAL:
                 self.transactions.apply_batch(header)
+        if header.index > self._proposed_index:
+            return None
+        self.pending.applied(header)
         return ProduceAck(header.base_offset, header.timestamp_ms)
 
     def apply_records(self, batches: Sequence[Batch]) -> None:
         """As :meth:`apply` for each of these RECORDS batches. Most change only the producers."""
         headers = [batch.header for batch in batches]
         is_transactional = any([header.flags & TRANSACTIONAL for header in headers])
-        if is_transactional or self.selections.readers or self.pending or self._staged is not None:
+        may_be_pending = headers[0].index <= self._proposed_index
+        if (
+            is_transactional
+            or may_be_pending
+            or self.selections.readers
+            or self._staged is not None
+        ):
             for batch in batches:
                 self.apply(batch)
         else:
@@ -324,8 +336,11 @@ class PartitionMachine:
 
     def appended(self, header: BatchHeader) -> None:
         if header.kind is _RECORDS:
+            self._proposed_index = header.index
             self.pending.appended(header)
-            self.traffic.count_append(header.record_count, header.body_length)
+            traffic = self.traffic
+            traffic.appended_records += header.record_count
+            traffic.appended_bytes += header.body_length
 
     def leadership_lost(self) -> None:
         self.pending.clear()

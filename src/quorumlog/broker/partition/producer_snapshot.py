@@ -25,7 +25,7 @@ same bytes, its *entry*. So a snapshot of 10,000 producers is fast. An entry has
 """
 
 import struct
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
 from quorumlog.errors import ProtocolError
@@ -48,6 +48,11 @@ MAX_TABLE_BYTES: Final = _HEAD.size + MAX_PRODUCERS * (
     _PRODUCER.size + REMEMBERED_BATCHES * _BATCH.size
 )
 
+next_sequence_and_epoch: Final[Callable[[bytes], tuple[int, int]]] = struct.Struct(
+    "<8xQI"
+).unpack_from
+"""Returns these two fields of an entry."""
+
 
 class AppliedBatch(NamedTuple):
     """A committed batch."""
@@ -66,7 +71,7 @@ def with_batch(
     ``entry`` is empty if the producer has no previous batches. Those of another epoch are dropped.
     """
     kept = b""
-    if entry and epoch_and_next_sequence(entry)[0] == epoch:
+    if entry and next_sequence_and_epoch(entry)[1] == epoch:
         kept = entry[_PRODUCER.size :][-_KEPT_BYTES:]
     sequence, record_count, _, _ = batch
     next_sequence = sequence + record_count
@@ -97,7 +102,7 @@ def merged(entry: bytes, other: bytes) -> bytes:
     """The entry of a producer that has the last batches of two of its entries. If their epochs
     differ, it is the entry with the later last batch."""
     older, newer = sorted((entry, other), key=next_offset_of)
-    if epoch_and_next_sequence(older)[0] != epoch_and_next_sequence(newer)[0]:
+    if next_sequence_and_epoch(older)[1] != next_sequence_and_epoch(newer)[1]:
         return newer
     by_offset = {batch.base_offset: batch for batch in (*batches_of(older), *batches_of(newer))}
     last_offsets = sorted(by_offset)[-REMEMBERED_BATCHES:]
@@ -114,11 +119,6 @@ def next_offset_of(entry: bytes) -> int:
     _, record_count, base_offset, _ = _BATCH.unpack_from(entry, len(entry) - _BATCH.size)
     end: int = base_offset + record_count
     return end
-
-
-def epoch_and_next_sequence(entry: bytes) -> tuple[int, int]:
-    _, next_sequence, epoch, _ = _PRODUCER.unpack_from(entry)
-    return epoch, next_sequence
 
 
 def batches_of(entry: bytes) -> list[AppliedBatch]:

@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.partition.producer_snapshot import batches_of, epoch_and_next_sequence
+from quorumlog.broker.partition.producer_snapshot import batches_of, next_sequence_and_epoch
 from quorumlog.broker.partition.transaction_state import TransactionState
 
 
@@ -30,7 +30,7 @@ def producer_states(machine: PartitionMachine) -> list[ProducerState]:
     entries.update((each.producer_id, each.entry) for each in transactions.open.values())
     states = {}
     for producer_id, entry in entries.items():
-        epoch, next_sequence = epoch_and_next_sequence(entry)
+        next_sequence, epoch = next_sequence_and_epoch(entry)
         opened = transactions.open.get(producer_id)
         states[producer_id] = ProducerState(
             producer_id,

@@ -6,7 +6,7 @@ partition and epoch, a producer numbers its records from 0 without gaps. Each ba
 the previous one ended.
 """
 
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from itertools import takewhile
 from typing import Final
@@ -17,10 +17,10 @@ from quorumlog.broker.partition.producer_snapshot import (
     REMEMBERED_BATCHES,
     base_offsets_of,
     batches_of,
-    epoch_and_next_sequence,
     join_entries,
     merged,
     next_offset_of,
+    next_sequence_and_epoch,
     recent_batches_before,
     split_entries,
     with_batch,
@@ -34,7 +34,6 @@ from quorumlog.errors import (
     SequenceError,
 )
 from quorumlog.log.format.batch import BatchHeader, Kind
-from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.types import Index
 
 KAFKA_SEQUENCES: Final = 1 << 31
@@ -81,23 +80,19 @@ class ProducerTable:
         self.forgotten_through = 0
         """An unknown producer with an id up to this one may have been forgotten."""
         self._max_producers = max_producers
-        # Ordered by the last batch of each producer, so the order is the same on every replica.
-        self._producers: OrderedDict[int, bytes] = OrderedDict()
+        self.entries: OrderedDict[int, bytes] = OrderedDict()
+        """By producer id, in the order of their last batches, which is the same on every replica.
+        Only this class changes them."""
 
     def __len__(self) -> int:
-        return len(self._producers)
-
-    @property
-    def entries(self) -> Mapping[int, bytes]:
-        """By producer id."""
-        return self._producers
+        return len(self.entries)
 
     def applied(self, header: BatchHeader) -> None:
         """Record a committed batch. It is never refused, because it is already in the log."""
         producer_id, epoch = header.producer_id, header.producer_epoch
         if producer_id == 0 or header.kind is not _RECORDS:
             return
-        producers = self._producers
+        producers = self.entries
         batch = header.sequence, header.record_count, header.base_offset, header.timestamp_ms
         producers[producer_id] = with_batch(
             producers.get(producer_id, b""), producer_id, epoch, batch
@@ -110,7 +105,7 @@ class ProducerTable:
         """As :meth:`applied` for each of these RECORDS batches."""
         # Only the last batches of each producer stay in the table, so the others can be skipped.
         # But in a full table, each batch may decide which producer is evicted.
-        if len(self._producers) + len(headers) <= self._max_producers:
+        if len(self.entries) + len(headers) <= self._max_producers:
             counts = {0: REMEMBERED_BATCHES}  # id 0 is no producer
             last = []
             for header in reversed(headers):
@@ -126,7 +121,7 @@ class ProducerTable:
         """The largest id below ``limit`` of the producers that ``forget_before(offset)`` forgets; 0
         if none."""
         forgotten = takewhile(
-            lambda known: next_offset_of(known[1]) <= offset, self._producers.items()
+            lambda known: next_offset_of(known[1]) <= offset, self.entries.items()
         )
         return max((producer_id for producer_id, _ in forgotten if producer_id < limit), default=0)
 
@@ -135,9 +130,9 @@ class ProducerTable:
         no other batches. ``forgotten_through`` is the largest id that was ever forgotten this
         way."""
         self.forgotten_through = max(self.forgotten_through, forgotten_through)
-        self._producers = OrderedDict(
+        self.entries = OrderedDict(
             (producer_id, kept)
-            for producer_id, entry in self._producers.items()
+            for producer_id, entry in self.entries.items()
             if (kept := without_batches_before(entry, offset))
         )
 
@@ -145,7 +140,7 @@ class ProducerTable:
         """The batches to remember when the records before ``offset`` leave the log, as entries by
         producer id. They are all batches of the table from some offset on."""
         entries = {}
-        for producer_id, entry in self._producers.items():
+        for producer_id, entry in self.entries.items():
             recent = recent_batches_before(entry, offset, memory.since_ms)
             if recent:
                 entries[producer_id] = recent
@@ -164,14 +159,14 @@ class ProducerTable:
     def remember(self, entries: Mapping[int, bytes]) -> None:
         """Add the batches of :meth:`recent_before`. A table lacks them if it was built without the
         part of the log that had them."""
-        known = self._producers
+        known = self.entries
         lacking = {key: entry for key, entry in entries.items() if known.get(key) != entry}
         if not lacking:
             return
         for producer_id, entry in lacking.items():
             known[producer_id] = merged(known.get(producer_id, entry), entry)
         by_last_batch = sorted(known.items(), key=lambda item: next_offset_of(item[1]))
-        self._producers = OrderedDict(by_last_batch[-self._max_producers :])
+        self.entries = OrderedDict(by_last_batch[-self._max_producers :])
 
     def check(
         self, producer_id: int, epoch: int, sequence: int, record_count: int
@@ -190,15 +185,13 @@ class ProducerTable:
         """
         if producer_id == 0:
             return None
-        entry = self._producers.get(producer_id)
+        entry = self.entries.get(producer_id)
         if entry is None:
             if producer_id <= self.forgotten_through:
                 raise ProducerForgotten(0, sequence)
             _check_next(0, sequence)
             return None
-        known_epoch, next_sequence = epoch_and_next_sequence(entry)
-        if epoch == known_epoch and sequence == next_sequence:
-            return None
+        next_sequence, known_epoch = next_sequence_and_epoch(entry)
         check_epoch(producer_id, known_epoch, epoch)
         if epoch > known_epoch:
             next_sequence = 0
@@ -214,28 +207,21 @@ class ProducerTable:
         self, producer_id: int, epoch: int, sequence: int, record_count: int
     ) -> Duplicate | None:
         """The batch, if it is one of the last batches of its producer."""
-        entry = self._producers.get(producer_id)
-        if entry is not None and epoch_and_next_sequence(entry)[0] == epoch:
+        entry = self.entries.get(producer_id)
+        if entry is not None and next_sequence_and_epoch(entry)[1] == epoch:
             for batch in batches_of(entry):
                 if (batch.sequence, batch.record_count) == (sequence, record_count):
                     return Duplicate(batch.base_offset, batch.timestamp_ms)
         return None
 
-    def next_sequence(self, producer_id: int, epoch: int) -> int | None:
-        """The sequence with which the producer's next batch must begin; None: it is unknown."""
-        if (entry := self._producers.get(producer_id)) is None:
-            return None
-        known_epoch, next_sequence = epoch_and_next_sequence(entry)
-        return next_sequence if epoch == known_epoch else 0
-
     def remembered_offsets(self) -> frozenset[int]:
         """The base offsets of all batches in the table."""
-        entries = self._producers.values()
+        entries = self.entries.values()
         return frozenset(offset for entry in entries for offset in base_offsets_of(entry))
 
     def snapshot(self) -> bytes:
         """The table as bytes. Equal tables give equal bytes."""
-        return join_entries(self._producers.values())
+        return join_entries(self.entries.values())
 
     def restore(self, snapshot: bytes, forgotten_through: int = 0) -> None:
         """Replace the table by that of ``snapshot``, which does not contain ``forgotten_through``.
@@ -243,29 +229,19 @@ class ProducerTable:
         Raises:
             ProtocolError: this release cannot read ``snapshot``. Nothing was changed.
         """
-        self._producers = OrderedDict(split_entries(snapshot))
+        self.entries = OrderedDict(split_entries(snapshot))
         self.forgotten_through = forgotten_through
-
-
-@fast_dataclass(frozen=True, slots=True)
-class _Pending:
-    """A batch that the leader has appended at ``index``, and has not applied yet."""
-
-    epoch: int
-    sequence: int
-    record_count: int
-    index: Index
 
 
 class PendingProducers:
     """The producer table of the leader, including the batches that it has not applied yet.
 
-    It has one small entry per batch. The replica limits the uncommitted bytes, and so the entries.
+    It keeps the header of each batch. The replica limits the uncommitted bytes, and so the headers.
     """
 
     def __init__(self, table: ProducerTable) -> None:
         self._table = table
-        self._pending: dict[int, deque[_Pending]] = {}
+        self._pending: dict[int, list[BatchHeader]] = {}
 
     def __len__(self) -> int:
         return sum(len(batches) for batches in self._pending.values())
@@ -274,30 +250,33 @@ class PendingProducers:
         """Call this after a batch that passed :meth:`check` was appended."""
         if header.producer_id == 0 or header.kind is not _RECORDS:
             return
-        self._pending.setdefault(header.producer_id, deque()).append(
-            _Pending(header.producer_epoch, header.sequence, header.record_count, header.index)
-        )
+        self._pending.setdefault(header.producer_id, []).append(header)
 
     def applied(self, header: BatchHeader) -> None:
         """Call this after the table has recorded the batch, and so all batches before it."""
         batches = self._pending.get(header.producer_id)
         if batches is None:
             return
-        while batches and batches[0].index <= header.index:
-            batches.popleft()
-        if not batches:
+        if batches[-1].index <= header.index:
             del self._pending[header.producer_id]
+            return
+        while batches[0].index <= header.index:
+            del batches[0]
 
     def clear(self) -> None:
         """Call this when the leadership is lost. Pending batches may be committed or not."""
         self._pending.clear()
 
     def next_sequence(self, producer_id: int, epoch: int) -> int | None:
-        """Like :meth:`ProducerTable.next_sequence`, but includes the pending batches."""
-        if (batches := self._pending.get(producer_id)) is None:
-            return self._table.next_sequence(producer_id, epoch)
-        last = batches[-1]
-        return last.sequence + last.record_count if epoch == last.epoch else 0
+        """The sequence with which the producer's next batch must begin; None: it is unknown."""
+        if (batches := self._pending.get(producer_id)) is not None:
+            last = batches[-1]
+            next_sequence, known_epoch = last.sequence + last.record_count, last.producer_epoch
+        elif (entry := self._table.entries.get(producer_id)) is not None:
+            next_sequence, known_epoch = next_sequence_and_epoch(entry)
+        else:
+            return None
+        return next_sequence if epoch == known_epoch else 0
 
     def check(
         self, producer_id: int, epoch: int, sequence: int, record_count: int
@@ -307,13 +286,14 @@ class PendingProducers:
         if batches is None:
             return self._table.check(producer_id, epoch, sequence, record_count)
         last = batches[-1]
-        check_epoch(producer_id, last.epoch, epoch)
-        next_sequence = last.sequence + last.record_count if epoch == last.epoch else 0
+        check_epoch(producer_id, last.producer_epoch, epoch)
+        next_sequence = last.sequence + last.record_count if epoch == last.producer_epoch else 0
         if sequence >= next_sequence:
             _check_next(next_sequence, sequence)
             return None
         for batch in batches:
-            if (batch.epoch, batch.sequence, batch.record_count) == (epoch, sequence, record_count):
+            is_same_range = batch.sequence == sequence and batch.record_count == record_count
+            if is_same_range and batch.producer_epoch == epoch:
                 return InFlight(batch.index)
         # Not check(): if the table has evicted this producer since, that would accept a new start.
         found = self._table.find(producer_id, epoch, sequence, record_count)

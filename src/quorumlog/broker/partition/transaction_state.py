@@ -39,8 +39,8 @@ from quorumlog.broker.partition.producer_snapshot import (
     MAX_PRODUCERS,
     MAX_TABLE_BYTES,
     AppliedBatch,
-    epoch_and_next_sequence,
     join_entries,
+    next_sequence_and_epoch,
     split_entries,
     with_batch,
 )
@@ -97,7 +97,7 @@ class OpenTransaction(NamedTuple):
 
     @property
     def epoch(self) -> int:
-        epoch, _ = epoch_and_next_sequence(self.entry)
+        _, epoch = next_sequence_and_epoch(self.entry)
         return epoch
 
     @property

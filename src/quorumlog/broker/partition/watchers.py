@@ -13,23 +13,23 @@ class Watchers:
     note it, and have a task or a callback read the partition later. It must not raise.
     """
 
-    __slots__ = ("_waiting",)
+    __slots__ = ("waiting",)
 
     def __init__(self) -> None:
         # No set, whose order would differ between two runs of the simulator.
-        self._waiting: dict[Watcher, None] = {}
+        self.waiting: dict[Watcher, None] = {}
 
     def __len__(self) -> int:
-        return len(self._waiting)
+        return len(self.waiting)
 
     def add(self, watcher: Watcher) -> None:
-        self._waiting[watcher] = None
+        self.waiting[watcher] = None
 
     def discard(self, watcher: Watcher) -> None:
-        self._waiting.pop(watcher, None)
+        self.waiting.pop(watcher, None)
 
     def tell(self) -> None:
-        if self._waiting:
-            waiting, self._waiting = self._waiting, {}
+        if self.waiting:
+            waiting, self.waiting = self.waiting, {}
             for watcher in waiting:
                 watcher()
