@@ -1,17 +1,21 @@
 """The gRPC transport with a small server on the loopback interface."""
 
 import asyncio
-from collections.abc import AsyncIterator
+import gc
+from collections.abc import AsyncIterator, Callable, Coroutine
+from functools import partial
 from typing import Any
 
 import grpc
 import grpc.aio
 import pytest
+from grpc._cython import cygrpc
 
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.client.transport import LOG_SERVICE, Connection
 from quorumlog.errors import Closed, NotLeader, OutcomeUnknown, ProtocolError, Unavailable
+from quorumlog.net import pending_operations
 from quorumlog.net.rpc_status import status_of
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol._pb import quorumlog_pb2_grpc as pb_grpc
@@ -242,3 +246,70 @@ async def test_closing_a_client_ends_the_calls_of_other_tasks_with_closed() -> N
     outcomes = await asyncio.gather(*calls, return_exceptions=True)
     assert {type(outcome) for outcome in outcomes} == {Closed}
     await stop_server(server)
+
+
+def count_pending_operations() -> int:
+    """Count the operations that gRPC has yet to complete in the running event loop."""
+    loop = asyncio.get_running_loop()
+    operations = [each for each in gc.get_objects() if type(each) is cygrpc.CallbackWrapper]
+    parts = gc.get_referents(*operations)
+    return sum(isinstance(each, asyncio.Future) and each.get_loop() is loop for each in parts)
+
+
+@pytest.mark.parametrize("use", ["running", "cancelled", "unread"])
+@pytest.mark.parametrize("kind", ["unary", "server stream", "duplex stream"])
+async def test_a_closed_connection_has_no_pending_operations(
+    server: tuple[grpc.aio.Server, str], kind: str, use: str
+) -> None:
+    """The next event loop of the process would get their completions, and log an error."""
+
+    async def start(connection: Connection) -> Callable[[], Coroutine[Any, Any, object]]:
+        if kind == "unary":
+            slow = pb.FetchRequest(topic="slow")
+            return partial(connection.unary, LOG_SERVICE + "Fetch", slow, pb.FetchResponse, 30.0)
+        if kind == "duplex stream":
+            return connection.stream(LOG_SERVICE + "ProduceStream", pb.ProduceResponse).receive
+        request = pb.ConsumeRequest(follow=True)
+        stream = connection.stream(LOG_SERVICE + "Consume", pb.FetchResponse, request)
+        for _ in range(3):
+            await stream.receive()
+        return stream.receive
+
+    async def program() -> None:
+        connection = GrpcConnector().connect(server[1])
+        receive = await start(connection)
+        tasks = [] if use == "unread" else [asyncio.create_task(receive())]
+        await init_producer(connection)
+        assert count_pending_operations() > 0 or (kind, use) == ("unary", "unread")
+        if use == "cancelled":
+            tasks[0].cancel()
+        await connection.close()
+        assert count_pending_operations() == 0
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    # In another event loop than the server, which has operations of its own.
+    await asyncio.to_thread(asyncio.run, program())
+
+
+async def test_closing_does_not_wait_for_ever_for_an_operation(
+    connection: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pending_operations, "_COMPLETION_S", 0.01)
+    operation = connection._current()._loop.create_future()
+    await connection.close()
+    assert not operation.done()
+
+
+async def test_a_connection_works_if_grpc_changes_its_private_channel_class(
+    server: tuple[grpc.aio.Server, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pending_operations, "_tracked_channel_type", lambda: object)
+    connection = GrpcConnector().connect(server[1])
+    assert (await init_producer(connection)).producer_id == 42
+    await connection.close()
+
+
+async def init_producer(connection: Connection) -> pb.InitProducerResponse:
+    return await connection.unary(
+        LOG_SERVICE + "InitProducer", pb.InitProducerRequest(), pb.InitProducerResponse, 5.0
+    )

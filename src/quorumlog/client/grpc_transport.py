@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, Generic, NoReturn
-from weakref import WeakKeyDictionary, ref
+from weakref import WeakSet
 
 import grpc
 import grpc.aio
@@ -35,6 +35,7 @@ from quorumlog.net.channels import (
     other_port,
     reader_of,
 )
+from quorumlog.net.pending_operations import PendingOperations
 from quorumlog.net.rpc_status import error_from_rpc, is_not_connected
 from quorumlog.net.tcp_streams.handshake import METADATA_KEY
 from quorumlog.net.tcp_streams.switching import SwitchingStream
@@ -87,13 +88,13 @@ class GrpcConnection:
         metadata: Callable[[], Metadata] = tuple,
     ) -> None:
         self._metadata = metadata
-        channel = NodeChannel(address, CLIENT_OPTIONS, certificates)
+        channel = NodeChannel(address, CLIENT_OPTIONS, certificates, PendingOperations())
         self._channel: NodeChannel | None = channel
         self._diagnosis = channel.diagnosis
         self._certificates = certificates
         self._address = address
-        self._duplex: WeakKeyDictionary[SwitchingStream, ref[Any]] = WeakKeyDictionary()
-        """The duplex streams and their calls."""
+        self._stream_calls: WeakSet[Any] = WeakSet()
+        self._duplex: WeakSet[SwitchingStream] = WeakSet()
 
     @property
     def is_connected(self) -> bool:
@@ -185,6 +186,7 @@ class GrpcConnection:
             call = channel.unary_stream(method)(
                 request.SerializeToString(), metadata=self._metadata()
             )
+            self._stream_calls.add(call)
             return GrpcStream(
                 call, response_type, reader_of(call), self._diagnosis, self._address, method
             )
@@ -192,16 +194,17 @@ class GrpcConnection:
         stream = DuplexStream(
             call, response_type, self._address, method, self._diagnosis, self._certificates
         )
-        self._duplex[stream.messages] = ref(call)
+        self._stream_calls.add(call)
+        self._duplex.add(stream.messages)
         return stream
 
     async def close(self) -> None:
         channel, self._channel = self._channel, None
+        for call in list(self._stream_calls):
+            call.cancel()  # gRPC 1.76 leaves a call open if no task waits for it
         if channel is not None:
             await channel.close()
-        for messages, weak_call in list(self._duplex.items()):
-            if (call := weak_call()) is not None:
-                call.cancel()  # gRPC 1.76 leaves a call open if no task waits for it
+        for messages in list(self._duplex):
             await messages.wait_closed()
 
     def _current(self) -> Any:

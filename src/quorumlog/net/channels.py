@@ -17,6 +17,7 @@ import grpc.aio
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import AddressInUse, WrongContext
 from quorumlog.net.addresses import is_ip_address, listening_socket, parse_address
+from quorumlog.net.pending_operations import PendingOperations
 from quorumlog.net.tls.certificates import Certificates, NodeCertificates
 from quorumlog.net.tls.diagnosis import Diagnosis
 from quorumlog.net.tls.settings import Tls
@@ -115,20 +116,30 @@ def check_grpc() -> None:
 
 
 def open_channel(
-    address: str, options: Options = PEER_OPTIONS, certificates: Certificates | None = None
+    address: str,
+    options: Options = PEER_OPTIONS,
+    certificates: Certificates | None = None,
+    operations: PendingOperations | None = None,
 ) -> grpc.aio.Channel:
     """Open a channel to ``HOST:PORT`` for a single attempt. Use :class:`NodeChannel` for several
-    calls. Without ``certificates``, it uses clear text.
+    calls. Without ``certificates``, it uses clear text. ``operations`` tracks its operations.
 
     Raises:
         WrongContext: this process was forked from one that was using gRPC.
     """
     check_grpc()
     target = routes.get(address, address)
+    credentials = None
+    if certificates is not None:
+        credentials, options = _secured(address, options, certificates)
+    if operations is not None:
+        channel = operations.open_channel(target, options, credentials)
+        if channel is not None:
+            return channel
     # TID251 keeps these functions of gRPC out of all other modules.
-    if certificates is None:
+    if credentials is None:
         return grpc.aio.insecure_channel(target, options)  # noqa: TID251
-    return grpc.aio.secure_channel(target, *_secured(address, options, certificates))  # noqa: TID251
+    return grpc.aio.secure_channel(target, credentials, options)  # noqa: TID251
 
 
 def _secured(address: str, options: Options, certificates: Certificates) -> tuple[Any, Any]:
@@ -293,19 +304,25 @@ class NodeChannel:
         address: str,
         options: Options = PEER_OPTIONS,
         certificates: Certificates | None = None,
+        operations: PendingOperations | None = None,
     ) -> None:
+        """With ``operations``, :meth:`close` waits until gRPC has no more work for the event loop.
+        Do not use ``channel_ready`` then: closing does not end its watch, even a cancelled one."""
         self.diagnosis = diagnosis_of(address, certificates)
         self._certificates = certificates
         self._address = address
         self._options = options
         self._is_name = not is_ip_address(address.rpartition(":")[0])
         self._draining: set[asyncio.Task[None]] = set()
+        self._operations = operations
         self._closed = False
         self._open()
 
     def _open(self) -> None:
         self._loaded = self._certificates and self._certificates.current()
-        self._channel: Any = open_channel(self._address, self._options, self._certificates)
+        self._channel: Any = open_channel(
+            self._address, self._options, self._certificates, self._operations
+        )
         self._opened_s = time.monotonic()
 
     def current(self) -> Any:
@@ -337,6 +354,8 @@ class NodeChannel:
         if self._draining:
             await asyncio.wait(self._draining)
         await self._channel.close()
+        if self._operations is not None:
+            await self._operations.wait()
 
 
 async def _drain(channel: Any) -> None:
@@ -382,9 +401,7 @@ class _Fork:
         # After a fork without Python's hooks, the threads of the parent are still listed.
         if self._was_in_use or _polls():
             self.is_damaged = True
-            self._kept += (
-                each for each in gc.get_objects() if str(type(each).__module__).startswith("grpc.")
-            )
+            self._kept += (each for each in gc.get_objects() if _is_from_grpc(type(each)))
 
 
 _SHUTDOWN_S: Final = 2.0
@@ -396,6 +413,10 @@ _NATIVE_THREADS: Final = frozenset(
     {"event_engine", "grpc_global_tim", "lifeguard", "grpc_shutdown"}
 )
 """The last one holds the lock of gRPC's start, for which a forked process would wait for ever."""
+
+
+def _is_from_grpc(kind: type) -> bool:
+    return str(kind.__module__).startswith("grpc.") or grpc.aio.Channel in kind.__mro__
 
 
 def _polls() -> bool:

@@ -1,6 +1,7 @@
 """The nodes that a client knows, and unary calls that any node can serve."""
 
 import asyncio
+import contextlib
 import random
 from collections.abc import Sequence
 from copy import copy
@@ -362,8 +363,10 @@ class Nodes:
         self._connections.clear()
         while self._streams:
             self._streams.popitem()[1].close()
-        for connection in connections:
-            await connection.close()
+        # The stack closes the other connections even if the wait for one is cancelled.
+        async with contextlib.AsyncExitStack() as stack:
+            for connection in connections:
+                stack.push_async_callback(connection.close)
 
 
 def _not_open(partition: str, connector: AddressedConnector) -> Unavailable:
