@@ -196,18 +196,16 @@ class LogService:
                 raise await self._end_of_stream(request.topic, topic_id, error) from None
             raise
 
-    async def Tail(
-        self, requests: AsyncIterable[quorumlog_pb2.TailRequest], caller: Caller
+    def Tail(
+        self, duplex: Duplex[quorumlog_pb2.TailRequest], caller: Caller
     ) -> AsyncIterator["TailMessage"]:
         """Serve many subscriptions of one client on one stream. Each is like a call of Consume."""
         from quorumlog.api.reading.tail_stream import TailStream
 
-        stream = TailStream(
-            self._tails, lambda request: self._consume(request, TopicId(request.topic_id), caller)
-        )
-        async with aclosing(stream.responses(requests)) as responses:
-            async for response in responses:
-                yield response
+        def consume(request: quorumlog_pb2.ConsumeRequest) -> AsyncGenerator[FetchMessage]:
+            return self._consume(request, TopicId(request.topic_id), caller)
+
+        return TailStream(self._tails, duplex, consume).responses()
 
     async def ConsumeSelected(
         self, requests: AsyncIterable[quorumlog_pb2.ConsumeSelectedRequest], caller: Caller

@@ -1,8 +1,9 @@
 """Encodes ``FetchResponse`` without copying the batches as protobuf does.
 
 A protobuf message copies its bytes when they are set, and again when it is encoded. This would
-halve the throughput of a core. This module joins the other fields with the batches as the log
-returns them.
+halve the throughput of a core. And for a response with one record, creating the message takes
+longer than reading the log. This module joins the other fields with the batches as the log returns
+them.
 
 The batches of a response cover every offset up to ``next_offset``: a GAP batch takes the place of
 batches that compaction has removed, or whose transaction was aborted.
@@ -13,13 +14,15 @@ from typing import Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.values import Fetch
-from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.heap import keep_freed_memory
-from quorumlog.runtime.varints import varint
+from quorumlog.runtime.varints import Encodings, varint
 from quorumlog.types import MAX_PACKED_BYTES, Buffer
 
-_BATCHES_TAG: Final = b"\x0a"
-"""Field 1, with a length."""
+# A field begins with its tag: 8 times its number, plus 2 if a length follows.
+_BATCHES_HEAD: Final = Encodings(lambda length: b"\x0a" + varint(length) if length else b"")
+_TOPIC_PARTITIONS: Final = Encodings(lambda count: b"\x28" + varint(count) if count else b"")
+_HAS_TAIL: Final = b"\x30\x01"
+_IS_FILTERED: Final = b"\x38\x01"
 
 
 @dataclass(slots=True)
@@ -50,20 +53,39 @@ class FetchMessage:
         """Return the encoded message. Protobuf messages have a method of the same name, so callers
         can use either. It is encoded once, however many consumers get it."""
         if not self._encoded:
-            self._encoded = self._encode()
+            self._encoded = encode_response(
+                self.batches,
+                self.next_offset,
+                self.log_start_offset,
+                self.high_watermark,
+                self.topic_partitions,
+                self.is_filtered,
+            )
         return self._encoded
 
-    def _encode(self) -> bytes:
-        if len(self.batches) > MAX_PACKED_BYTES:
-            keep_freed_memory()
-        other_fields = pb.FetchResponse(
-            next_offset=self.next_offset,
-            log_start_offset=self.log_start_offset,
-            high_watermark=self.high_watermark,
-            topic_partitions=self.topic_partitions,
-            has_tail=True,
-            is_filtered=self.is_filtered,
-        ).SerializeToString()
-        if not self.batches:
-            return other_fields
-        return b"".join((_BATCHES_TAG, varint(len(self.batches)), self.batches, other_fields))
+
+def encode_response(
+    batches: Buffer,
+    next_offset: int,
+    log_start_offset: int,
+    high_watermark: int,
+    topic_partitions: int,
+    is_filtered: bool = False,
+) -> bytes:
+    """Encode the fields of a :class:`FetchMessage`. Like protobuf, it omits those that are 0."""
+    size_bytes = len(batches)
+    if size_bytes > MAX_PACKED_BYTES:
+        keep_freed_memory()
+    encoded_next = varint(next_offset)
+    encoded_end = encoded_next if high_watermark == next_offset else varint(high_watermark)
+    fields = (
+        _BATCHES_HEAD[size_bytes],
+        batches,
+        b"\x10" + encoded_next if next_offset else b"",
+        b"\x18" + varint(log_start_offset) if log_start_offset else b"",
+        b"\x20" + encoded_end if high_watermark else b"",
+        _TOPIC_PARTITIONS[topic_partitions],
+        _HAS_TAIL,
+        _IS_FILTERED if is_filtered else b"",
+    )
+    return b"".join(fields)

@@ -22,8 +22,8 @@ Readings join only at equal offsets, so no member misses a record or gets one tw
 A reading has a task while it may have to wait: for a quota, the bucket, a filter, a translation, a
 pause or room in a call. At the end of its partition it mostly needs none of that, and becomes
 *idle*. Its task ends, and the partition tells it of each commit. One pass then reads all partitions
-that have changed in a turn of the event loop, so their responses share a message. One timer sends
-all heartbeats.
+that have changed in a turn of the event loop, so their responses share a message. On the stream
+port it also writes the messages, so a commit wakes no task. One timer sends all heartbeats.
 
 ``tail_stream.py`` serves each call, and begins and ends its subscriptions here. A reading *follows*
 if it waits for new records at the end of the partition.
@@ -41,10 +41,9 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.api.reading.fetch_message import FetchMessage
+from quorumlog.api.reading.fetch_message import FetchMessage, encode_response
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.partition.leader import LedPartition
 from quorumlog.broker.partition.uploaded import stable_offset_of
 from quorumlog.broker.partition.watchers import Watcher, Watchers
 from quorumlog.broker.quotas.rates import Rates
@@ -54,6 +53,7 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.heap import keep_freed_memory
 from quorumlog.runtime.turn_cache import TurnCache
+from quorumlog.runtime.varints import Encodings, varint
 
 PACED_CALLS: Final = 100
 PAUSE_PER_CALL_S: Final = 60e-6
@@ -63,18 +63,24 @@ one of these times for each call, which is two to three times what a message cos
 that pause then share a message. Otherwise the node would use its whole core to send each commit
 separately. A call is slow if it cannot send within one turn of the event loop, as on gRPC."""
 
+_VARINTS: Final = Encodings(varint)
+# The tag and the length of the fields 1 and 2 of a message, by that length.
+_FIELD_1: Final = Encodings(lambda length: b"\x0a" + varint(length))
+_FIELD_2: Final = Encodings(lambda length: b"\x12" + varint(length))
 
-class TailMessage(NamedTuple):
-    """An encoded ``quorumlog.v1.TailResponse``."""
 
-    encoded: bytes
+class TailMessage:
+    """A ``quorumlog.v1.TailResponse``. Protobuf would take twice as long to encode it."""
 
-    @staticmethod
-    def of(deliveries: list[tuple[list[int], bytes]]) -> "TailMessage":
-        message = pb.TailResponse()
+    __slots__ = ("encoded",)
+
+    def __init__(self, deliveries: list[tuple[list[int], bytes]]) -> None:
+        parts: list[bytes] = []
         for numbers, response in deliveries:
-            message.deliveries.add(ids=numbers, response=response)
-        return TailMessage(message.SerializeToString())
+            ids = b"".join(map(_VARINTS.__getitem__, numbers))
+            head = _FIELD_1[len(ids)] + ids + _FIELD_2[len(response)]
+            parts += _FIELD_1[len(head) + len(response)], head, response
+        self.encoded = b"".join(parts)
 
     def SerializeToString(self) -> bytes:
         return self.encoded
@@ -96,6 +102,10 @@ class Call(Protocol):
     def put(self, numbers: dict[int, None], encoded: bytes) -> bool:
         """Queue a response for these subscriptions; an empty one ends them. Returns whether the
         call has room for more."""
+        ...
+
+    def flush(self) -> None:
+        """Send the queued responses, after :meth:`TailReadings.will_flush` has returned True."""
         ...
 
     async def wait_for_room(self) -> None: ...
@@ -146,6 +156,8 @@ class TailReadings:
         """The idle readings, each with the watchers of its partition."""
         self._changed: list[Reading] = []
         """The idle readings that the next pass serves."""
+        self._to_flush: list[Call] | None = None
+        """During a pass: the calls to which it has given their first queued response."""
         self._heartbeat_timer: asyncio.TimerHandle | None = None
         self._pauses: dict[Source, asyncio.Event] = {}
         """The partitions that are paused. Each event is set at the end of the pause."""
@@ -173,16 +185,23 @@ class TailReadings:
             reading.task.cancel()
         return reading.task
 
+    def will_flush(self, call: Call) -> bool:
+        """Whether a pass is running. It then flushes ``call`` at its end."""
+        if self._to_flush is None:
+            return False
+        self._to_flush.append(call)
+        return True
+
     def message_of(self, deliveries: list[tuple[list[int], bytes]]) -> TailMessage:
         """Encode ``deliveries``: pairs of subscription ids and a response. While some partition has
         many readers, clients that have chosen the same ids share the encoded message."""
         if len(deliveries) > 1 or not self._pauses:
-            return TailMessage.of(deliveries)
+            return TailMessage(deliveries)
         numbers, response = deliveries[0]
         key = (id(response), *numbers)
         # The cache keeps `response` alive, so that no other object gets its id.
         shared = self._messages.get(key)
-        _, message = shared or self._messages.put(key, (response, TailMessage.of(deliveries)))
+        _, message = shared or self._messages.put(key, (response, TailMessage(deliveries)))
         return message
 
     # -- readings with a task ------------------------------------------------------------------
@@ -237,7 +256,8 @@ class TailReadings:
                         self._separate(reading, member)
                     return False
                 is_far_behind = 0 < source.max_lag_bytes < _lag_bytes(message, reading.offset)
-                full_calls = self._deliver(reading, message)
+                encoded, size_bytes = message.SerializeToString(), len(message.batches)
+                full_calls = self._deliver(reading, encoded, message.next_offset, size_bytes)
                 if is_far_behind:
                     return False
                 # A slow call that is alone holds up no other, so it keeps its reading.
@@ -270,16 +290,13 @@ class TailReadings:
         source = reading.source
         led = self._broker.led(source.topic, source.partition, source.topic_id)
         reading.task = None
-        self._watch(reading, led)
-        if self._heartbeat_timer is None:
-            self._set_heartbeat_timer()
-
-    def _watch(self, reading: Reading, led: LedPartition) -> None:
         watchers = self._idle[reading] = led.machine.watchers
         if reading.offset < stable_offset_of(led.replica):
             self._note_change(reading)
         else:
             watchers.add(reading.on_change)
+        if self._heartbeat_timer is None:
+            self._set_heartbeat_timer()
 
     def _end_idling(self, reading: Reading) -> None:
         self._idle.pop(reading).discard(reading.on_change)
@@ -305,65 +322,92 @@ class TailReadings:
         self._serve_idle(list(self._idle), is_heartbeat=True)
 
     def _serve_idle(self, readings: list[Reading], *, is_heartbeat: bool) -> None:
+        """One pass: read for all ``readings``, and then send."""
+        calls = self._to_flush = []
+        try:
+            self._read_idle(readings, is_heartbeat)
+        finally:
+            self._to_flush = None
+            for call in calls:
+                call.flush()
+
+    def _read_idle(self, readings: list[Reading], is_heartbeat: bool) -> None:
+        has_quotas = self._rates.are_set
+        topic, partitions = None, 0
         for reading in readings:
             if reading not in self._idle:
                 continue  # it has ended, or has a task again
             try:
-                needs_task = not self._read_at_once(reading, is_heartbeat)
+                if reading.source.topic != topic:
+                    partitions = self._broker.metadata.partition_count(reading.source.topic)
+                    topic = reading.source.topic
+                if self._read_at_once(reading, partitions, has_quotas, is_heartbeat):
+                    continue
             except QuorumlogError:
-                needs_task = True  # which meets the error too, and ends the subscriptions
+                pass  # the task meets the error too, and ends the subscriptions
             except Exception as bug:  # it must not stop the other readings of this pass
                 _fail_members(reading, bug)
                 continue
-            if not reading.members:
-                self._end_idling(reading)
-            elif needs_task:
-                self._end_idling(reading)
+            self._end_idling(reading)
+            if reading.members:
                 reading.request.start.offset = reading.offset
                 self._start_task(reading)
 
-    def _read_at_once(self, reading: Reading, is_heartbeat: bool) -> bool:
+    def _read_at_once(
+        self, reading: Reading, topic_partitions: int, has_quotas: bool, is_heartbeat: bool
+    ) -> bool:
         """Pass on what the partition has for an idle reading. Returns whether it can stay idle."""
-        source, members = reading.source, reading.members
-        led = self._broker.led(source.topic, source.partition, source.topic_id)
-        has_records = reading.offset < stable_offset_of(led.replica)
-        if has_records and (
-            self._rates.are_set or len(members) >= PACED_CALLS or source in self._pauses
-        ):
+        source, members, offset = reading.source, reading.members, reading.offset
+        topic, partition, topic_id, max_bytes, _, methods = source
+        led = self._broker.led(topic, partition, topic_id)
+        must_wait = has_quotas or len(members) >= PACED_CALLS or source in self._pauses
+        if must_wait and offset < stable_offset_of(led.replica):
             return False
-        if has_records or is_heartbeat:
-            fetch = self._broker.read_local(led, reading.offset, source.max_bytes)
-            if needs_translation(fetch, source.methods):
-                reading.is_translated = True
-                return False
-            partitions = self._broker.metadata.partition_count(source.topic)
+        # All who want the same result are members of this reading.
+        fetch = self._broker.read_local(led, offset, max_bytes, is_shared=False)
+        next_offset, end = fetch.next_offset, fetch.high_watermark
+        if offset < end or is_heartbeat:
+            batches = fetch.data
+            if not fetch.is_plain:
+                if needs_translation(fetch, methods):
+                    reading.is_translated = True
+                    return False
+                batches = fetch.without_holes(offset)
+            start = fetch.log_start_offset
+            encoded = encode_response(batches, next_offset, start, end, topic_partitions)
             self._leave_place(reading)
-            message = FetchMessage.of(fetch, reading.offset, partitions)
-            for member in self._deliver(reading, message):
+            for member in self._deliver(reading, encoded, next_offset, len(batches)):
                 self._separate(reading, member)
-            if not members or self._join(reading, None) or reading.offset < fetch.high_watermark:
+            if not members or self._join(reading, None) or next_offset < end:
                 return False
-        self._watch(reading, led)
+        watchers = self._idle[reading] = led.machine.watchers
+        watchers.add(reading.on_change)
         return True
 
     # -- members and places --------------------------------------------------------------------
 
-    def _deliver(self, reading: Reading, message: FetchMessage) -> list[Call]:
-        """Give ``message`` to all members, and move the offset past it. Returns the calls that have
-        no room for more. The broker has counted the traffic of one reader, so this adds that of the
-        others."""
-        source, members, encoded = reading.source, reading.members, message.SerializeToString()
-        others = len(members) - 1
-        if others > 0 and message.batches:
+    def _deliver(
+        self, reading: Reading, response: bytes, next_offset: int, size_bytes: int
+    ) -> list[Call]:
+        """Give ``response``, whose batches have ``size_bytes``, to all members, and move the offset
+        past it. Returns the calls that have no room for more. The broker has counted the traffic of
+        one reader, so this adds that of the others."""
+        others = len(reading.members) - 1
+        if others > 0 and size_bytes:
+            source = reading.source
             self._broker.count_fetch(
                 source.topic,
                 source.partition,
                 source.topic_id,
-                others * (message.next_offset - reading.offset),
-                others * len(message.batches),
+                others * (next_offset - reading.offset),
+                others * size_bytes,
             )
-        reading.offset = message.next_offset
-        return [call for call, numbers in members.items() if not call.put(numbers, encoded)]
+        reading.offset = next_offset
+        full_calls = []
+        for call, numbers in reading.members.items():
+            if not call.put(numbers, response):
+                full_calls.append(call)
+        return full_calls
 
     def _separate(self, reading: Reading, call: Call) -> None:
         """Let the subscriptions of ``call`` continue in their own reading, when it has room."""

@@ -7,11 +7,12 @@ results for one client, and packs them into as few messages as possible.
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterable, Callable
+from collections.abc import AsyncGenerator, Callable
 from typing import Final
 
 from quorumlog.api.reading.fetch_message import FetchMessage
 from quorumlog.api.reading.tail_readings import Reading, TailMessage, TailReadings
+from quorumlog.api.serving.duplex import Duplex
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.tasks import Wakeup
@@ -37,36 +38,40 @@ class TailStream:
         consume: reads a partition as this call's caller. The readings call it.
         subscriptions: by id, the reading that serves each subscription. It fetches from
             one partition, possibly for several calls. ``readings`` keeps this up to date.
-        is_sending: a message was yielded, and the server has not asked for the next one yet.
-            ``readings`` then counts this client as slow.
+        is_sending: a message waits for the transport, or was yielded and the server has not asked
+            for the next one yet. ``readings`` then counts this client as slow.
     """
 
-    def __init__(self, readings: TailReadings, consume: Consume) -> None:
+    def __init__(
+        self, readings: TailReadings, duplex: Duplex[pb.TailRequest], consume: Consume
+    ) -> None:
         self.consume = consume
         self.subscriptions: dict[int, Reading] = {}
         self.is_sending = False
         self._readings = readings
+        self._duplex = duplex
+        self._refused: TailMessage | None = None
+        """The next message, which the transport has not taken at once."""
         self._unsent: deque[tuple[list[int], bytes]] = deque()
         self._unsent_bytes = 0
         self._has_room = asyncio.Event()
         self._wakeup = Wakeup()
         self._error: BaseException | None = None
 
-    async def responses(
-        self, requests: AsyncIterable[pb.TailRequest]
-    ) -> AsyncGenerator[TailMessage]:
-        """Iterate over the responses until ``requests`` ends. Close the iterator to stop reading.
+    async def responses(self) -> AsyncGenerator[TailMessage]:
+        """Iterate over the responses that :meth:`flush` has not sent, until the requests end. Close
+        the iterator to stop reading.
 
         Raises:
             InvalidArgument: an id is in use, or there are too many subscriptions.
 
-        Also raises what reading ``requests`` raises.
+        Also raises what reading the requests raises.
         """
-        reader = asyncio.create_task(self._read(requests))
+        reader = asyncio.create_task(self._read())
         reader.add_done_callback(lambda _: self._wakeup.notify())
         try:
             while self._error is None and not reader.done():
-                if self._unsent:
+                if self._refused is not None or self._unsent:
                     self.is_sending = True
                     yield self._next_message()
                     self.is_sending = False
@@ -80,6 +85,7 @@ class TailStream:
             reader.cancel()
             # Free the memory now: a shared reading may still refer to this call.
             self._unsent.clear()
+            self._refused = None
             ended = [self._readings.end(self, number) for number in list(self.subscriptions)]
             await asyncio.wait([reader, *filter(None, ended)])
 
@@ -95,11 +101,22 @@ class TailStream:
         if unsent and unsent[-1][1] is encoded:
             unsent[-1][0].extend(numbers)
         else:
+            if not unsent and not self._readings.will_flush(self):
+                self._wakeup.notify()
             unsent.append((list(numbers), encoded))
             self._unsent_bytes += len(encoded)
-            self._wakeup.notify()
         self._unsent_bytes += len(numbers) * _ID_BYTES
         return self._unsent_bytes < MAX_UNSENT_BYTES
+
+    def flush(self) -> None:
+        """Send what is queued. The task of the call is woken only for what has to wait."""
+        if self._unsent and not self.is_sending:
+            message = self._next_message()
+            if not self._duplex.send_now(message):
+                self._refused, self.is_sending = message, True
+            elif not self._unsent:
+                return
+        self._wakeup.notify()
 
     async def wait_for_room(self) -> None:
         if self._unsent_bytes >= MAX_UNSENT_BYTES:
@@ -111,8 +128,8 @@ class TailStream:
         self._error = self._error or bug
         self._wakeup.notify()
 
-    async def _read(self, requests: AsyncIterable[pb.TailRequest]) -> None:
-        async for request in requests:
+    async def _read(self) -> None:
+        async for request in self._duplex:
             if request.HasField("consume"):
                 self._subscribe(request.id, request.consume)
                 # Even a subscription that fails has a response, which takes memory.
@@ -130,6 +147,9 @@ class TailStream:
         self._readings.begin(self, {number: None}, request)
 
     def _next_message(self) -> TailMessage:
+        if self._refused is not None:
+            message, self._refused = self._refused, None
+            return message
         deliveries = []
         size_bytes = 0
         while self._unsent and size_bytes < MAX_PACKED_BYTES:

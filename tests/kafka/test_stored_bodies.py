@@ -49,6 +49,7 @@ from sim.storage.batches import FixedClock
 from support.brokers import Brokers
 from support.cluster_backups import at_a_site, restore_node
 from support.events import logged
+from support.handler_calls import duplex_of
 from support.kafka_batches import CODECS, Sent, built, finished, methods_in, records_in
 from support.kafka_odd_batches import ODD_FORMS, odd_batch, usual_lz4_batch
 from support.kafka_wire import session_of
@@ -300,7 +301,7 @@ async def test_each_native_client_gets_only_the_methods_that_it_has_named():
                 yield pb.TailRequest(id=1, consume=request)
                 await ended.wait()
 
-            async with aclosing(service.Tail(requests(), LOCAL_CALLER)) as messages:
+            async with aclosing(service.Tail(duplex_of(requests()), LOCAL_CALLER)) as messages:
                 async for message in messages:
                     decoded = pb.TailResponse.FromString(message.SerializeToString())
                     yield [each.response for each in decoded.deliveries]

@@ -713,33 +713,44 @@ class Broker:
         return shared[1]
 
     def read_local(
-        self, led: LedPartition, offset: int, max_bytes: int, isolation: Isolation = _STABLE
+        self,
+        led: LedPartition,
+        offset: int,
+        max_bytes: int,
+        isolation: Isolation = _STABLE,
+        *,
+        is_shared: bool = True,
     ) -> Fetch:
         """As :meth:`fetch`, but it never waits and translates no batch. It returns no data instead
-        of reading the bucket. ``led`` must be from this turn of the event loop."""
-        replica = led.replica
+        of reading the bucket. ``led`` must be from this turn of the event loop.
+
+        ``is_shared``: other callers may want the same result in this turn.
+        """
+        replica, machine = led.replica, led.machine
         start, end = self._range_around(replica, offset, isolation)
-        if offset >= end or not max_bytes or offset < replica.log.start_offset:
+        is_uploaded = machine.catalog is not None and offset < replica.log.start_offset
+        if offset >= end or not max_bytes or is_uploaded:
             return Fetch(b"", offset, start, end)
-        aborted = led.machine.transactions.aborted if isolation is _STABLE else None
+        aborted = machine.transactions.aborted if isolation is _STABLE else None
         if aborted is not None and aborted.end_of_hole(offset) > offset:
             return Fetch(b"", aborted.end_of_hole(offset), start, end)
         try:
-            fetch = self._read(replica, offset, max_bytes, start, end)
+            fetch = self._read(replica, offset, max_bytes, start, end, is_shared)
         except Corrupt as error:
             self._raise_damaged(replica, error)
         if aborted is not None:
             fetch = self._without_aborted(fetch, offset, aborted)
-        led.machine.traffic.count_fetch(fetch.next_offset - offset, len(fetch.data))
+        machine.traffic.count_fetch(fetch.next_offset - offset, len(fetch.data))
         return fetch
 
     def _range_around(self, replica: Replica, offset: int, isolation: Isolation) -> tuple[int, int]:
         """The first offset, and the end for the reader. Raises unless a fetch at ``offset`` is
         possible."""
-        start, end = start_of(replica), _end_for(isolation, replica)
+        start, committed = start_of(replica), replica.high_watermark.value
+        end = stable_offset_of(replica) if isolation is _STABLE else committed
         if offset < start and not self._uploaded(replica).is_known:
             raise NotLeader("this node's replica of the partition is catching up")
-        if not start <= offset <= replica.high_watermark.value:
+        if not start <= offset <= committed:
             raise OffsetOutOfRange(offset, start, end)
         return start, end
 
@@ -811,14 +822,22 @@ class Broker:
         if not self._controller.has_bucket:
             raise InvalidArgument(f"local retention needs a bucket, but {NOT_CONFIGURED}")
 
-    def _read(self, replica: Replica, offset: int, max_bytes: int, start: int, end: int) -> Fetch:
+    def _read(
+        self,
+        replica: Replica,
+        offset: int,
+        max_bytes: int,
+        start: int,
+        end: int,
+        is_shared: bool = True,
+    ) -> Fetch:
         # A commit wakes all consumers at the end of the log in the same turn.
         key = (replica, offset, max_bytes, start, end)
-        fetch = self._fetches.get(key)
-        if fetch is None:
-            data, next_offset, is_plain = replica.log.fetch(offset, max_bytes, end)
-            fetch = self._fetches.put(key, Fetch(data, next_offset, start, end, False, is_plain))
-        return fetch
+        if is_shared and (fetch := self._fetches.get(key)) is not None:
+            return fetch
+        data, next_offset, is_plain = replica.log.fetch(offset, max_bytes, end)
+        fetch = Fetch(data, next_offset, start, end, False, is_plain)
+        return self._fetches.put(key, fetch) if is_shared else fetch
 
     def select(
         self, reader: SelectingReader, topic: str, partition: int, topic_id: TopicId

@@ -11,17 +11,26 @@ offsets = st.one_of(st.integers(0, 300), st.integers(0, (1 << 64) - 1))
 
 
 @pytest.mark.long
-@given(st.binary(max_size=300), offsets, offsets, offsets)
+@given(st.binary(max_size=300), offsets, offsets, offsets, st.integers(0, 20_000), st.booleans())
 def test_the_encoding_equals_that_of_protobuf(
-    data: bytes, next_offset: int, start: int, high_watermark: int
+    data: bytes,
+    next_offset: int,
+    start: int,
+    high_watermark: int,
+    partitions: int,
+    is_filtered: bool,
 ) -> None:
-    message = FetchMessage(memoryview(data), next_offset, start, high_watermark)
+    message = FetchMessage(
+        memoryview(data), next_offset, start, high_watermark, partitions, is_filtered
+    )
     expected = pb.FetchResponse(
         batches=data,
         next_offset=next_offset,
         log_start_offset=start,
         high_watermark=high_watermark,
+        topic_partitions=partitions,
         has_tail=True,
+        is_filtered=is_filtered,
     )
     assert message.SerializeToString() == expected.SerializeToString(deterministic=True)
 

@@ -13,7 +13,7 @@ from quorumlog.broker.limits import Limits
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import MAX_PACKED_BYTES
-from support.handler_calls import failure, settle
+from support.handler_calls import duplex_of, failure, settle
 from support.requests import produce, values_of
 
 
@@ -23,7 +23,8 @@ class Call:
     def __init__(self, cluster, service=None):
         self.service = service or LogService(cluster.broker)
         self.requests = asyncio.Queue()
-        self.responses = self.service.Tail(self._requests(), LOCAL_CALLER)
+        self.duplex = duplex_of(self._requests())
+        self.responses = self.service.Tail(self.duplex, LOCAL_CALLER)
 
     async def _requests(self):
         while (request := await self.requests.get()) is not None:
@@ -41,12 +42,15 @@ class Call:
 
     async def read(self):
         """Return the ids and values in the next message. None: the subscription has ended."""
-        message = pb.TailResponse.FromString((await anext(self.responses)).SerializeToString())
-        return [
-            (number, values_of(pb.FetchResponse.FromString(encoded)) if encoded else None)
-            for delivery in message.deliveries
-            for number, encoded in product(delivery.ids, [delivery.response])
-        ]
+        return deliveries_in(await anext(self.responses))
+
+
+def deliveries_in(message):
+    return [
+        (number, values_of(pb.FetchResponse.FromString(encoded)) if encoded else None)
+        for delivery in pb.TailResponse.FromString(message.SerializeToString()).deliveries
+        for number, encoded in product(delivery.ids, [delivery.response])
+    ]
 
 
 @pytest.fixture
@@ -175,6 +179,39 @@ async def test_subscriptions_at_the_end_have_no_task_and_share_their_heartbeats(
     await asyncio.gather(call.append(b"b", 0), call.append(b"c", 1))
     assert await call.read() == [(0, [b"b"]), (1, [b"c"])]
     assert asyncio.all_tasks() == before
+
+
+async def test_a_pass_sends_at_once_and_never_overtakes_a_message_that_waits(call):
+    def send_now(message):
+        if is_writable:
+            sent.append(deliveries_in(message))
+        return is_writable
+
+    sent, is_writable, call.duplex.send_now = [], True, send_now
+    for partition in (0, 1):
+        await call.append(b"a", partition)
+        call.subscribe(partition, partition)
+    await call.read()
+    waiting = asyncio.create_task(call.read())
+    await settle()
+    await asyncio.gather(call.append(b"b", 0), call.append(b"c", 1))
+    await settle()
+    assert sent == [[(0, [b"b"]), (1, [b"c"])]]
+    is_writable = False
+    await call.append(b"d")
+    assert await waiting == [(0, [b"d"])]
+    is_writable = True
+    await call.append(b"e")
+    await settle()
+    assert await call.read() == [(0, [b"e"])]
+    assert len(sent) == 1
+
+
+def test_a_message_is_what_protobuf_would_decode():
+    deliveries = [([0], b""), ([1, 300, 20_000, (1 << 64) - 1], b"a"), ([2], bytes(20_000))]
+    expected = [{"ids": ids, "response": response} for ids, response in deliveries]
+    encoded = tail_readings.TailMessage(deliveries).SerializeToString()
+    assert pb.TailResponse.FromString(encoded) == pb.TailResponse(deliveries=expected)
 
 
 @pytest.mark.long
