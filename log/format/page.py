@@ -339,7 +339,7 @@ def _fill(page: Page, data: bytes, at: int, end: int) -> int:
     timestamps_ms: list[int] = []
     page.heads, page.bodies, page.counts = heads, bodies, counts
     page.base_offsets, page.timestamps_ms = base_offsets, timestamps_ms
-    unpack, checksum, view, size_bytes = _FIELDS.unpack, crc32c, memoryview(data), len(data)
+    unpack, checksum, size_bytes = _FIELDS.unpack, crc32c, len(data)
     offset, room = page.start, PAGE_RECORDS
     try:
         while at < size_bytes:
@@ -349,7 +349,7 @@ def _fill(page: Page, data: bytes, at: int, end: int) -> int:
                 _checked_batch(head, offset)  # raises the error
             magic, body_crc, length, count, base_offset, timestamp_ms, shape = unpack(head)
             at = body_at + length
-            body = data[body_at:at] if length <= MAX_COPIED_BYTES else view[body_at:at]
+            body = data[body_at:at] if length <= MAX_COPIED_BYTES else memoryview(data)[body_at:at]
             is_intact = (
                 base_offset == offset
                 and magic == MAGIC
@@ -360,7 +360,7 @@ def _fill(page: Page, data: bytes, at: int, end: int) -> int:
             if not (is_intact and shape == PLAIN_SHAPE and 0 < count <= MAX_RECORDS_PER_BATCH):
                 has_records = _has_records_by_header(shape, length, count) if is_intact else None
                 if has_records is None:
-                    batch = _checked_batch(view[body_at - HEADER_SIZE :], offset)
+                    batch = _checked_batch(memoryview(data)[body_at - HEADER_SIZE :], offset)
                     has_records = _has_records(batch, offset, end)
                 if not has_records:
                     offset = max(offset, base_offset + count)
@@ -379,8 +379,9 @@ def _fill(page: Page, data: bytes, at: int, end: int) -> int:
             if room <= 0 or offset >= end:
                 break
     finally:
-        page.next_offset = min(offset, end)
-        page.start = page.offset_of(0)
+        page.next_offset = offset if offset < end else end
+        if not counts or base_offsets[0] > page.start:  # the first offsets were removed
+            page.start = page.offset_of(0)
     return at
 
 

@@ -147,6 +147,16 @@ def _columns(page: Page, start: int) -> RecordColumns:
     return RecordColumns(Joined(b"", offsets, timestamps_ms, wanted, end), kafka)
 
 
+def fields_of(record: Record) -> tuple[bytes | None, bytes | None, Mapping[str, bytes], int | None]:
+    """As :meth:`RecordColumns.fields`, for one record."""
+    return (
+        record.value or (b"" if record.HasField("value") else None),
+        record.key or (b"" if record.HasField("key") else None),
+        _headers([record])[0] if record.headers else NO_HEADERS,
+        time_of(record),
+    )
+
+
 def _values(messages: Sequence[Record]) -> Sequence[bytes | None]:
     return [record.value or (b"" if record.HasField("value") else None) for record in messages]
 

@@ -320,17 +320,17 @@ async def test_the_error_of_one_listed_partition_names_it_and_a_request_has_a_li
 
 def test_the_ready_partition_with_the_oldest_turn_comes_first():
     class Reader:
-        is_ready = True
+        pages = ("page",)
 
-    rotation = Rotation(head_start=None)
+    rotation = Rotation(head_start=None, on_change=lambda: None)
     a, b, c, d = readers = [Reader() for _ in range(4)]
     for reader in readers:
         rotation.move_to_end(reader)
     for reader in (d, b, a, b):
-        rotation.update(reader)
+        rotation.note_change(reader)
     assert rotation.ready == [a, b, d]
     rotation.move_to_end(a)
     rotation.remove(b)
-    rotation.update(b)
-    rotation.update(c)
+    rotation.note_change(b)
+    rotation.note_change(c)
     assert rotation.ready == [c, d, a]

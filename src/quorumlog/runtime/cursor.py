@@ -82,15 +82,15 @@ class Stoppable:
 
     def __init__(self) -> None:
         self.is_stopped = False
-        self._waits: dict[asyncio.Timeout, asyncio.AbstractEventLoop] = {}
+        self._waits: dict[asyncio.Timeout | asyncio.Future[bool], asyncio.AbstractEventLoop] = {}
 
     def stop(self) -> None:
-        """Set the flag, and end each :meth:`wait`. It takes no lock, so any thread and any
-        signal handler may call it."""
+        """Set the flag, and end each wait. It takes no lock, so any thread and any signal handler
+        may call it."""
         self.is_stopped = True
-        for timeout, loop in self._waits.copy().items():
+        for wait, loop in self._waits.copy().items():
             with suppress(RuntimeError):  # the event loop is closed
-                loop.call_soon_threadsafe(self._end_wait, timeout)
+                loop.call_soon_threadsafe(self._end_wait, wait)
 
     async def wait(
         self, work: Callable[[], Awaitable[R]], timeout_s: float | None = None
@@ -108,9 +108,31 @@ class Stoppable:
         finally:
             self._waits.pop(timeout, None)
 
-    def _end_wait(self, timeout: asyncio.Timeout) -> None:
-        if timeout in self._waits and not timeout.expired():
-            timeout.reschedule(self._waits[timeout].time())
+    async def wait_for(self, wakeup: "asyncio.Future[bool]", deadline_s: float | None) -> bool:
+        """Return the result of ``wakeup``, which this sets to False at a stop or at the deadline,
+        a time of the event loop. It cancels nothing, so it costs much less than :meth:`wait`."""
+        loop = wakeup.get_loop()
+        timer = None if deadline_s is None else loop.call_at(deadline_s, self._end_wait, wakeup)
+        try:
+            self._waits[wakeup] = loop
+            if self.is_stopped:
+                self._end_wait(wakeup)
+            # In a busy event loop, each wake-up may come before the timer.
+            return await wakeup and (deadline_s is None or loop.time() < deadline_s)
+        finally:
+            wakeup.cancel()  # if it is still pending, nothing waits for it any more
+            self._waits.pop(wakeup, None)
+            if timer is not None:
+                timer.cancel()
+
+    def _end_wait(self, wait: "asyncio.Timeout | asyncio.Future[bool]") -> None:
+        if wait not in self._waits:
+            return
+        if isinstance(wait, asyncio.Timeout):
+            if not wait.expired():
+                wait.reschedule(self._waits[wait].time())
+        elif not wait.done():
+            wait.set_result(False)
 
 
 class Cursor(Stoppable, Generic[T, P]):

@@ -11,9 +11,9 @@ from quorumlog.api.records_service import RecordsService
 from quorumlog.broker.access.callers import LOCAL_CALLER, Caller
 from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
-from quorumlog.client.consuming.record_pages import pages_from
 from quorumlog.errors import OffsetOutOfRange
 from quorumlog.log.format.batch import Kind, iterate_batches, join_batches
+from quorumlog.log.format.page import pages_of
 from quorumlog.protocol._pb import plain_pb2, proglog_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import DEFAULT_TOPIC
@@ -63,7 +63,7 @@ async def test_the_batches_of_a_stream_cover_every_offset(
         request = pb.ConsumeRequest(topic=DEFAULT_TOPIC, start=pb.Start(offset=start))
         responses = LogService(cluster.broker, limits).Consume(request, caller)
         data = b"".join([response.batches async for response in responses])
-        *_, last = pages_from(data, start, DEFAULT_TOPIC, 0)
+        *_, last = pages_of(data, start)
         assert last.next_offset == END
 
 

@@ -395,3 +395,22 @@ async def test_values_distinguish_empty_and_missing_ones() -> None:
     values = [value for batch in batches for value in batch.values()]
     assert values == [b"", None, b"v"]
     assert [r.value for batch in batches for r in batch.records()] == values
+
+
+@simulated
+async def test_a_wait_ends_at_its_timeout_while_a_paused_partition_gets_records() -> None:
+    async def keep_writing() -> None:
+        while True:
+            filled(busy, batches=1)
+            await asyncio.sleep(0.25)
+
+    cluster = HookedCluster()
+    busy, _ = cluster.add_topic("t", 2)
+    now_s = asyncio.get_running_loop().time
+    async with client_of(cluster) as client, client.consumer("t") as consumer:
+        consumer.pause(0)
+        writing = asyncio.create_task(keep_writing())
+        began_s = now_s()
+        assert await consumer.getmany(timeout_s=1) == []
+        assert now_s() - began_s == pytest.approx(1, abs=0.1)  # in virtual time
+        writing.cancel()

@@ -96,9 +96,9 @@ def test_a_consumer_that_does_not_read_leaves_the_stream_and_returns(streams, mo
 def test_a_response_for_several_consumers_is_sent_once(streams, monkeypatch):
     shares, original = [], tail.TailLink._deliver
 
-    def deliver_noting(link, numbers, encoded):
-        shares.append(len(numbers))
-        original(link, numbers, encoded)
+    def deliver_noting(link, message):
+        shares.extend(len(delivery.ids) for delivery in message.deliveries)
+        original(link, message)
 
     monkeypatch.setattr(tail.TailLink, "_deliver", deliver_noting)
 

@@ -3,6 +3,7 @@
 import random
 import weakref
 from dataclasses import replace
+from itertools import pairwise
 
 import pytest
 
@@ -12,6 +13,7 @@ from quorumlog.client.consuming.consumed import (
     versions_for,
 )
 from quorumlog.client.consuming.record_pages import RecordPage
+from quorumlog.codec import Codec
 from quorumlog.errors import InvalidBatch
 from quorumlog.log.format.batch import Draft, join_batches
 from quorumlog.log.format.compression import shrink
@@ -126,3 +128,28 @@ def test_a_batch_of_one_record_costs_no_call():
         assert len(list(records_in(pages, 0)[0].encoded)) == 1000
         assert index.batches_in(pages[0], 0)[0] == []
     assert calls.total() < 200
+
+
+@pytest.mark.parametrize("codec", [None, Codec(bytes, bytes)])
+def test_a_lone_batch_gives_the_records_and_positions_that_columns_give(logs, monkeypatch, codec):
+    def decoded(data, start, end):
+        items = [
+            item
+            for page in filter(None, pages_of(data, start, end))
+            for item in RecordPage("t", 3, page, Position(start), codec).decode(start)
+        ]
+        return [after for after, _ in items], with_times([record for _, record in items], 7)
+
+    empty = Draft.of(encode_record(RecordData(b"", b"")) + encode_record(RecordData(None)), 2)
+    ranges = [(join_batches([empty.stamp(1, 1, 0, 0)]), 0, 2)]
+    for rng, batches in logs[:10]:
+        for batch, following in pairwise(batches):
+            # A gap may follow, or the reader may begin and end within the batch.
+            start = rng.randrange(batch.header.base_offset, batch.header.next_offset)
+            end = rng.randint(start + 1, following.header.next_offset)
+            ranges.append((join_batches([batch, following]), start, end))
+    with counted_calls() as calls:
+        one_by_one = [decoded(*each) for each in ranges]
+    assert calls["RecordPage._decode_few"] > 20
+    monkeypatch.setattr("quorumlog.client.consuming.record_pages._FEW_RECORDS", 0)
+    assert one_by_one == [decoded(*each) for each in ranges]

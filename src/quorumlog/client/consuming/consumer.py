@@ -147,7 +147,9 @@ class Consumer(RecordSource[V]):
     ) -> None:
         """Consumers that one task waits for share a ``wakeup``."""
         super().__init__(
-            is_bounded=options.is_bounded, has_checkpoint=options.checkpoint is not None
+            wakeup or Wakeup(),
+            is_bounded=options.is_bounded,
+            has_checkpoint=options.checkpoint is not None,
         )
         self.topic = topic
         self._partitions_option = partitions
@@ -167,8 +169,7 @@ class Consumer(RecordSource[V]):
         self._ends: dict[int, int] = {}
         self._stream_starts: dict[int, int] = {}
         """The positions at which the last Arrow stream began."""
-        self._wakeup = wakeup or Wakeup()
-        self._rotation: Rotation[V] = Rotation(self._wakeup.head_start)
+        self._rotation: Rotation[V] = Rotation(self._wakeup.head_start, self._wakeup.notify)
         self._lost_outputs = 0
         """The outputs that the client had lost when this consumer was opened, or committed."""
         self._partition_count = 0
@@ -177,7 +178,6 @@ class Consumer(RecordSource[V]):
         self._adding_task: asyncio.Task[None] | None = None
         self._error: QuorumlogError | None = None
         self._opening: asyncio.Task[QuorumlogError | None] | None = None
-        self._opened = False
         self._closed = False
         self._seeks: dict[int, Start] = {}
         """Positions of `seek` calls before the consumer was open, by partition."""
@@ -206,7 +206,7 @@ class Consumer(RecordSource[V]):
                 the ``topic_id`` belong to the deleted one.
         """
         self._check_open()
-        if self._opened:
+        if self._is_open:
             return
         # In a separate task: the first caller may be cancelled while others wait.
         if self._opening is None:
@@ -231,7 +231,7 @@ class Consumer(RecordSource[V]):
             return error
         finally:
             self._opening = None
-        self._opened = True
+        self._is_open = True
         self._lost_outputs = self._services.outputs.lost_count
         return None
 
@@ -394,7 +394,7 @@ class Consumer(RecordSource[V]):
 
         This also works if :meth:`open` raised ``OffsetOutOfRange``, to begin at another offset.
         """
-        if not self._opened:
+        if not self._is_open:
             await self._open_at(partition, start)
             return
         self._check_open()
@@ -448,7 +448,7 @@ class Consumer(RecordSource[V]):
 
     def _chosen(self, partition: int | None) -> Iterable[PartitionReader[V]]:
         self._check_open()
-        if not self._opened:
+        if not self._is_open:
             raise InvalidArgument("this consumer has no partitions yet: call `open` first")
         return self._readers.values() if partition is None else [self._reader_of(partition)]
 
@@ -508,7 +508,7 @@ class Consumer(RecordSource[V]):
         return await self._commit_positions(self._positions(), rewind)
 
     async def _commit_processed(self, *, has_finished: bool) -> None:
-        if self._opened and not self._closed:
+        if self._is_open and not self._closed:
             await self._commit_positions(self._positions(processed=not has_finished))
 
     async def _commit_positions(
@@ -552,11 +552,9 @@ class Consumer(RecordSource[V]):
         await self._tasks.close()
         self._on_closed(self)
 
-    async def _next_pages(self) -> list[RecordPage[V]]:
-        await self.open()
-        while not (pages := self._ready_pages(self._fill_factor)) and not self._has_ended:
-            await self._wakeup.wait()
-        return pages
+    def _next_pages(self) -> list[RecordPage[V]] | None:
+        pages = self._ready_pages(self._fill_factor)
+        return pages if pages or self._has_ended else None
 
     def _ready_pages(self, fill_factor: int = 1) -> list[RecordPage[V]]:
         """Return the next pages that have arrived. Raises as iterating does."""
@@ -581,6 +579,8 @@ class Consumer(RecordSource[V]):
     @property
     def _has_ended(self) -> bool:
         """Whether no record is left to return."""
+        if self._readers and not self._is_bounded:
+            return False
         return all(reader.is_finished for reader in self._readers.values())
 
     def _begin(self, partition: int, offset: int) -> None:
@@ -599,7 +599,7 @@ class Consumer(RecordSource[V]):
                 self._options.read_filter,
                 self._options.codec,
             ),
-            self._note_ready,
+            self._rotation.note_change,
             self._update_partition_count,
         )
         if partition in self._readers:
@@ -610,10 +610,6 @@ class Consumer(RecordSource[V]):
         self._reading[partition] = self._tasks.start(
             reader.run(), f"consume-{self.topic}-{partition}"
         )
-
-    def _note_ready(self, reader: PartitionReader[V]) -> None:
-        self._rotation.update(reader)
-        self._wakeup.notify()
 
     async def _find_ends(self, partitions: Iterable[int]) -> dict[int, int]:
         """Return where the consumer stops in these partitions; nothing if it has no ``end``."""

@@ -12,6 +12,7 @@ from quorumlog.client.models import OffsetRange
 from quorumlog.client.routing.leader_calls import PARALLEL_CALLS, LeaderCalls
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
+from quorumlog.errors import ProtocolError
 from quorumlog.log.filtering.matching import filtered_response
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.compression import readable_methods
@@ -44,12 +45,16 @@ class FetchedPages(NamedTuple):
     ) -> "FetchedPages":
         """Raises ProtocolError if a batch is damaged, or offsets are missing."""
         # Every client imports this module, and many only write.
-        from quorumlog.client.consuming.record_pages import pages_from
+        from quorumlog.client.consuming.record_pages import error_in
+        from quorumlog.log.format.page import pages_of
 
         topic, partition, offset = request.topic, request.partition, request.start.offset
         wanted = ReadFilter.in_request(request)
         data = filtered_response(response.batches, response.is_filtered, wanted)
-        pages = list(pages_from(data, offset, topic, partition))
+        try:
+            pages = list(pages_of(data, offset))
+        except ProtocolError as error:
+            raise error_in(topic, partition, error) from error
         if metrics is not None and any(pages):
             records = sum(page.offset_count for page in pages)
             metrics.consumed(topic, records, sum(page.size_bytes for page in pages))

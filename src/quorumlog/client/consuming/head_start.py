@@ -27,6 +27,7 @@ class HeadStart:
 
     def __init__(self, on_timeout: Callable[[], None]) -> None:
         """``on_timeout`` wakes the consumer, so that it looks at the other readers again."""
+        self.is_over = False
         self._on_timeout = on_timeout
         self._chosen: PartitionReader[Any] | None = None
         self._rank = inf
@@ -34,7 +35,7 @@ class HeadStart:
 
     def offer(self, reader: PartitionReader[Any], rank: float) -> None:
         """Propose ``reader`` for the first turn. The reader with the lowest rank is chosen."""
-        if rank < self._rank:
+        if rank < self._rank and not self.is_over:
             self._stop_waiting()
             self._chosen, self._rank = reader, rank
             self._timer = asyncio.get_running_loop().call_later(HEAD_START_S, self._time_out)
@@ -54,7 +55,7 @@ class HeadStart:
         """End the head start. Also call this when a reader is replaced or stopped."""
         self._stop_waiting()
         self._chosen = None
-        self._rank = -inf  # no later offer is lower
+        self.is_over = True
 
     def _time_out(self) -> None:
         self._timer = None

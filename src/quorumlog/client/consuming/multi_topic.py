@@ -52,13 +52,12 @@ class MultiTopicConsumer(RecordSource[V]):
     ) -> None:
         """Use ``client.multi_topic_consumer``."""
         super().__init__(
-            is_bounded=options.is_bounded, has_checkpoint=options.checkpoint is not None
+            Wakeup(), is_bounded=options.is_bounded, has_checkpoint=options.checkpoint is not None
         )
         self._finder = finder
         self._start = start
         self._affinity = affinity
         self._on_closed = on_closed
-        self._wakeup = Wakeup()
         self._consume: Callable[[str, Start], Consumer[V]]
         self._consume = lambda topic, start: consume(topic, None, start, options, self._wakeup)
         self._consumers = {topic: self._consume(topic, start) for topic in finder.names}
@@ -70,7 +69,7 @@ class MultiTopicConsumer(RecordSource[V]):
         self._tasks = Tasks()
         self._opening: asyncio.Task[QuorumlogError | None] | None = None
         self._error: QuorumlogError | None = None
-        self._is_open = self._is_closed = False
+        self._is_closed = False
 
     async def __aenter__(self) -> Self:
         await self.open()
@@ -291,16 +290,14 @@ class MultiTopicConsumer(RecordSource[V]):
                     raise
         return committed
 
-    async def _next_pages(self) -> list[RecordPage[V]]:
-        while True:
-            await self.open()
-            if self._error is not None:
-                raise self._error
-            if pages := self._ready_pages():
-                return pages
-            if self._is_bounded and all(consumer._has_ended for consumer in self._rotation):
-                return []
-            await self._wakeup.wait()
+    def _next_pages(self) -> list[RecordPage[V]] | None:
+        if self._error is not None:
+            raise self._error
+        if pages := self._ready_pages():
+            return pages
+        if self._is_bounded and all(consumer._has_ended for consumer in self._rotation):
+            return []
+        return None
 
     def _ready_pages(self) -> list[RecordPage[V]]:
         for consumer in self._rotation:

@@ -15,7 +15,7 @@ from typing import Final, Generic
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.consuming import tail
-from quorumlog.client.consuming.record_pages import RecordPage, pages_from
+from quorumlog.client.consuming.record_pages import RecordPage, error_in
 from quorumlog.client.consuming.tail import TailLinks
 from quorumlog.client.output_barrier import OutputBarrier
 from quorumlog.client.routing.leader_calls import LeaderCalls
@@ -36,6 +36,7 @@ from quorumlog.errors import (
 from quorumlog.log.filtering.matching import filtered_response
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.compression import readable_methods
+from quorumlog.log.format.page import pages_of
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.backoff import Backoff
@@ -111,7 +112,7 @@ class PartitionReader(Generic[V]):
         services: ReaderServices,
         options: ReaderOptions[V],
         on_ready: "Callable[[PartitionReader[V]], None]",
-        on_partitions: Callable[[int], None],
+        on_partitions: Callable[[int], None] | None = None,
     ) -> None:
         self.partition = partition
         self.ended = options.end is not None and offset >= options.end
@@ -144,11 +145,6 @@ class PartitionReader(Generic[V]):
         self._warnings = RateLimit(_WARNING_INTERVAL_S)
 
     @property
-    def is_ready(self) -> bool:
-        """Whether it has a page or an error for the consumer."""
-        return bool(self.pages) or self.error is not None
-
-    @property
     def is_finished(self) -> bool:
         """Whether the program has got all records up to the reader's end."""
         return self.ended and (not self.pages or self.pages[-1].is_finished)
@@ -169,9 +165,7 @@ class PartitionReader(Generic[V]):
         return max(self.high_watermark - self.next_offset, 0)
 
     def note_delivered(self, page: RecordPage[V]) -> None:
-        """A cursor gets ``page``. The first time, this counts it and makes room for the next."""
-        if page.is_delivered:
-            return
+        """A cursor gets ``page`` for the first time. Count it, and make room for the next."""
         page.is_delivered = True
         self._ready_bytes -= page.size_bytes
         if self._metrics is not None:
@@ -326,7 +320,7 @@ class PartitionReader(Generic[V]):
         request = self._request()
         request.max_bytes = min(request.max_bytes, tail.MAX_UNREAD_BYTES)
         request.max_lag_bytes = tail.MAX_LAG_BYTES
-        subscription = self._services.tails.subscribe(address, request, self._accept_shared)
+        subscription = self._services.tails.subscribe(address, request, self._accept)
         began_s = self._clock.time()
         try:
             while not subscription.ended.is_set():
@@ -344,12 +338,6 @@ class PartitionReader(Generic[V]):
             await self._wait_for_space()
             if subscription.failure is not None:
                 raise subscription.failure.with_traceback(None)
-
-    def _accept_shared(self, response: pb.FetchResponse) -> bool:
-        """Return whether the reader stays on the shared stream."""
-        self._accept(response)
-        limit_bytes = self._options.prefetch_bytes + tail.MAX_UNREAD_BYTES
-        return not self.ended and self._ready_bytes < limit_bytes
 
     def _silence_of(self, address: str) -> OutcomeUnknown:
         return OutcomeUnknown(f"{address} sent nothing for {self._silence_limit_s:g} s")
@@ -376,39 +364,43 @@ class PartitionReader(Generic[V]):
             and len(response.batches) <= MAX_PACKED_BYTES
         )
 
-    def _accept(self, response: pb.FetchResponse) -> None:
-        """Add the batches of ``response`` that have new records to the buffer.
+    def _accept(self, response: pb.FetchResponse) -> bool:
+        """Add the batches of ``response`` that have new records to the buffer. Returns whether the
+        reader can stay on the shared stream.
 
         Raises:
             ProtocolError: a batch is damaged, or offsets are missing. Earlier batches are kept.
         """
+        options, pages, data = self._options, self.pages, response.batches
         self._progress_s = self._clock.time()
         self.high_watermark = response.high_watermark
-        if response.topic_partitions:
-            self._on_partitions(response.topic_partitions)
-        data = filtered_response(response.batches, response.is_filtered, self._options.read_filter)
+        if self._on_partitions is not None and (partitions := response.topic_partitions):
+            self._on_partitions(partitions)
+        if options.read_filter is not None:
+            data = filtered_response(data, response.is_filtered, options.read_filter)
         if len(data) > MAX_PACKED_BYTES:
             keep_freed_memory()
         try:
-            self._add_pages(data)
+            for page in pages_of(data, self._fetched_offset, options.end):
+                if page.start > self._fetched_offset:
+                    self._removed[pages[-1].end if pages else self._released_offset] = page.start
+                if page.counts:
+                    added = RecordPage(
+                        self.topic, self.partition, page, self.position, options.codec
+                    )
+                    pages.append(added)
+                    self._ready_bytes += added.size_bytes
+                if page.next_offset > self._fetched_offset:
+                    self._has_read = True
+                self._fetched_offset = page.next_offset
+                self.ended = page.next_offset == options.end
+        except ProtocolError as error:
+            raise error_in(self.topic, self.partition, error) from error
         finally:  # the consumer looks only at readers that have told it of a page
-            if self.pages:
+            if pages:
                 self._on_ready(self)
         self._damaged = 0
-
-    def _add_pages(self, data: bytes) -> None:
-        topic, partition, end = self.topic, self.partition, self._options.end
-        for page in pages_from(data, self._fetched_offset, topic, partition, end):
-            if page.start > self._fetched_offset:
-                previous_end = self.pages[-1].end if self.pages else self._released_offset
-                self._removed[previous_end] = page.start
-            if page.counts:
-                added = RecordPage(topic, partition, page, self.position, self._options.codec)
-                self.pages.append(added)
-                self._ready_bytes += added.size_bytes
-            self._has_read |= page.next_offset > self._fetched_offset
-            self._fetched_offset = page.next_offset
-            self.ended = page.next_offset == end
+        return not self.ended and self._ready_bytes < options.prefetch_bytes + tail.MAX_UNREAD_BYTES
 
     async def _wait_for_space(self) -> None:
         while self._ready_bytes >= self._options.prefetch_bytes:

@@ -19,25 +19,31 @@ from quorumlog.client.consuming.handling import Handling
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
 from quorumlog.errors import InvalidBatch, ProtocolError
-from quorumlog.log.format.page import Page, pages_of
-from quorumlog.log.format.record_columns import RecordColumns
+from quorumlog.log.format.page import Page
+from quorumlog.log.format.record_columns import RecordColumns, fields_of
+from quorumlog.log.format.records import parse_plain
 from quorumlog.runtime.cursor import NO_ITEMS, Cursor, CursorPage, Items, Position
-from quorumlog.types import V
+from quorumlog.types import V, with_event_time
 
-_COUNT: Final = attrgetter("_count")
+_COUNT: Final = attrgetter("count")
+_FEW_RECORDS: Final = 8
+"""Up to this number, the records of a batch are decoded faster one by one than as columns."""
+_new_record: Final = tuple.__new__
+"""Creates a record without running the Python code of its constructor."""
 
 
 class RecordPage(CursorPage[ConsumedRecord[V]]):
     """A page of one partition that has records, for the cursor of a consumer.
 
     Attributes:
+        count: an upper bound of its records.
         is_delivered: a cursor has had it.
     """
 
     __slots__ = (
         "_codec",
-        "_count",
         "_shared",
+        "count",
         "is_delivered",
         "page",
         "partition",
@@ -55,29 +61,52 @@ class RecordPage(CursorPage[ConsumedRecord[V]]):
         self.size_bytes = page.size_bytes
         self.is_delivered = False
         self._codec = codec
-        self._count = page.offset_count
+        self.count = page.offset_count
         self._shared = SharedRecords.of(topic, partition, page) if len(page.counts) > 1 else None
-
-    @property
-    def is_begun(self) -> bool:
-        return self.page.start < self.position.returned < self.end
 
     @property
     def remaining_count(self) -> int:
         """An upper bound of the records that were not returned."""
-        return min(self._count, self.end - self.position.returned)
+        return min(self.count, self.end - self.position.returned)
 
     def decode(self, start: int) -> Items[ConsumedRecord[V]]:
         page, codec = self.page, self._codec
-        columns = RecordColumns.of_page(page, max(start, page.start))
-        records: Iterator[Any] = LazyRecords.of(columns, self.topic, self.partition)
-        if codec is not None:
-            versions = versions_for(codec, page, start, columns.end)
-            records = map(partial(decoded_or_error, codec, versions), records)
-        if not columns.offsets:
-            raise InvalidBatch(f"the batch at offset {start} has a body, but no record")
+        first = start if start > page.start else page.start
         # The position after a record is the offset of the next one, so it passes removed offsets.
-        return zip(chain(columns.offsets[1:], [columns.end]), records, strict=False)
+        positions: Iterable[int]
+        records: Iterable[Any]
+        if self.count <= _FEW_RECORDS and page.is_plain and len(page.counts) == 1:
+            items, end = self._decode_few(first), self.end
+            if codec is None:
+                return iter(items)
+            positions, records = zip(*items, strict=True)
+        else:
+            columns = RecordColumns.of_page(page, first)
+            if not columns.offsets:
+                raise InvalidBatch(f"the batch at offset {start} has a body, but no record")
+            records, end = LazyRecords.of(columns, self.topic, self.partition), columns.end
+            positions = chain(columns.offsets[1:], [end])
+        if codec is not None:
+            versions = versions_for(codec, page, start, end)
+            records = map(partial(decoded_or_error, codec, versions), records)
+        return zip(positions, records, strict=False)
+
+    def _decode_few(self, offset: int) -> list[tuple[int, Any]]:
+        """The records from ``offset`` on of a page with one plain batch, as most pages at the end
+        of a partition are. Each comes with the position after it."""
+        page = self.page
+        base_offset, count = page.base_offsets[0], page.counts[0]
+        messages = parse_plain(bytes(page.bodies[0]), count).records
+        items = []
+        while offset < self.end:
+            value, key, headers, time_ms = fields_of(messages[offset - base_offset])
+            fields = offset, value, key, headers, page.timestamps_ms[0], self.topic, self.partition
+            record = _new_record(ConsumedRecord, fields)
+            if time_ms is not None:
+                record = with_event_time(record, time_ms)
+            offset = offset + 1 if offset + 1 < base_offset + count else self.end
+            items.append((offset, record))
+        return items
 
     def batch_at(self, offset: int) -> tuple[ConsumedBatch[V], int]:
         """The records from ``offset`` to the end of their batch, and the position after them."""
@@ -182,14 +211,9 @@ class RecordCursor(Cursor[ConsumedRecord[V], RecordPage[V]]):
         return part
 
 
-def pages_from(
-    data: bytes, offset: int, topic: str, partition: int, end: int | None = None
-) -> Iterator[Page]:
-    """As ``pages_of``, for a response. A ProtocolError names the partition."""
-    try:
-        yield from pages_of(data, offset, end)
-    except ProtocolError as error:
-        raise ProtocolError(
-            f"partition {partition} of {topic!r}: {error}. If a retry fails too, the stored "
-            "records are corrupt: check their data directory with `quorumlog log verify`"
-        ) from error
+def error_in(topic: str, partition: int, error: ProtocolError) -> ProtocolError:
+    """The error of ``pages_of`` for a response, with the partition and with advice."""
+    return ProtocolError(
+        f"partition {partition} of {topic!r}: {error}. If a retry fails too, the stored records "
+        "are corrupt: check their data directory with `quorumlog log verify`"
+    )

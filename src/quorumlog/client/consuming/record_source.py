@@ -39,8 +39,10 @@ class RecordSource(KeepsFormerNames, Generic[V]):
     _places: ClassVar[tuple[str, ...]]
     """The Arrow columns that say where a record is from."""
 
-    def __init__(self, *, is_bounded: bool, has_checkpoint: bool) -> None:
+    def __init__(self, wakeup: "Wakeup", *, is_bounded: bool, has_checkpoint: bool) -> None:
         self._cursor: RecordCursor[V] = RecordCursor()
+        self._wakeup = wakeup
+        self._is_open = False
         self._handling = Handling()
         self._has_checkpoint = has_checkpoint
         self._watcher = self._handling if has_checkpoint else None
@@ -61,8 +63,12 @@ class RecordSource(KeepsFormerNames, Generic[V]):
         """Return to the positions at which the last Arrow stream began, and begin another one."""
 
     @abstractmethod
-    async def _next_pages(self) -> list[RecordPage[V]]:
-        """Wait for the pages at the positions. The list is empty at the end."""
+    def _check_open(self) -> None:
+        """Raise Closed or WrongContext if the consumer cannot be used."""
+
+    @abstractmethod
+    def _next_pages(self) -> list[RecordPage[V]] | None:
+        """The pages at the positions. The list is empty at the end. None: wait for ``_wakeup``."""
 
     @abstractmethod
     async def _commit_processed(self, *, has_finished: bool) -> None:
@@ -114,13 +120,20 @@ class RecordSource(KeepsFormerNames, Generic[V]):
 
     async def _fill(self, timeout_s: float | None) -> bool | None:
         """Wait until the cursor has pages. Returns False at the end, and None at the timeout."""
-        pages = await self._cursor.wait(self._next_pages, timeout_s)
-        if self._cursor.is_stopped:
-            return False
-        if pages is None:
-            return None
-        self._cursor.fill(pages)
-        return bool(pages)
+        cursor = self._cursor
+        deadline_s = None if timeout_s is None else asyncio.get_running_loop().time() + timeout_s
+        if not self._is_open:
+            await cursor.wait(self.open, timeout_s)
+        is_late = False
+        while self._is_open and not cursor.is_stopped:
+            self._check_open()
+            if (pages := self._next_pages()) is not None:
+                cursor.fill(pages)
+                return bool(pages)
+            if is_late:
+                break
+            is_late = not await cursor.wait_for(self._wakeup.next(), deadline_s)
+        return False if cursor.is_stopped else None
 
     def _wait(self, timeout_s: float | None) -> Awaitable[bool | None]:
         self._handling.note_read(asyncio.current_task())
@@ -314,22 +327,19 @@ class Wakeup:
 
     def __init__(self) -> None:
         self.head_start = HeadStart(self.notify)
-        self._waiting: asyncio.Future[None] | None = None
+        self._waiting: asyncio.Future[bool] | None = None
 
-    async def wait(self) -> None:
-        # The task of a cancelled wait may not have run yet.
-        if self._waiting is not None and not self._waiting.cancelled():
+    def next(self) -> "asyncio.Future[bool]":
+        """Return a future that the next :meth:`notify` sets to True."""
+        if self._waiting is not None and not self._waiting.done():
             raise WrongContext(
                 "another task waits for the next record of this consumer: iterate a consumer in "
                 "one task, and pass records on to other tasks through an asyncio.Queue"
             )
         waiting = self._waiting = asyncio.get_running_loop().create_future()
-        try:
-            await waiting
-        finally:
-            if self._waiting is waiting:
-                self._waiting = None
+        return waiting
 
     def notify(self) -> None:
-        if self._waiting is not None and not self._waiting.done():
-            self._waiting.set_result(None)
+        waiting = self._waiting
+        if waiting is not None and not waiting.done():
+            waiting.set_result(True)

@@ -5,7 +5,7 @@ in only a few of them at a time, so only these are kept in order, and looked at.
 """
 
 from bisect import insort
-from collections.abc import Iterator
+from collections.abc import Callable
 from itertools import count
 from math import inf
 from time import monotonic
@@ -50,9 +50,11 @@ class Rotation(Generic[V]):
         ready: the readers that have a page or an error, in the order of their turns.
     """
 
-    def __init__(self, head_start: HeadStart) -> None:
+    def __init__(self, head_start: HeadStart, on_change: Callable[[], None]) -> None:
+        """``on_change`` wakes the consumer."""
         self.ready: list[PartitionReader[V]] = []
         self._head_start = head_start
+        self._on_change = on_change
         self._is_ready: set[PartitionReader[V]] = set()
         self._ranks: dict[PartitionReader[V], int] = {}
         """A lower rank has its turn earlier."""
@@ -74,17 +76,17 @@ class Rotation(Generic[V]):
 
     def remove(self, reader: PartitionReader[V]) -> None:
         del self._ranks[reader]
-        self.update(reader)
-
-    def update(self, reader: PartitionReader[V]) -> None:
-        """Note whether ``reader`` is ready. It may be one that was removed."""
-        is_ready = reader.is_ready and reader in self._ranks
-        if is_ready and reader not in self._is_ready:
-            self._is_ready.add(reader)
-            insort(self.ready, reader, key=self._ranks.__getitem__)
-        elif not is_ready and reader in self._is_ready:
+        if reader in self._is_ready:
             self._is_ready.remove(reader)
             self.ready.remove(reader)
+
+    def note_change(self, reader: PartitionReader[V]) -> None:
+        """``reader`` has a new page, an error or its end. It may be one that was removed."""
+        is_ready = reader.pages or reader.error is not None
+        if is_ready and reader not in self._is_ready and reader in self._ranks:
+            self._is_ready.add(reader)
+            insort(self.ready, reader, key=self._ranks.__getitem__)
+        self._on_change()
 
     def mark_processed(self) -> None:
         """Count all records that were returned as processed."""
@@ -102,45 +104,61 @@ class Rotation(Generic[V]):
         A page stays with its reader until the position has passed it, so the result may be dropped.
         It is empty if nothing has arrived, or if it is the turn of :meth:`failed_reader`.
         """
-        self.mark_processed()
-        for reader, page in self._turns:
-            if page.is_finished and reader in self._ranks:
-                reader.release(page)
-                self.update(reader)
-                self.move_to_end(reader)
-        begun = [reader for reader, page in self._turns if page.is_begun and reader in self._ranks]
-        self._turns = []
-        for reader, page in self._coming(begun):
-            self._turns.append((reader, page))
-            reader.note_delivered(page)
-            max_records -= page.remaining_count
-            max_bytes -= page.size_bytes
-            if max_records <= 0 or max_bytes <= 0:
-                break
-        return [page for _, page in self._turns]
-
-    def failed_reader(self) -> PartitionReader[V] | None:
-        """The first reader that has only an error left for the program."""
-        return next((each for each in self.ready if not (each.pages or each.is_paused)), None)
-
-    def _coming(
-        self, begun: list[PartitionReader[V]]
-    ) -> Iterator[tuple[PartitionReader[V], RecordPage[V]]]:
-        """The first page of each reader, then the second of each, and so on."""
-        readers = (
-            begun + [each for each in self.ready if each not in begun] if begun else self.ready
-        )
-        for depth in count():
+        readers = self._end_turns() if self._turns else self.ready
+        head_start, turns = self._head_start, self._turns
+        pages: list[RecordPage[V]] = []
+        depth = 0  # the first page of each reader, then the second of each, and so on
+        while readers:
             with_more = []
             for reader in readers:
                 if reader.is_paused:
                     continue
                 if not reader.pages:
-                    return  # its error is next
-                if self._head_start.admits(reader):
-                    yield reader, reader.pages[depth]
-                    if len(reader.pages) > depth + 1:
-                        with_more.append(reader)
-            if not with_more:
-                return
-            readers = with_more
+                    return pages  # its error is next
+                if not (head_start.is_over or head_start.admits(reader)):
+                    continue
+                page = reader.pages[depth]
+                turns.append((reader, page))
+                pages.append(page)
+                if page.is_delivered:
+                    max_records -= page.remaining_count
+                else:
+                    reader.note_delivered(page)
+                    max_records -= page.count
+                max_bytes -= page.size_bytes
+                if max_records <= 0 or max_bytes <= 0:
+                    return pages
+                if len(reader.pages) > depth + 1:
+                    with_more.append(reader)
+            readers, depth = with_more, depth + 1
+        return pages
+
+    def failed_reader(self) -> PartitionReader[V] | None:
+        """The first reader that has only an error left for the program."""
+        for reader in self.ready:
+            if not (reader.pages or reader.is_paused):
+                return reader
+        return None
+
+    def _end_turns(self) -> list[PartitionReader[V]]:
+        """Release the pages that the program has finished. Returns the ready readers, with those
+        first whose page it has begun."""
+        ranks, ready = self._ranks, self.ready
+        begun = []
+        for reader, page in self._turns:
+            position = page.position
+            position.processed = returned = position.returned
+            if reader not in ranks:
+                continue
+            if returned >= page.end:
+                reader.release(page)
+                ranks[reader] = next(self._next_ranks)
+                ready.remove(reader)
+                if reader.pages or reader.error is not None:
+                    ready.append(reader)
+                else:
+                    self._is_ready.remove(reader)
+            elif returned > page.page.start:
+                begun.append(reader)
+        self._turns = []
+        return begun + [each for each in ready if each not in begun] if begun else ready

@@ -10,7 +10,7 @@ which has flow control for each partition and reports the errors.
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
@@ -57,20 +57,12 @@ class Subscription:
         self.ended = asyncio.Event()
         self.failure: QuorumlogError | None = None
         self._number = number
-        self._on_response = on_response
+        self.on_response = on_response
 
     def cancel(self) -> None:
         """End the subscription. Can be called again."""
         self.ended.set()
         self.link.unsubscribe(self._number)
-
-    def deliver(self, response: pb.FetchResponse) -> None:
-        try:
-            if self._on_response(response):
-                return
-        except QuorumlogError as error:
-            self.failure = error
-        self.cancel()
 
 
 class TailLink:
@@ -150,21 +142,26 @@ class TailLink:
         empty_at_s = now_s() + intervals.next_s()
         with self._noting_failure():
             while (message := await self._stream.receive()) is not None:
-                for delivery in message.deliveries:
-                    self._deliver(delivery.ids, delivery.response)
+                self._deliver(message)
                 if now_s() >= empty_at_s:
                     empty_at_s = now_s() + intervals.next_s()
                     self._queue(pb.TailRequest())
 
-    def _deliver(self, numbers: Iterable[int], encoded: bytes) -> None:
-        response = pb.FetchResponse.FromString(encoded)
-        for number in numbers:
-            subscription = self._subscriptions.get(number)
-            if subscription is None:
-                continue
-            if encoded:
-                subscription.deliver(response)
-            else:
+    def _deliver(self, message: pb.TailResponse) -> None:
+        parse = pb.FetchResponse.FromString
+        # Slices, because iterating over a repeated field ends with an exception, which is slow.
+        for delivery in message.deliveries[:]:
+            encoded = delivery.response
+            response = parse(encoded)
+            for number in delivery.ids[:]:
+                subscription = self._subscriptions.get(number)
+                if subscription is None:
+                    continue
+                try:
+                    if encoded and subscription.on_response(response):
+                        continue
+                except QuorumlogError as error:
+                    subscription.failure = error
                 subscription.cancel()
 
 

@@ -36,7 +36,6 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from math import inf
 from typing import Any, Final, Generic, Literal, NamedTuple
 
@@ -194,7 +193,7 @@ class Member(Generic[V]):
         self._rebalance: Rebalance | None = None
         self._error: QuorumlogError | None = None
         self._wakeup = Wakeup()
-        self._rotation: Rotation[V] = Rotation(self._wakeup.head_start)
+        self._rotation: Rotation[V] = Rotation(self._wakeup.head_start, self._wakeup.notify)
         self._ends: GroupEnds | None = None
         """Only without ``follow``."""
         self._lost_outputs = 0
@@ -429,7 +428,7 @@ class Member(Generic[V]):
                 revoking = None if lease is None else lease._abandon()
                 self._services.members.pop(self, None)
                 self._owned.clear()
-                self._rotation = Rotation(self._wakeup.head_start)
+                self._rotation = Rotation(self._wakeup.head_start, self._wakeup.notify)
                 await self._tasks.close()
                 if revoking is not None:
                     await asyncio.wait([revoking])
@@ -502,27 +501,32 @@ class Member(Generic[V]):
 
         Call this only when the program has finished all records that it got.
         """
-        self.mark_processed()
-        self.cursor.clear()
-        ready = await self.cursor.wait(partial(self._wait, timeout_s, max_records))
+        cursor, loop = self.cursor, asyncio.get_running_loop()
+        self._rotation.mark_processed()
+        cursor.clear()
+        if not self._is_open:
+            await cursor.wait(self.open)
+        if not cursor.is_stopped:
+            self._services.readers.nodes.affinity.check_loop(loop)
+            if self.now_s() >= self.step_at_s and not self._is_closed:
+                await self._let_lease_renew()
+        deadline_s = None if timeout_s is None else loop.time() + timeout_s
+        ready, is_late = None, False
+        while not cursor.is_stopped:
+            ready = self._ready(max_records)
+            if ready is not None or is_late:
+                break
+            is_late = not await cursor.wait_for(self._wakeup.next(), deadline_s)
         self.is_at_end = ready is False
         # The partitions of a rebalance may be in the assignment already, so the program is told.
-        return False if self.cursor.is_stopped and not isinstance(ready, Rebalance) else ready
+        return False if cursor.is_stopped and not isinstance(ready, Rebalance) else ready
 
-    async def _wait(self, timeout_s: float | None, max_records: int) -> Rebalance | bool | None:
-        await self.open()
-        if self.now_s() >= self.step_at_s:
-            lease = self._lease
-            is_due = lease is not None and lease.remaining_s < _RENEWAL_DUE_SHARE * lease.ttl_s
-            await asyncio.sleep(_RENEWAL_S if is_due else 0)
-            # A valid lease has at least a quarter of its time left.
-            self.step_at_s = self.now_s() + min(_STEP_S, self.options.ttl_s / 10)
-        if (ready := self._ready(max_records)) is None:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(timeout_s):
-                    while (ready := self._ready(max_records)) is None:
-                        await self._wakeup.wait()
-        return ready
+    async def _let_lease_renew(self) -> None:
+        lease = self._lease
+        is_due = lease is not None and lease.remaining_s < _RENEWAL_DUE_SHARE * lease.ttl_s
+        await asyncio.sleep(_RENEWAL_S if is_due else 0)
+        # A valid lease has at least a quarter of its time left.
+        self.step_at_s = self.now_s() + min(_STEP_S, self.options.ttl_s / 10)
 
     def _ready(self, max_records: int) -> Rebalance | bool | None:
         """Return what the program gets next, or None if it has to wait. Rebalances come first."""
@@ -531,7 +535,8 @@ class Member(Generic[V]):
         if self._error is not None:
             raise self._error
         self._check_lease()
-        self._rebalance = self._rebalance or self._next_rebalance()
+        if self._rebalance is None and (self._lost or self._recalled or self._offered):
+            self._rebalance = self._next_rebalance()
         if self._rebalance is not None:
             self.step_at_s = -inf
             return self._rebalance
@@ -544,17 +549,17 @@ class Member(Generic[V]):
                 failed.raise_error()
             self._unsubscribe(failed.topic)
             return self._ready(max_records)
-        return False if self._has_reached_end() else None
+        return False if self._ends is not None and self._has_reached(self._ends) else None
 
-    def _has_reached_end(self) -> bool:
+    def _has_reached(self, ends: GroupEnds) -> bool:
         owned = self._owned.values()
-        if self._ends is None or not all(each.reader.is_finished for each in owned):
+        if not all(each.reader.is_finished for each in owned):
             return False
         # Two members that commit only after their loops must not wait for each other.
         commits_later = self.options.auto_commit_s is None and any(
             each.is_uncommitted for each in owned
         )
-        remaining = self._ends.without_other_owner if commits_later else self._ends.unfinished
+        remaining = ends.without_other_owner if commits_later else ends.unfinished
         return all(each in self._owned or each.topic in self._unsubscribed for each in remaining)
 
     async def _watch_ends(self, ends: GroupEnds) -> None:
@@ -572,13 +577,11 @@ class Member(Generic[V]):
                     return self._fail(error)
             self._wakeup.notify()
 
-    def _next_rebalance(self) -> Rebalance | None:
+    def _next_rebalance(self) -> Rebalance:
         if self._lost:
             return Rebalance("lost", sorted(self._lost))
         if self._recalled:
             return Rebalance("revoked", sorted(self._recalled))
-        if not self._offered:
-            return None
         offered, self._offered = self._offered, {}
         # Those that have waited longest come first, so that short runs get to all partitions.
         turns = sorted(offered.values(), key=lambda each: each.served)
@@ -613,17 +616,12 @@ class Member(Generic[V]):
             offset,
             self._services.readers,
             options if self._ends is None else replace(options, end=self._ends.of(place)),
-            self._note_ready,
-            lambda count: None,
+            self._rotation.note_change,
         )
 
     def _read(self, owned: _Owned) -> None:
         topic, partition = owned.place
         owned.reading = self._tasks.start(owned.reader.run(), f"consume-{topic}-{partition}")
-
-    def _note_ready(self, reader: PartitionReader[V]) -> None:
-        self._rotation.update(reader)
-        self._wakeup.notify()
 
     def _drop(self, places: Iterable[TopicPartition]) -> list[_Owned]:
         """Stop reading these partitions, remove them from the assignment, and return them."""
