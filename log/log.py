@@ -1,20 +1,19 @@
 """The log: an ordered sequence of batches on disk, with the newest ones in memory."""
 
 from collections.abc import Callable, Sequence
-from typing import Self
+from typing import Final, Self
 
 from quorumlog.errors import IncompleteLog, InvariantViolation
-from quorumlog.log.config import LogConfig
+from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
 from quorumlog.log.filtering.indexer import Indexer
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.format.batch import Batch, BatchHeader, Draft, Kind
+from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.memory.layout import Layout
 from quorumlog.log.memory.state import LogState
-from quorumlog.log.memory.tail_budget import TailBudget
+from quorumlog.log.memory.tail_budget import BATCH_COST_BYTES, TailBudget
 from quorumlog.log.opening.recovery import RecoveryReport, recover
 from quorumlog.log.reading.readable import ReadableLog
 from quorumlog.log.reading.reader import Fetched
-from quorumlog.log.reading.view import LogView
 from quorumlog.log.segments.segment_files import SegmentFiles
 from quorumlog.log.writing.deferral import Deferral
 from quorumlog.log.writing.flusher import Flushed, Flusher
@@ -28,6 +27,9 @@ from quorumlog.types import Index, Offset
 
 __all__ = ["Fetched", "Flushed", "Log", "LogConfig", "RecoveryReport", "SegmentInfo"]
 
+_SMALL_FLUSH_BYTES: Final = 32 * 1024
+"""The limit of a write that is small enough for a flush in the event loop."""
+
 
 class Log(ReadableLog):
     """One log directory, open for reading and writing.
@@ -35,7 +37,7 @@ class Log(ReadableLog):
     - **The owner** calls ``append``, ``truncate`` and ``advance_commit_floor`` from one thread at a
       time. They change the logical state in memory and return at once.
     - **Disk work** happens in ``flush`` and ``close``, which block. They may run on another thread
-      at the same time. ``write_through`` is both a call of the owner and disk work.
+      at the same time.
     - **Readers** may use any thread. A thread other than the owner may read only batches that are
       never truncated: those below the commit floor, or all if the owner does not truncate.
 
@@ -51,7 +53,8 @@ class Log(ReadableLog):
     def __init__(
         self,
         state: LogState,
-        view: LogView,
+        files: SegmentFiles,
+        writer: SegmentWriter,
         flusher: Flusher,
         deferral: Deferral,
         maintenance: SegmentMaintenance,
@@ -64,14 +67,15 @@ class Log(ReadableLog):
         A journal uses ``deferral``, and compaction ``maintenance``. ``list_updater`` writes the
         list of segments.
         """
-        super().__init__(state, view)
+        super().__init__(state, files)
         self.recovery = recovery
+        self._writer = writer
         self._flusher = flusher
         self.deferral = deferral
         self.maintenance = maintenance
         self._list_updater = list_updater
         self._tail_budget = tail_budget
-        self._indexer = Indexer(state, view)
+        self._indexer = Indexer(state)
 
     @classmethod
     def open(
@@ -126,9 +130,10 @@ class Log(ReadableLog):
             if is_complete
             else None
         )
-        view = LogView(state, files)
         deferral = Deferral(state, writer, flusher)
-        return cls(state, view, flusher, deferral, maintenance, found.report, updater, tail_budget)
+        return cls(
+            state, files, writer, flusher, deferral, maintenance, found.report, updater, tail_budget
+        )
 
     def as_read(self, batches: list[Batch]) -> list[Batch]:
         """What the methods for reading make of these stored batches. Compaction calls this, because
@@ -139,7 +144,7 @@ class Log(ReadableLog):
         self, start: int, end: int, wanted: ReadFilter, max_bytes: int
     ) -> tuple[bytes, int]:
         """As ``scan``, with the batches encoded as in a ``fetch``."""
-        matches, next_offset = self._view.scanner.next_matches(start, end, wanted, max_bytes)
+        matches, next_offset = self.scanner.next_matches(start, end, wanted, max_bytes)
         return matches.encoded(), next_offset
 
     # Batches that wait for the disk.
@@ -160,38 +165,51 @@ class Log(ReadableLog):
     def dirty(self) -> bool:
         """Whether ``flush`` has work to do now. The write of deferred batches can wait."""
         layout = self._layout
-        if layout.journaled_index == layout.next_index - 1 and layout.only_append is not None:
-            return not self._flusher.is_start_durable
+        if self._writer.durable_start != self._state.start_offset:
+            return True
+        if layout.only_append is not None:
+            return layout.journaled_index != layout.next_index - 1
+        if layout.pending or layout.taken:
+            return True
         due_s = self._flusher.sync_due_s
         return (
-            layout.has_work
             # The disk became full after the batches were written, and that flush did not report
             # them.
-            or layout.written_index < layout.next_index - 1
-            or not self._flusher.is_start_durable
+            layout.written_index < layout.next_index - 1
             or (due_s is not None and self._state.clock.monotonic_s() >= due_s)
         )
 
     @property
     def is_space_short(self) -> bool:
         """Whether the last write could not reserve as much disk space as it wanted."""
-        return self._flusher.is_space_short
+        return self._writer.is_space_short
 
     @property
     def is_partly_flushed(self) -> bool:
         """Whether batches after ``durable_index`` are on stable storage, because the disk became
         full during the flush that wrote them."""
-        return self._flusher.synced_index > self._layout.durable_index
+        return self._writer.synced_index > self._layout.durable_index
 
     @property
     def small_flush_batches(self) -> int:
         """The number of batches that ``flush`` has to write, if they have at most 32 KiB together
         and it has nothing else to do or to sync. Otherwise, or if all are deferred, 0."""
-        layout = self._layout
-        if layout.journaled_index == layout.next_index - 1:
+        state, layout, writer = self._state, self._layout, self._writer
+        work = layout.only_append
+        if (
+            work is None
+            or layout.journaled_index == layout.next_index - 1
+            or work.segment.end - work.byte_position > _SMALL_FLUSH_BYTES
+            or writer.durable_start != state.start_offset
+        ):
             return 0
-        count = layout.small_write_batches
-        return 0 if count == 0 or self._flusher.has_more_to_sync() else count
+        if not writer.is_synced:
+            # A sync would cover the writes of earlier flushes, which may be many.
+            due_s = self._flusher.sync_due_s
+            is_due = due_s is not None and state.clock.monotonic_s() >= due_s
+            if is_due or state.config.fsync == FSYNC_ALWAYS:
+                return 0
+        return len(work.batches)
 
     @property
     def has_only_appends(self) -> bool:
@@ -215,11 +233,17 @@ class Log(ReadableLog):
                 gaps, and term and timestamp never decrease. Nothing was changed.
             LogFenced, Closed
         """
-        with self._state.lock:
-            self._state.check_usable()
-            size_bytes = self._layout.append(batches, self._state.clock.wall_ms())
-        if self._tail_budget is not None:
-            self._tail_budget.appended(self._state, len(batches), size_bytes)
+        state, budget = self._state, self._tail_budget
+        with state.lock:
+            if state.is_closed or state.fence_reason is not None:
+                state.check_usable()
+            size_bytes = self._layout.append(batches, state.clock)
+        if budget is not None:
+            newest = budget.newest
+            newest.next_indexes[state] = self._layout.next_index
+            newest.cost_bytes += size_bytes + len(batches) * BATCH_COST_BYTES
+            if newest.cost_bytes >= budget.generation_bytes:
+                budget.advance()
 
     def truncate(self, from_index: int) -> None:
         """Remove the batches from ``from_index`` on. Durable when a later ``flush`` returns.
@@ -240,14 +264,14 @@ class Log(ReadableLog):
                 f"everything through {self.commit_floor} is committed and the log starts at "
                 f"{self.start_index}"
             )
-        before = self._view.preceding_header(from_index)
-        byte_position, index = self._view.place_of(from_index)
+        before = self.preceding_header(from_index)
+        byte_position, index = self.place_of(from_index)
         with self._state.lock:
             self._state.check_usable()
             self._layout.truncate(before, byte_position, index)
             self._flusher.truncated(before.last_index, before.term)
             self.deferral.truncated(before.last_index, before.term)
-        self._view.forget_hints()
+        self.forget_hints()
 
     def advance_commit_floor(self, index: int) -> None:
         """Record that all batches through ``index`` are committed. They are never truncated.
@@ -266,9 +290,14 @@ class Log(ReadableLog):
         if index > self._state.commit_floor:
             self._state.commit_floor = Index(index)
 
+    def expire_before(self, index: int) -> None:
+        """Keep the batches before ``index`` in memory only until they are written."""
+        with self._state.lock:
+            self._layout.expire_before(index)
+
     def find_committed_offset(self) -> Offset:
         """The offset after the last committed record. May read a header from disk."""
-        return self._view.committed_offset()
+        return self.committed_offset()
 
     def roll(self) -> bool:
         """Append to a new segment from now on. The next flush seals the last one.
@@ -296,7 +325,7 @@ class Log(ReadableLog):
         self._state.check_usable()
         if offset <= self.start_offset:
             return
-        committed = self._view.committed_offset()
+        committed = self.committed_offset()
         if offset > committed:
             raise InvariantViolation(
                 f"{self._state.directory}: records before {offset} cannot be deleted: only those "
@@ -323,25 +352,12 @@ class Log(ReadableLog):
             Closed
         """
         flushed = self._flusher.flush()
-        if self._list_updater is not None:
-            self._list_updater.flushed()
-        self._indexer.flushed()
+        segment, updater, indexer = self._layout.segments[-1], self._list_updater, self._indexer
+        if updater is not None and segment is not updater.noted:
+            updater.flushed()
+        if segment is not indexer.segment or segment.end >= indexer.due_byte_position:
+            indexer.sample(self)
         return flushed
-
-    def write_through(self, draft: Draft) -> BatchHeader | None:
-        """Append ``draft`` in the last term, flush, and commit it, if that takes only one write and
-        no fdatasync. For an owner that commits whatever it has flushed.
-
-        This takes half the time of the three calls. Errors as ``flush``: the batch then
-        remains pending.
-
-        Returns:
-            The header of the batch. None: there is more to do, and nothing was changed.
-        """
-        header = self._flusher.write_through(draft)
-        if self._list_updater is not None:
-            self._list_updater.flushed()
-        return header
 
     def sync(self) -> Flushed:
         """As ``flush``, and call fdatasync whatever the ``fsync`` setting is."""
@@ -424,10 +440,10 @@ class Log(ReadableLog):
             self._list_updater.closed()
 
     def _save_time_indexes(self) -> None:
-        self._indexer.finish()
-        if self._view.used_scanner is not None:
+        self._indexer.finish(self)
+        if self.used_scanner is not None:
             self.sync()  # only the ranges of synced batches are saved
-            self._view.used_scanner.close()
+            self.used_scanner.close()
 
     def abandon(self) -> None:
         """Close without writing anything more, as if the process had ended. Does nothing to a

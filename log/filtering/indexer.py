@@ -5,7 +5,7 @@ can skip the rest. Normally the first read that needs the times of a batch adds 
 When a program imports old events, that first read would have to parse all of them.
 
 Indexing in advance is cheap only for large batches, and is worth it only if producers give event
-times. So the log calls :meth:`Indexer.flushed` after each flush, and the indexer guesses:
+times. So the indexer guesses, after a flush:
 
 1. It does nothing until the log has grown by ``_SAMPLE_BYTES``, or has a new segment.
 2. It takes the newest batch as a sample. If that is large and its first record has an event time,
@@ -44,27 +44,25 @@ The event time has the highest number among the fields of a record, so protobuf 
 
 
 class Indexer:
-    """The part of a log that indexes event times in advance. It runs on the thread that flushes."""
+    """The part of a log that indexes event times in advance. It runs on the thread that flushes.
 
-    def __init__(self, state: LogState, view: LogView) -> None:
+    A sample is due when ``segment`` has grown to ``due_byte_position``, or is no longer the last.
+    """
+
+    def __init__(self, state: LogState) -> None:
         self._state = state
-        self._view = view
         self._next_index: int = state.layout.next_index
         """The first batch that was neither indexed nor left to the readers."""
-        self._segment = state.layout.segments[-1]
-        self._due_byte_position = self._segment.end + _SAMPLE_BYTES
-        """The next sample is taken when ``_segment`` has grown to here."""
+        self.segment = state.layout.segments[-1]
+        self.due_byte_position = self.segment.end + _SAMPLE_BYTES
         self._samples_to_skip = 0
         self._is_loading = False
 
-    def flushed(self) -> None:
-        """Take a sample if one is due, and index the new batches if history is loading."""
+    def sample(self, view: LogView) -> None:
+        """Take the sample that is due, and index the new batches if history is loading."""
         layout = self._state.layout
-        segment = layout.segments[-1]
-        if segment.end < self._due_byte_position and segment is self._segment:
-            return
-        self._segment = segment
-        self._due_byte_position = segment.end + _SAMPLE_BYTES
+        self.segment = layout.segments[-1]
+        self.due_byte_position = self.segment.end + _SAMPLE_BYTES
         with self._state.lock:
             last_index = layout.next_index - 1
             # The tail has the newest batches in memory, so a sample needs no read from the disk.
@@ -77,13 +75,13 @@ class Indexer:
             self._is_loading = _seems_timed(sample)
             if not self._is_loading and sample.header.codec != CODEC_NONE:
                 self._samples_to_skip = _SKIPPED_SAMPLES
-        self._advance(was_loading or self._is_loading)
+        self._advance(view, was_loading or self._is_loading)
 
-    def finish(self) -> None:
+    def finish(self, view: LogView) -> None:
         """Index the rest, before the log is closed."""
-        self._advance(self._is_loading)
+        self._advance(view, self._is_loading)
 
-    def _advance(self, is_wanted: bool) -> None:
+    def _advance(self, view: LogView, is_wanted: bool) -> None:
         """Pass the newly committed batches, and index them if that ``is_wanted``."""
         first_index = self._next_index
         # Only committed batches, because a truncation could replace the others.
@@ -92,9 +90,9 @@ class Indexer:
             return
         self._next_index = last_index + 1
         if is_wanted:
-            _, backlog_bytes = self._view.size_from(first_index)
+            _, backlog_bytes = view.size_from(first_index)
             if backlog_bytes <= _MAX_BACKLOG_BYTES:
-                self._view.scanner.index(first_index, last_index)
+                view.scanner.index(first_index, last_index)
 
 
 def _seems_timed(batch: Batch) -> bool:

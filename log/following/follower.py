@@ -46,7 +46,7 @@ from quorumlog.log.opening.interrupted_operations import has_header, pending_com
 from quorumlog.log.opening.segment_list import Listed, load_list
 from quorumlog.log.ownership import is_member
 from quorumlog.log.reading.readable import ReadableLog
-from quorumlog.log.reading.view import STREAM_BYTES, LogView
+from quorumlog.log.reading.view import STREAM_BYTES
 from quorumlog.log.segments.cipher import SegmentCipher
 from quorumlog.log.segments.mark import Mark
 from quorumlog.log.segments.paths import first_indexes_of, index_path_of, segment_paths
@@ -145,7 +145,7 @@ class FollowedLog:
         layout = Layout(directory, config, listing.segments, last)
         self.is_member = is_member(self._disk, directory)
         self._state = LogState(directory, config, clock, layout, Index(0), listing.start_offset)
-        self._view = LogView(self._state, self._files)
+        self._view = ReadableLog(self._state, self._files)
         self._active: ActiveSegment = listing.active
         self._move_end(listing.active)
 
@@ -189,7 +189,7 @@ class FollowedLog:
 
     def readable(self) -> ReadableLog:
         """The reading interface of a log, for one that has no writer."""
-        return ReadableLog(self._state, self._view)
+        return self._view
 
     def refresh(self) -> bool:
         """Read how far the log has grown. Return whether it grew or was truncated.
@@ -340,12 +340,13 @@ class FollowedLog:
         continue it. The caller holds the lock of the state."""
         mark, layout = active.mark, self._state.layout
         last = header_at_mark(mark)
-        tail = Tail(last.next_index)
+        journaled: list[Batch] = []
         # The first batch of a segment never goes through the journal.
         if self._journal is not None and mark.index >= active.segment.first_index:
-            for batch in self._journal.batches_after(mark):
-                tail.append(batch)
-                last = batch.header
+            journaled = self._journal.batches_after(mark)
+        tail = Tail(last.next_index, journaled)
+        if journaled:
+            last = journaled[-1].header
         floor = last.last_index
         if self.is_member:
             before_start = Index(layout.segments[0].first_index - 1)

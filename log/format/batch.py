@@ -78,6 +78,8 @@ _EXTENT: Final = struct.Struct("<8xII16xQ")
 _GAP_FIELDS: Final = struct.Struct("<I8xI16xQ28xQ")
 """The magic, ``record_count``, ``base_offset`` and the shape. The checksum of no body is 0."""
 _CRC = struct.Struct("<I")
+_pack_crc: Final = _CRC.pack
+_pack_after_magic: Final = struct.Struct("<IIIQQQQQQIBBHI").pack
 _CRC_AT = HEADER_SIZE - _CRC.size
 INTACT_CRC: Final = crc32c(_CRC.pack(crc32c(b"")))
 """The CRC-32C of any bytes that end with their own CRC-32C."""
@@ -199,8 +201,8 @@ class Draft:
             self.flags,
             1,  # index_count
         )
-        fields = _FIELDS.pack(MAGIC, *values)
-        return Batch(BatchHeader(*values), fields + _CRC.pack(crc32c(fields)), self.body)
+        fields = _MAGIC_BYTES + _pack_after_magic(*values)
+        return Batch(BatchHeader(*values), fields + _pack_crc(crc32c(fields)), self.body)
 
 
 @fast_dataclass(frozen=True, slots=True)

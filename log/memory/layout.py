@@ -12,7 +12,7 @@ the rest back. A truncation cancels the queued work for the batches that it remo
 from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final
+from math import inf
 
 from quorumlog.errors import InvariantViolation
 from quorumlog.log.config import LogConfig
@@ -22,7 +22,6 @@ from quorumlog.log.format.batch import (
     HEADER_SIZE,
     Batch,
     BatchHeader,
-    Draft,
     Kind,
 )
 from quorumlog.log.memory.pending import (
@@ -39,13 +38,8 @@ from quorumlog.log.segments.paths import segment_name
 from quorumlog.log.segments.segment import DATA_START, Segment
 from quorumlog.log.segments.segment_header import SegmentHeader
 from quorumlog.log.segments.sparse_index import SparseIndex
+from quorumlog.ports import Clock
 from quorumlog.types import Index, Offset, Term
-
-_SMALL_BYTES: Final = 32 * 1024
-"""The limit of a write that is small enough for a flush in the event loop."""
-
-_MIN_FOLLOWING: Final = 4
-"""Fewer batches are appended faster one by one."""
 
 _End = tuple[list[Segment], int, Index, Offset, Term, int, int]
 """The state that an append changes: the segments, the end of the last one, the next index, the end
@@ -61,8 +55,11 @@ class Layout:
     ``segments`` is never changed, but replaced. So a thread that has taken it may read it without
     the lock.
 
-    ``taken`` is the work of the present flush, or of an interrupted one. The flush removes finished
-    work.
+    Attributes:
+        pending: the work that no flush has taken yet.
+        taken: the work of the present flush, or of an interrupted one. The flush removes finished
+            work.
+        only_append: the pending work, if it is one write and no work is taken. Otherwise None.
     """
 
     def __init__(
@@ -70,14 +67,15 @@ class Layout:
     ) -> None:
         self._directory = directory
         self._config = config
-        self._short_tail_bytes = min(config.tail_cache_bytes, _SMALL_BYTES)
-        """The tail after ``append_and_take``. Tens of thousands of small batches in memory
-        keep the garbage collector busy."""
         self._key_id = None if config.keys is None else config.keys.active or None
-        rolls_only_by_size = self._key_id is None and config.segment_age_s is None
-        self._surely_fits_until = DATA_START + config.segment_bytes if rolls_only_by_size else 0
-        """A batch that ends at or before this byte position needs no new segment, unless the last
-        one is encrypted."""
+        self._max_end = DATA_START + config.segment_bytes
+        self._usual_end = 0
+        """A batch of the last term that ends at or before this byte position needs no entry in the
+        sparse index, and no new segment before ``_old_at_s``. 0: it is not known."""
+        self._old_at_s: float | None = None
+        """The monotonic time at which the last segment reaches its maximum age, if it has one."""
+        self._max_tail_bytes = config.tail_cache_bytes + config.tail_cache_bytes // 8
+        """Eviction waits for some excess, because it copies the remaining references."""
         self.segments = segments
         self.next_index = last.next_index
         self.end_offset = last.next_offset
@@ -90,33 +88,13 @@ class Layout:
         """The batches after ``written_index`` through this one are durable in a journal."""
         self._expired_index = 0
         """The batches through this one leave the tail as soon as they are written."""
-        self._work: list[Work] = []
+        self.pending: list[Work] = []
         self.taken: list[Work] = []
+        self.only_append: AppendWork | None = None
         self._handed_out_next = self.next_index
         """The next index on disk after the work that was taken."""
         self._before_remake: Segment | None = None
         """The segment on disk while a RemakeWork is pending."""
-
-    @property
-    def has_work(self) -> bool:
-        return bool(self._work or self.taken)
-
-    @property
-    def small_write_batches(self) -> int:
-        """The number of pending batches, if the only pending work is one write of at most
-        ``_SMALL_BYTES``. Otherwise 0."""
-        work = self.only_append
-        if work is not None and work.segment.end - work.byte_position <= _SMALL_BYTES:
-            return len(work.batches)
-        return 0
-
-    @property
-    def only_append(self) -> AppendWork | None:
-        """The pending work, if it is one write and nothing else."""
-        if self.taken or len(self._work) != 1:
-            return None
-        work = self._work[0]
-        return work if isinstance(work, AppendWork) else None
 
     @property
     def durable_index(self) -> Index:
@@ -136,164 +114,99 @@ class Layout:
     def last_kept(self) -> BatchHeader | None:
         """The last batch that remains after the truncations that are not on disk yet. None: there
         are no such truncations."""
-        return last_kept_by(self.taken + self._work)
+        return last_kept_by(self.taken + self.pending)
 
-    def append(self, batches: Sequence[Batch], now_ms: int) -> int:
+    def append(self, batches: Sequence[Batch], clock: Clock) -> int:
         """Append all ``batches``, or none if a signal handler raises an exception. Returns their
         size in bytes.
+
+        Every batch of a node comes here, so most of them call nothing.
 
         Raises:
             InvariantViolation: a batch does not continue the log. Nothing was changed.
         """
+        segment, pending, tail = self.segments[-1], self.pending, self.tail
         before = (
             self.segments,
-            self.segments[-1].end,
+            segment.end,
             self.next_index,
             self.end_offset,
             self.last_term,
             self.last_timestamp_ms,
-            len(self._work),
+            len(pending),
         )
+        work = pending[-1] if pending else None
+        first_bound = bound = tail.bounds[-1]
+        overhead_bytes = 0 if self._key_id is None else ENCRYPTION_OVERHEAD_BYTES
+        if self._old_at_s is not None and clock.monotonic_s() >= self._old_at_s:
+            self._usual_end = 0
         try:
-            size_bytes = number = 0
-            count = len(batches)
-            while number < count:
-                size_bytes += self._append_one(batches[number], now_ms)
-                number += 1
-                if count - number >= _MIN_FOLLOWING:
-                    run = batches[number : self._end_of_run(batches, number, now_ms)]
-                    size_bytes += self._extend(run) if run else 0
-                    number += len(run)
+            for batch in batches:
+                header = batch.header
+                if (
+                    header.index != self.next_index
+                    or header.base_offset != self.end_offset
+                    or header.term < self.last_term
+                    or header.timestamp_ms < self.last_timestamp_ms
+                    or (header.index_count != 1 and header.kind is not Kind.GAP)
+                    or header.flags & ENCRYPTED
+                ):
+                    raise self._out_of_order(header)
+                size_bytes = HEADER_SIZE + len(batch.body)
+                end = segment.end + size_bytes + overhead_bytes
+                if (
+                    end > self._usual_end
+                    or header.term != self.last_term
+                    or size_bytes == HEADER_SIZE  # such as a GAP
+                ):
+                    end = self._make_place(batch, clock)
+                    segment, work = self.segments[-1], pending[-1] if pending else None
+                if not isinstance(work, AppendWork):
+                    work = AppendWork(segment, segment.end, [])
+                    self.only_append = None if pending or self.taken else work
+                    pending.append(work)
+                work.batches.append(batch)
+                segment.end = end
+                bound += size_bytes
+                tail.batches.append(batch)
+                tail.bounds.append(bound)
+                # Ignored, because `Index()` and `Offset()` are calls.
+                self.next_index += header.index_count  # type: ignore[assignment]
+                self.end_offset += header.record_count  # type: ignore[assignment]
+                self.last_term, self.last_timestamp_ms = header.term, header.timestamp_ms
         except BaseException:
             self._undo_append(before)
             raise
-        return size_bytes
+        return bound - first_bound
 
-    def _append_one(self, batch: Batch, now_ms: int) -> int:
-        """Append ``batch``, and return its size. Every batch of a node comes here, so the usual one
-        makes few calls."""
-        header = batch.header
-        if (
-            header.index != self.next_index
-            or header.base_offset != self.end_offset
-            or header.term < self.last_term
-            or header.timestamp_ms < self.last_timestamp_ms
-            or (header.index_count != 1 and header.kind is not Kind.GAP)
-            or header.flags & ENCRYPTED
+    def _make_place(self, batch: Batch, clock: Clock) -> int:
+        """Give the next batch a new segment and an entry in the sparse index, if it needs them, and
+        note how far the following ones need neither. Returns the byte position after the batch."""
+        header, segment, now_ms = batch.header, self.segments[-1], clock.wall_ms()
+        size_bytes = batch.size_bytes if self._key_id is None else encrypted_size(header)
+        # A segment has one encryption key. So a new active key needs a new file.
+        has_other_key = segment.key_id != self._key_id
+        if segment.end == DATA_START:
+            if has_other_key:
+                segment = self._remake_last(now_ms)
+        elif (
+            has_other_key
+            or segment.end + size_bytes > self._max_end
+            or self._time_left_ms(segment, now_ms) <= 0
         ):
-            raise self._out_of_order(header)
-
-        plain_bytes = HEADER_SIZE + len(batch.body)
-        segment = self.segments[-1]
-        if segment.end + plain_bytes > self._surely_fits_until or segment.key_id is not None:
-            segment = self._segment_for(header, plain_bytes, now_ms)
+            segment = self._add_segment(now_ms)
         index = segment.index
         if index is None:
             raise InvariantViolation(f"{segment.path}: the last segment has no index")
         if segment.first_term is None:
-            segment.first_term = header.term
-            segment.first_timestamp_ms = header.timestamp_ms
-        if segment.end >= index.due_byte_position or header.term != self.last_term:
-            index.add(header, segment.end)
-
-        work = self._work[-1] if self._work else None
-        if isinstance(work, AppendWork):
-            work.batches.append(batch)
-        else:
-            self._work.append(AppendWork(segment, segment.end, [batch]))
-        segment.end += plain_bytes if segment.key_id is None else encrypted_size(header)
-        self.tail.append(batch)
-        self.next_index = Index(header.index + header.index_count)
-        self.end_offset = Offset(header.base_offset + header.record_count)
-        self.last_term = header.term
-        self.last_timestamp_ms = header.timestamp_ms
-        return plain_bytes
-
-    def _end_of_run(self, batches: Sequence[Batch], first: int, now_ms: int) -> int:
-        """The number of the first batch from ``first`` on that needs ``_append_one``, which has
-        appended the one before. The others are RECORDS batches that continue the log in the same
-        term and segment, and need no entry in the sparse index."""
-        segment = self.segments[-1]
-        if segment.index is None or self._is_old(segment, now_ms):
-            return first
-        due, full = segment.index.due_byte_position, DATA_START + self._config.segment_bytes
-        added_bytes = HEADER_SIZE + _overhead_bytes(segment)
-        index: int = self.next_index
-        offset: int = self.end_offset
-        end, term, timestamp_ms = segment.end, self.last_term, self.last_timestamp_ms
-        for number in range(first, len(batches)):
-            header = batches[number].header
-            next_end = end + added_bytes + header.body_length
-            if (
-                end >= due
-                or next_end > full
-                or header.index != index
-                or header.base_offset != offset
-                or header.term != term
-                or header.timestamp_ms < timestamp_ms
-                or header.kind  # another one than RECORDS
-                or header.index_count != 1
-                or header.flags & ENCRYPTED
-            ):
-                return number
-            index += 1
-            offset += header.record_count
-            end, timestamp_ms = next_end, header.timestamp_ms
-        return len(batches)
-
-    def _extend(self, run: Sequence[Batch]) -> int:
-        """Append the batches that ``_end_of_run`` has passed, and return their size."""
-        segment, work, last = self.segments[-1], self._work[-1], run[-1].header
-        if not isinstance(work, AppendWork):
-            raise InvariantViolation(f"{self._directory}: no write has the batch before a run")
-        work.batches += run
-        size_bytes = self.tail.extend(run)
-        segment.end += size_bytes + len(run) * _overhead_bytes(segment)
-        self.next_index, self.end_offset = last.next_index, last.next_offset
-        self.last_timestamp_ms = last.timestamp_ms
-        return size_bytes
-
-    def append_and_take(self, draft: Draft, now_ms: int) -> AppendWork | None:
-        """Append ``draft`` in the last term, and take the work for it, as ``take_work`` does.
-
-        Returns None, and changes nothing, unless writing it at the end of the last file is all
-        there is to do: no other work is pending, and it needs no new segment, no entry in the index
-        and no encryption.
-        """
-        config = self._config
-        segment = self.segments[-1]
-        byte_position = segment.end
-        index = self.next_index
-        end = byte_position + HEADER_SIZE + len(draft.body)
-        if (
-            self._work
-            or self.taken
-            or end - DATA_START > config.segment_bytes
-            or config.segment_age_s is not None
-            or config.keys is not None
-            or segment.index is None
-            or byte_position >= segment.index.due_byte_position
-        ):
-            return None
-        timestamp_ms = now_ms if now_ms > self.last_timestamp_ms else self.last_timestamp_ms
-        batch = draft.stamp(index, self.last_term, self.end_offset, timestamp_ms)
-        work = AppendWork(segment, byte_position, [batch])
-        next_index, end_offset = Index(index + 1), Offset(self.end_offset + draft.record_count)
-        try:
-            self.tail.append(batch)
-        except BaseException:
-            self.tail.cut(index)
-            raise
-        # No call from here on: the exception of a signal handler must not leave this half done.
-        self.taken, self._handed_out_next, segment.end = [work], next_index, end
-        self.next_index, self.end_offset = next_index, end_offset
-        self.last_timestamp_ms = timestamp_ms
-        return work
-
-    def written_alone(self, index: Index) -> None:
-        """The work of ``append_and_take`` is done. ``index`` is that of its batch."""
-        self.taken, self.written_index = [], index
-        self.tail.evict(index, self._short_tail_bytes)
+            segment.first_term, segment.first_timestamp_ms = header.term, header.timestamp_ms
+        index.add(header, segment.end)
+        if header.index_count != 1:
+            self.tail.gaps_end = header.next_index
+        self._usual_end = min(index.due_byte_position, self._max_end)
+        if self._config.segment_age_s is not None:
+            self._old_at_s = clock.monotonic_s() + self._time_left_ms(segment, now_ms) / 1000
+        return segment.end + size_bytes
 
     def truncate(self, before: BatchHeader, byte_position: int, index: SparseIndex) -> None:
         """Remove all batches after ``before``.
@@ -305,6 +218,7 @@ class Layout:
             index: the sparse index of that segment, without the removed batches.
         """
         from_index = before.next_index
+        self.only_append, self._usual_end = None, 0
         # Searched now, because the first segments may have been removed since ``byte_position`` was
         # found.
         number = self.segment_of_index(from_index)
@@ -324,9 +238,9 @@ class Layout:
         if byte_position == DATA_START:
             segment.first_term = segment.first_timestamp_ms = None
         # The files need a truncation only if they have, or will get, some of the removed batches.
-        physical_next = self._work[-1].next_index if self._work else self._handed_out_next
+        physical_next = self.pending[-1].next_index if self.pending else self._handed_out_next
         if from_index < physical_next:
-            self._work.append(TruncateWork(segment, byte_position, before, removed))
+            self.pending.append(TruncateWork(segment, byte_position, before, removed))
         self.tail.cut(from_index)
         self.next_index = from_index
         self.end_offset = before.next_offset
@@ -335,6 +249,7 @@ class Layout:
         self.written_index = Index(min(self.written_index, from_index - 1))
         self.journaled_index = Index(min(self.journaled_index, from_index - 1))
         self._expired_index = min(self._expired_index, from_index - 1)
+        self._find_only_append()
 
     def roll(self, now_ms: int) -> bool:
         """Begin a new segment, unless the last one has no batches."""
@@ -361,20 +276,25 @@ class Layout:
 
     def take_work(self) -> None:
         """Move all pending work to ``taken``, in order. The caller performs it now."""
-        self.taken, self._work = self.taken + self._work, []
+        self.taken, self.pending, self.only_append = self.taken + self.pending, [], None
         self._handed_out_next = self.next_index
 
     def give_back(self, on_disk_next: int) -> None:
         """Make unfinished taken work pending again, before newer work."""
-        self._work, self.taken = self.taken + self._work, []
+        self.pending, self.taken, self.only_append = self.taken + self.pending, [], None
         self._handed_out_next = Index(on_disk_next)
+        self._find_only_append()
 
     def written(self, index: Index) -> None:
         """All batches through ``index`` can be read from the files."""
         self.written_index = index
-        if self._expired_index >= self.tail.first_index:
-            self.tail.forget(min(self._expired_index, index))
-        self.tail.evict(index, self._config.tail_cache_bytes)
+        tail = self.tail
+        if self._expired_index >= tail.first_index:
+            tail.forget(min(self._expired_index, index))
+        if tail.bounds[-1] - tail.bounds[0] > self._max_tail_bytes:
+            tail.evict(index, self._config.tail_cache_bytes)
+        if self.pending:
+            self._find_only_append()
 
     def expire_before(self, index: int) -> None:
         """Keep the batches before ``index`` in memory only until they are written."""
@@ -404,8 +324,9 @@ class Layout:
     def _undo_append(self, before: _End) -> None:
         """Undo an append that was refused, or interrupted at any point."""
         segments, segment_end, next_index, end_offset, last_term, last_timestamp_ms, works = before
-        del self._work[works:]
-        work = self._work[-1] if self._work else None
+        self.only_append, self._usual_end = None, 0
+        del self.pending[works:]
+        work = self.pending[-1] if self.pending else None
         if isinstance(work, AppendWork):
             work.cut(next_index)
         self.segments = segments
@@ -420,23 +341,16 @@ class Layout:
         self.end_offset = end_offset
         self.last_term = last_term
         self.last_timestamp_ms = last_timestamp_ms
+        self._find_only_append()
 
-    def _segment_for(self, header: BatchHeader, plain_bytes: int, now_ms: int) -> Segment:
-        """The last segment, or a new one if the batch with ``header`` does not fit."""
-        last = self.segments[-1]
-        # A segment has one encryption key. So a new active key needs a new file.
-        has_other_key = last.key_id != self._key_id
-        if last.end == DATA_START:
-            return self._remake_last(now_ms) if has_other_key else last
-        if has_other_key:
-            return self._add_segment(now_ms)
-        size_bytes = plain_bytes if last.key_id is None else encrypted_size(header)
-        is_full = last.end + size_bytes - DATA_START > self._config.segment_bytes
-        return self._add_segment(now_ms) if is_full or self._is_old(last, now_ms) else last
+    def _find_only_append(self) -> None:
+        work = self.pending[0] if len(self.pending) == 1 and not self.taken else None
+        self.only_append = work if isinstance(work, AppendWork) else None
 
-    def _is_old(self, segment: Segment, now_ms: int) -> bool:
+    def _time_left_ms(self, segment: Segment, now_ms: int) -> float:
+        """The time until ``segment`` is too old for more batches."""
         max_age_s = self._config.segment_age_s
-        return max_age_s is not None and now_ms - segment.header.created_ms >= max_age_s * 1000
+        return inf if max_age_s is None else segment.header.created_ms + max_age_s * 1000 - now_ms
 
     def _add_segment(self, now_ms: int) -> Segment:
         """Seal the last segment, which has batches, and begin a new one."""
@@ -448,7 +362,8 @@ class Layout:
         )
         path = f"{self._directory}/{segment_name(self.next_index)}"
         segment = self._new_segment(path, header)
-        self._work.append(RollWork(last, last.end, last.index, segment))
+        self.only_append, self._usual_end = None, 0
+        self.pending.append(RollWork(last, last.end, last.index, segment))
         self.segments = [*self.segments, segment]
         return segment
 
@@ -458,7 +373,8 @@ class Layout:
         header = replace(last.header, created_ms=now_ms, generation=0)
         segment = self._new_segment(last.path, header)
         self._before_remake = last
-        self._work.append(RemakeWork(segment))
+        self.only_append = None
+        self.pending.append(RemakeWork(segment))
         self.segments = [*self.segments[:-1], segment]
         return segment
 
@@ -473,8 +389,8 @@ class Layout:
             The cancelled creation of a segment that would have begun with ``from_index``, or None.
         """
         unrolled = None
-        while self._work:
-            work = self._work[-1]
+        while self.pending:
+            work = self.pending[-1]
             if isinstance(work, AppendWork):
                 work.cut(from_index)
                 if work.batches:
@@ -485,7 +401,7 @@ class Layout:
                 break
             elif work.next_index == from_index:
                 unrolled = work
-            self._work.pop()
+            self.pending.pop()
         return unrolled
 
     def _keep_last(self, work: RemakeWork) -> None:
@@ -498,11 +414,6 @@ class Layout:
         if before is None:
             raise InvariantViolation(f"{work.segment.path} was never begun before")
         self.segments = [before if each is work.segment else each for each in self.segments]
-
-
-def _overhead_bytes(segment: Segment) -> int:
-    """What a batch with a body takes in ``segment`` in addition to its plain size."""
-    return 0 if segment.key_id is None else ENCRYPTION_OVERHEAD_BYTES
 
 
 def _first_index(segment: Segment) -> int:

@@ -2,7 +2,6 @@
 
 from bisect import bisect_left
 from collections.abc import Iterable
-from dataclasses import field
 
 from quorumlog.log.format.batch import Batch, BatchHeader
 from quorumlog.log.format.fast_dataclass import fast_dataclass
@@ -11,7 +10,7 @@ from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.types import Index, Offset
 
 
-@fast_dataclass(frozen=True, slots=True)
+@fast_dataclass(frozen=False, slots=True)
 class Limits:
     """Everything through ``commit_floor`` is committed, and everything before ``start_offset`` is
     deleted, according to the owner of the log."""
@@ -27,7 +26,7 @@ class AppendWork:
 
     segment: Segment
     byte_position: int
-    batches: list[Batch] = field(default_factory=list)
+    batches: list[Batch]
     is_deferred: bool = False
 
     @property

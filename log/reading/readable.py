@@ -5,10 +5,10 @@ from itertools import chain
 from typing import TYPE_CHECKING
 
 from quorumlog.log.filtering.read_filter import ReadFilter, TimeSpan
-from quorumlog.log.format.batch import Batch, BatchHeader
+from quorumlog.log.format.batch import Batch
 from quorumlog.log.memory.state import LogState
-from quorumlog.log.reading.reader import Fetched
 from quorumlog.log.reading.view import STREAM_BYTES, LogView
+from quorumlog.log.segments.segment_files import SegmentFiles
 from quorumlog.log.state_snapshot import LogOrigin
 from quorumlog.types import Index, Offset, Term
 
@@ -16,14 +16,15 @@ if TYPE_CHECKING:
     from quorumlog.log.filtering.scanner import Scanned
 
 
-class ReadableLog:
+class ReadableLog(LogView):
     """The methods of :class:`quorumlog.log.log.Log` that change nothing. See there for the threads
     that may call them."""
 
-    def __init__(self, state: LogState, view: LogView) -> None:
-        self._state = state
-        self._layout = state.layout
-        self._view = view
+    def __init__(self, state: LogState, files: SegmentFiles) -> None:
+        super().__init__(state, files)
+        self.end = state.layout
+        """For the owner: ``next_index``, ``last_term``, ``end_offset`` and ``last_timestamp_ms``
+        as plain attributes, which are faster than the properties."""
 
     # These properties read no disk.
 
@@ -78,13 +79,6 @@ class ReadableLog:
         """Offset of the first record in the last segment, or of the next record if it has none."""
         return self._layout.segments[-1].header.base_offset
 
-    def size_from(self, index: int) -> tuple[int, int]:
-        """Approximate number of records, and of bytes, from batch ``index`` to the end.
-
-        Reads no disk. Exact for batches in memory, otherwise an estimate from the average batch.
-        """
-        return self._view.size_from(index)
-
     @property
     def last_timestamp_ms(self) -> int:
         return self._layout.last_timestamp_ms
@@ -93,7 +87,8 @@ class ReadableLog:
     def durable_index(self) -> Index:
         """All batches through this index are as durable as the ``fsync`` setting promises, in the
         files of the log or in a journal."""
-        return self._layout.durable_index
+        written, journaled = self._layout.written_index, self._layout.journaled_index
+        return written if written > journaled else journaled
 
     @property
     def written_index(self) -> Index:
@@ -108,7 +103,7 @@ class ReadableLog:
     @property
     def indexes_rebuilt(self) -> int:
         """Number of index files that were missing or invalid, and were rebuilt since the open."""
-        return self._view.indexes_rebuilt
+        return self._files.indexes_rebuilt
 
     @property
     def is_fenced(self) -> bool:
@@ -123,103 +118,15 @@ class ReadableLog:
         """Raise LogFenced or Closed if the log is fenced or closed."""
         self._state.check_usable()
 
-    # Reading, from memory near the end of the log, otherwise from the files.
-
-    def term_at(self, index: int) -> Term:
-        """The term of batch ``index``, or of the batch before the first one of the log.
-
-        Raises:
-            IndexOutOfRange: ``index`` is not in ``[start_index - 1, last_index]``.
-        """
-        return self._view.term_at(index)
-
-    def slice(self, first_index: int, max_bytes: int) -> list[Batch]:
-        """Complete batches from ``first_index`` on.
-
-        Returns at least one batch if there is any, and otherwise at most ``max_bytes``. There may
-        be fewer batches than would fit. Headers and bodies from disk are checked.
-
-        Raises:
-            IndexOutOfRange: ``first_index`` is before the start of the log.
-            Corrupt: the stored data is damaged.
-            StorageError: the disk cannot be read.
-        """
-        return self._view.slice(first_index, max_bytes)
-
-    def fetch(
-        self, offset: int, max_bytes: int, end_offset: int, max_records: int | None = None
-    ) -> Fetched:
-        """The encoded RECORDS batches from the one that contains ``offset`` on.
-
-        Returns batches with a base offset before ``end_offset`` (the high watermark): at least one
-        if ``offset < end_offset``, and otherwise at most ``max_bytes`` and ``max_records``. Batches
-        of other kinds are left out. If there are only such batches, or compacted ones, ``data`` is
-        empty, and ``next_offset`` tells where to continue. Bodies are not checked, because the
-        consumer does that.
-
-        Raises:
-            OffsetOutOfRange: ``offset`` is before the start of the log or after ``end_offset``.
-            Corrupt: a stored header is damaged.
-            StorageError: the disk cannot be read.
-        """
-        return self._view.fetch(offset, max_bytes, end_offset, max_records)
-
-    def index_of_offset(self, offset: int) -> Index:
-        """Index of the batch that contains the record at ``offset``.
-
-        Raises:
-            OffsetOutOfRange: the log has no such record.
-            Corrupt: a stored header is damaged.
-        """
-        return self._view.index_of_offset(offset)
-
-    def batch_at(self, offset: int) -> Batch:
-        """The batch that contains ``offset``: a GAP if compaction has removed all its records.
-        Errors as ``index_of_offset``, but the body is checked too."""
-        return self._view.batch_at(offset)
+    # Reads that build on the methods of LogView.
 
     def timestamp_of(self, offset: int) -> int:
         """The time of the batch that contains ``offset``. Errors as ``index_of_offset``."""
-        return self._view.preceding_header(self.index_of_offset(offset) + 1).timestamp_ms
-
-    def headers(self, first_index: int) -> Iterator[BatchHeader]:
-        """The headers from ``first_index`` to the present last batch, read on demand.
-
-        Raises:
-            IndexOutOfRange: ``first_index`` is before the start of the log.
-            Corrupt: the stored data is damaged.
-        """
-        return self._view.headers(first_index)
+        return self.preceding_header(self.index_of_offset(offset) + 1).timestamp_ms
 
     def batches(self, first_index: int) -> Iterator[Batch]:
         """The batches from ``first_index`` to the present last one. Errors as ``slice``."""
         return chain.from_iterable(self.stream(first_index))
-
-    def stream(self, first_index: int, first_bytes: int = STREAM_BYTES) -> Iterator[list[Batch]]:
-        """As ``batches``, in lists of about 1 MiB.
-
-        The first list has about ``first_bytes``, and each further one twice as much as the one
-        before. So a reader that may stop early begins with a small one.
-
-        The segment that is being read remains readable to its end, even if it is removed or
-        compacted in the meantime. If the next one is then gone, this raises IndexOutOfRange.
-        """
-        return self._view.stream(first_index, first_bytes)
-
-    def stream_records(
-        self, first_index: int, end_offset: int, first_bytes: int
-    ) -> Iterator[tuple[Fetched, Index]]:
-        """As ``stream``, with the results of ``fetch``, each with the index of the next batch. The
-        caller stops at the result that reaches ``end_offset``."""
-        return self._view.stream_records(first_index, end_offset, first_bytes)
-
-    def batches_before(self, index: int, max_bytes: int) -> list[Batch]:
-        """The batches before ``index``, oldest first. For reading backwards.
-
-        Returns at least one batch if there is any, and otherwise about ``max_bytes``, or
-        ``index_interval_bytes`` if that is more. Errors as ``slice``.
-        """
-        return self._view.batches_before(index, max_bytes)
 
     def scan(
         self, start: int, end: int, wanted: ReadFilter, max_bytes: int = STREAM_BYTES
@@ -227,22 +134,18 @@ class ReadableLog:
         """One step of a filtered read: the matching records among the first offsets of
         ``[start, end)``, which are committed. It reads about ``max_bytes`` at most, and always
         advances. Errors as ``fetch``, but bodies are checked."""
-        return self._view.scanner.forward(start, end, wanted, max_bytes)
+        return self.scanner.forward(start, end, wanted, max_bytes)
 
     def scan_backward(self, start: int, end: int, wanted: ReadFilter) -> "Scanned":
         """As ``scan``, among the last offsets."""
-        return self._view.scanner.backward(start, end, wanted)
+        return self.scanner.backward(start, end, wanted)
 
     def time_spans(self, start: int, end: int) -> list[TimeSpan]:
         """Upper bounds of the event times among the first offsets of ``[start, end)``, which are
         committed. It reads only what no time index covers. Errors as ``scan``."""
-        return self._view.scanner.time_spans(start, end)
+        return self.scanner.time_spans(start, end)
 
     def drop_time_indexes(self) -> None:
         """Free the memory of the time indexes that are saved. May wait for a filtered read."""
-        if self._view.used_scanner is not None:
-            self._view.used_scanner.drop_saved()
-
-    def offset_for_time(self, timestamp_ms: int, end_offset: int) -> Offset:
-        """The first offset with a timestamp of at least ``timestamp_ms``, or ``end_offset``."""
-        return self._view.offset_for_time(timestamp_ms, end_offset)
+        if self.used_scanner is not None:
+            self.used_scanner.drop_saved()

@@ -39,8 +39,8 @@ _NEXT_OFFSET: Final = attrgetter("header.next_offset")
 
 
 class LogView:
-    """The reading half of an open log. ``ReadableLog`` passes its calls on to this class, and
-    documents the methods."""
+    """Finds batches by index, offset or time. ``ReadableLog`` adds the properties of the log, and
+    filtered reads."""
 
     def __init__(self, state: LogState, files: SegmentFiles) -> None:
         self._state = state
@@ -62,10 +62,6 @@ class LogView:
                 self.used_scanner = self.used_scanner or created
         return self.used_scanner
 
-    @property
-    def indexes_rebuilt(self) -> int:
-        return self._files.indexes_rebuilt
-
     def forget_hints(self) -> None:
         """Drop what is cached about the places and times of batches, after a truncation."""
         self._files.forget_hints()
@@ -73,7 +69,11 @@ class LogView:
             self.used_scanner.forget()
 
     def term_at(self, index: int) -> Term:
-        """See :meth:`quorumlog.log.reading.readable.ReadableLog.term_at`."""
+        """The term of batch ``index``, or of the batch before the first one of the log.
+
+        Raises:
+            IndexOutOfRange: ``index`` is not in ``[start_index - 1, last_index]``.
+        """
         while True:
             with self._state.lock:
                 layout = self._layout
@@ -91,7 +91,10 @@ class LogView:
                 return self._lookup.term_at(index)
 
     def size_from(self, index: int) -> tuple[int, int]:
-        """See :meth:`quorumlog.log.reading.readable.ReadableLog.size_from`."""
+        """Approximate number of records, and of bytes, from batch ``index`` to the end.
+
+        Reads no disk. Exact for batches in memory, otherwise an estimate from the average batch.
+        """
         with self._state.lock:
             layout = self._layout
             tail, next_index, end_offset = layout.tail, layout.next_index, layout.end_offset
@@ -122,10 +125,20 @@ class LogView:
         return records, round(known_bytes * lacked / max(known_batches, 1))
 
     def slice(self, first_index: int, max_bytes: int) -> list[Batch]:
-        """See :meth:`quorumlog.log.reading.readable.ReadableLog.slice`."""
-        with self._state.lock:
-            self._state.check_usable()
-            layout = self._layout
+        """Complete batches from ``first_index`` on.
+
+        Returns at least one batch if there is any, and otherwise at most ``max_bytes``. There may
+        be fewer batches than would fit. Headers and bodies from disk are checked.
+
+        Raises:
+            IndexOutOfRange: ``first_index`` is before the start of the log.
+            Corrupt: the stored data is damaged.
+            StorageError: the disk cannot be read.
+        """
+        state, layout = self._state, self._layout
+        with state.lock:
+            if state.is_closed or state.fence_reason is not None:
+                state.check_usable()
             if first_index >= layout.next_index:
                 return []
             if first_index < layout.segments[0].first_index:
@@ -150,20 +163,39 @@ class LogView:
             return Offset(where.entry.base_offset)
 
     def fetch(
-        self, offset: int, max_bytes: int, end_offset: int, max_records: int | None
+        self, offset: int, max_bytes: int, end_offset: int, max_records: int | None = None
     ) -> Fetched:
-        """See :meth:`quorumlog.log.reading.readable.ReadableLog.fetch`."""
-        with self._state.lock:
-            self._state.check_usable()
-            layout = self._layout
-            end_offset = min(end_offset, layout.end_offset)
-            if not self._state.start_offset <= offset <= end_offset:
-                raise OffsetOutOfRange(offset, self._state.start_offset, end_offset)
+        """The encoded RECORDS batches from the one that contains ``offset`` on.
+
+        Returns batches with a base offset before ``end_offset`` (the high watermark): at least one
+        if ``offset < end_offset``, and otherwise at most ``max_bytes`` and ``max_records``. Batches
+        of other kinds are left out. If there are only such batches, or compacted ones, ``data`` is
+        empty, and ``next_offset`` tells where to continue. Bodies are not checked, because the
+        consumer does that.
+
+        Raises:
+            OffsetOutOfRange: ``offset`` is before the start of the log or after ``end_offset``.
+            Corrupt: a stored header is damaged.
+            StorageError: the disk cannot be read.
+        """
+        state, layout = self._state, self._layout
+        with state.lock:
+            if state.is_closed or state.fence_reason is not None:
+                state.check_usable()
+            if end_offset > layout.end_offset:
+                end_offset = layout.end_offset
+            if not state.start_offset <= offset <= end_offset:
+                raise OffsetOutOfRange(offset, state.start_offset, end_offset)
             if offset == end_offset:
                 return Fetched(b"", Offset(offset))
-            index = layout.tail.find_offset(offset)
+            tail = layout.tail
+            # A consumer that keeps up asks for the last batch.
+            newest = tail.batches[-1:]
+            if newest and newest[0].header.base_offset <= offset:
+                return _fetched(newest, end_offset, max_records)
+            index = tail.find_offset(offset)
             if index is not None:
-                batches = layout.tail.slice(index, layout.next_index - 1, max_bytes)
+                batches = tail.slice(index, layout.next_index - 1, max_bytes)
                 return _fetched(batches, end_offset, max_records)
         opened, where = self._lookup.at_offset(offset, is_near_enough=True)
         with opened:
@@ -194,7 +226,12 @@ class LogView:
         return Fetched(data, rest.next_offset, fetched.is_plain and rest.is_plain)
 
     def index_of_offset(self, offset: int) -> Index:
-        """See :meth:`quorumlog.log.reading.readable.ReadableLog.index_of_offset`."""
+        """Index of the batch that contains the record at ``offset``.
+
+        Raises:
+            OffsetOutOfRange: the log has no such record.
+            Corrupt: a stored header is damaged.
+        """
         with self._state.lock:
             self._state.check_usable()
             layout = self._layout
@@ -211,7 +248,8 @@ class LogView:
             return Index(where.first_index)
 
     def batch_at(self, offset: int) -> Batch:
-        """See :meth:`quorumlog.log.reading.readable.ReadableLog.batch_at`."""
+        """The batch that contains ``offset``: a GAP if compaction has removed all its records.
+        Errors as ``index_of_offset``, but the body is checked too."""
         with self._state.lock:
             self._state.check_usable()
             layout = self._layout
@@ -223,7 +261,12 @@ class LogView:
         return self._lookup.batch_at(offset)
 
     def headers(self, first_index: int) -> Iterator[BatchHeader]:
-        """See :meth:`quorumlog.log.reading.readable.ReadableLog.headers`."""
+        """The headers from ``first_index`` to the present last batch, read on demand.
+
+        Raises:
+            IndexOutOfRange: ``first_index`` is before the start of the log.
+            Corrupt: the stored data is damaged.
+        """
         index = Index(first_index)
         last_index = self._layout.next_index - 1
         while index <= last_index:
@@ -238,8 +281,15 @@ class LogView:
                     yield plain_header(header) if header.flags else header
                     index = header.next_index
 
-    def stream(self, first_index: int, first_bytes: int) -> Iterator[list[Batch]]:
-        """See :meth:`quorumlog.log.reading.readable.ReadableLog.stream`."""
+    def stream(self, first_index: int, first_bytes: int = STREAM_BYTES) -> Iterator[list[Batch]]:
+        """As ``batches``, in lists of about 1 MiB.
+
+        The first list has about ``first_bytes``, and each further one twice as much as the one
+        before. So a reader that may stop early begins with a small one.
+
+        The segment that is being read remains readable to its end, even if it is removed or
+        compacted in the meantime. If the next one is then gone, this raises IndexOutOfRange.
+        """
         index = Index(first_index)
         last_index = self._layout.next_index - 1
         max_bytes = min(first_bytes, STREAM_BYTES)
@@ -262,7 +312,8 @@ class LogView:
     def stream_records(
         self, first_index: int, end_offset: int, first_bytes: int
     ) -> Iterator[tuple[Fetched, Index]]:
-        """See :meth:`quorumlog.log.reading.readable.ReadableLog.stream_records`."""
+        """As ``stream``, with the results of ``fetch``, each with the index of the next batch. The
+        caller stops at the result that reaches ``end_offset``."""
         index = Index(first_index)
         last_index = self._layout.next_index - 1
         max_bytes = min(first_bytes, STREAM_BYTES)
@@ -284,7 +335,11 @@ class LogView:
                     max_bytes = min(2 * max_bytes, STREAM_BYTES)
 
     def batches_before(self, index: int, max_bytes: int) -> list[Batch]:
-        """See :meth:`quorumlog.log.reading.readable.ReadableLog.batches_before`."""
+        """The batches before ``index``, oldest first. For reading backwards.
+
+        Returns at least one batch if there is any, and otherwise about ``max_bytes``, or
+        ``index_interval_bytes`` if that is more. Errors as ``slice``.
+        """
         with self._state.lock:
             self._state.check_usable()
             tail = self._layout.tail
@@ -307,7 +362,7 @@ class LogView:
             return batches
 
     def offset_for_time(self, timestamp_ms: int, end_offset: int) -> Offset:
-        """See :meth:`quorumlog.log.reading.readable.ReadableLog.offset_for_time`."""
+        """The first offset with a timestamp of at least ``timestamp_ms``, or ``end_offset``."""
         while True:
             # Repeated if segments are deleted in the meantime, because then the result is after
             # them.
@@ -399,11 +454,10 @@ class LogView:
 
 def _fetched(batches: list[Batch], end_offset: int, max_records: int | None) -> Fetched:
     """As :func:`quorumlog.log.reading.reader.read_records`, for batches in memory."""
-    last = batches[-1].header
     if max_records is not None:
         full_offset = batches[0].header.base_offset + max_records
         batches = batches[: bisect_right(batches, full_offset, lo=1, key=_NEXT_OFFSET)]
-    if last.base_offset >= end_offset:
+    if batches[-1].header.base_offset >= end_offset:
         batches = batches[: bisect_left(batches, end_offset, lo=1, key=_BASE_OFFSET)]
     parts: list[Buffer] = []
     is_plain = True
@@ -416,4 +470,5 @@ def _fetched(batches: list[Batch], end_offset: int, max_records: int | None) -> 
                 continue
         parts.append(batch.head)
         parts.append(batch.body)
-    return Fetched(b"".join(parts), batches[-1].header.next_offset, is_plain)
+    last = batches[-1].header
+    return Fetched(b"".join(parts), Offset(last.base_offset + last.record_count), is_plain)

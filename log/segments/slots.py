@@ -82,7 +82,10 @@ class SlotPair:
         """
         self._number += 1
         try:
-            self._write(file, payload)
+            head = _HEAD.pack(self._magic, self._number) + payload
+            slot = head + _CRC.pack(crc32c(head))
+            for place in self._copies[self._number % 2]:
+                file.write_at(place, [slot])
         except BaseException:
             # The next store overwrites the incomplete slot, and not the valid one.
             self._number -= 1
@@ -94,13 +97,12 @@ class SlotPair:
         After a failed sync, a page may be readable and clean without being on disk. This makes the
         next sync write it. It also repairs a damaged copy.
         """
-        self._write(file, payload)
-
-    def _write(self, file: File, payload: bytes) -> None:
-        head = _HEAD.pack(self._magic, self._number) + payload
-        slot = head + _CRC.pack(crc32c(head))
-        for place in self._copies[self._number % 2]:
-            file.write_at(place, [slot])
+        number = self._number
+        try:
+            self._number -= 1
+            self.store(file, payload)
+        finally:
+            self._number = number
 
     def _decode(self, raw: bytes) -> tuple[int, bytes] | None:
         if len(raw) < self.slot_bytes:

@@ -4,10 +4,10 @@ start."""
 import sys
 from collections.abc import Callable
 from threading import Lock
+from typing import TypeVar
 
 from quorumlog.errors import DiskFull, IncompleteLog, QuorumlogError
-from quorumlog.log.config import FSYNC_ALWAYS, FSYNC_INTERVAL, FSYNC_NEVER
-from quorumlog.log.format.batch import BatchHeader, Draft
+from quorumlog.log.config import FSYNC_ALWAYS, FSYNC_INTERVAL
 from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.log.memory.pending import (
     AppendWork,
@@ -24,6 +24,8 @@ from quorumlog.log.writing.presence import Presence
 from quorumlog.log.writing.writer import SegmentWriter
 from quorumlog.signal_handlers import IgnoredOSErrors
 from quorumlog.types import Index, Offset, Term
+
+T = TypeVar("T")
 
 
 @fast_dataclass(frozen=True, slots=True)
@@ -51,6 +53,9 @@ class Flusher:
         self._files = files
         self._lock = Lock()
         self._reach = Flushed(state.layout.written_index, state.layout.last_term)
+        self._limits = Limits(state.commit_floor, state.start_offset)
+        """As they were when the work was taken."""
+        self._syncs_always = state.config.fsync == FSYNC_ALWAYS
         self.sync_due_s: float | None = None
 
     def truncated(self, last_index: Index, last_term: Term) -> None:
@@ -64,48 +69,24 @@ class Flusher:
     def flush(self, *, sync: bool = False) -> Flushed:
         """See :meth:`quorumlog.log.log.Log.flush`. With ``sync``, fdatasync is called in any
         case."""
+        state, layout = self._state, self._state.layout
         with self._lock:
-            with self._state.lock:
-                self._state.check_usable()
-                limits = self._take_work()
-            if self._state.clock.monotonic_s() >= self.presence.due_s:
-                self._guarded(self.presence.check)
-            self._guarded(lambda: self._perform(limits, sync))
-            with self._state.lock:
-                self._state.layout.written(self._reach.last_index)
+            with state.lock:
+                if state.is_closed or state.fence_reason is not None:
+                    state.check_usable()
+                self._take_work()
+            if state.clock.monotonic_s() >= self.presence.due_s:
+                self._guarded(Presence.check, self.presence)
+            self._guarded(self._perform, sync or self._syncs_always)
+            with state.lock:
+                layout.written(self._reach.last_index)
                 return self._reach
-
-    def write_through(self, draft: Draft) -> BatchHeader | None:
-        """See :meth:`quorumlog.log.log.Log.write_through`."""
-        state, writer = self._state, self._writer
-        layout = state.layout
-        with self._lock:
-            now_s = state.clock.monotonic_s()
-            if now_s >= self.presence.due_s:
-                return None
-            if state.config.fsync != FSYNC_NEVER and (
-                self.sync_due_s is None or now_s >= self.sync_due_s
-            ):
-                return None
-            with state.lock:
-                state.check_usable()
-                if writer.durable_start != state.start_offset:
-                    return None
-                work = layout.append_and_take(draft, state.clock.wall_ms())
-            if work is None:
-                return None
-            self._guarded(lambda: writer.append(work))
-            header = work.batches[0].header
-            with state.lock:
-                layout.written_alone(header.index)
-                state.commit_floor = header.index
-            return header
 
     def check_open_segment(self) -> None:
         """See :meth:`quorumlog.log.log.Log.check_open_segment`."""
         with self._lock:
             self._state.check_usable()
-            self._guarded(self.presence.check)
+            self._guarded(Presence.check, self.presence)
 
     def abandon(self) -> None:
         """See :meth:`quorumlog.log.log.Log.abandon`."""
@@ -126,12 +107,12 @@ class Flusher:
                 if self._state.is_closed:
                     return
                 self._state.is_closed = True
-                limits = self._take_work()
+                self._take_work()
             try:
                 if self._state.fence_reason is not None:
                     self._writer.abandon()
                 else:
-                    self._guarded(lambda: self._finish(limits))
+                    self._guarded(self._finish, self._limits)
             finally:
                 self._files.close()
 
@@ -154,7 +135,7 @@ class Flusher:
                 start_offset = min(start_offset, kept.next_offset)
             limits = Limits(floor, min(start_offset, self._writer.next_offset))
             if self._writer.durable_start < limits.start_offset:
-                self._guarded(lambda: self._writer.sync_mark(limits))
+                self._guarded(self._writer.sync_mark, limits)
             return self._writer.durable_start
 
     def reserve_space(self) -> None:
@@ -168,91 +149,69 @@ class Flusher:
                 with IgnoredOSErrors():
                     self._writer.extend(end)
 
-    @property
-    def is_start_durable(self) -> bool:
-        """Whether the start offset of the log is on disk."""
-        return self._writer.durable_start == self._state.start_offset
-
-    @property
-    def is_space_short(self) -> bool:
-        """See :attr:`quorumlog.log.log.Log.is_space_short`."""
-        return self._writer.is_space_short
-
-    @property
-    def synced_index(self) -> Index:
-        """All batches through this index are on stable storage."""
-        return self._writer.synced_index
-
-    def has_more_to_sync(self) -> bool:
-        """Whether the next flush has to sync the start offset, or writes of earlier flushes, which
-        may be many."""
-        if self._writer.durable_start != self._state.start_offset:
-            return True
-        if self._writer.is_synced:
-            return False
-        due_s = self.sync_due_s
-        is_due = due_s is not None and self._state.clock.monotonic_s() >= due_s
-        return is_due or self._state.config.fsync == FSYNC_ALWAYS
-
-    def _take_work(self) -> Limits:
-        layout = self._state.layout
+    def _take_work(self) -> None:
+        """Take all pending work, to perform it now. The caller holds the lock of the state."""
+        state, layout, limits = self._state, self._state.layout, self._limits
         self._reach = Flushed(Index(layout.next_index - 1), layout.last_term)
+        limits.commit_floor, limits.start_offset = state.commit_floor, state.start_offset
         layout.take_work()
-        return Limits(self._state.commit_floor, self._state.start_offset)
 
     def _finish(self, limits: Limits) -> None:
         try:
             self.presence.before_close()
-            self._perform(limits, sync=True)
+            self._perform(sync=True)
         except BaseException:
             self._writer.abandon()
             raise
         self._writer.finish(limits, self._state.layout.segments[-1].index)
 
-    def _perform(self, limits: Limits, sync: bool) -> None:
-        """Do the taken work. Then sync if the ``fsync`` setting or ``sync`` requires it.
+    def _perform(self, sync: bool) -> None:
+        """Do the taken work. Then sync if ``sync`` or the interval requires it.
 
         On a full disk, the work that was done is synced too. It does not wait for space with the
         rest.
         """
+        writer, taken = self._writer, self._state.layout.taken
         try:
-            self._do(limits)
+            while taken:
+                work = taken[0]
+                if not isinstance(work, AppendWork):
+                    self._change_files(work)
+                # It is already done if an interruption ended the last flush right after it.
+                elif work is not writer.done:
+                    writer.append(work)
+                del taken[0]
         except OSError as error:
-            if is_full(error):
-                self._sync_if_due(self._limits_for_files(limits), sync)
+            if is_full(error) and (sync or self._is_interval_over()):
+                writer.sync(self._limits_for_files())
+                self.sync_due_s = None
             raise
-        self._sync_if_due(limits, sync)
-        if self._writer.durable_start != limits.start_offset:
-            self._writer.sync_mark(limits)
+        if sync or self._is_interval_over():
+            writer.sync(self._limits)
+            self.sync_due_s = None
+        if writer.durable_start != self._limits.start_offset:
+            writer.sync_mark(self._limits)
 
-    def _do(self, limits: Limits) -> None:
-        work = self._state.layout.taken
-        for_files = self._limits_for_files(limits)
-        while work:
-            each = work[0]
-            # It is already done if an interruption ended the last flush right after it.
-            if each is not self._writer.done:
-                if not isinstance(each, AppendWork):
-                    self.presence.check()  # a deleted file cannot be put back once it is closed
-                self._writer.perform(each, for_files)
-            if isinstance(each, RollWork):
-                self._release_index(each)
-            elif isinstance(each, TruncateWork):
-                for segment in (each.segment, *each.removed):
-                    self._files.forget(segment.path)
-            elif isinstance(each, RemakeWork):
-                self._files.forget(each.segment.path)
-            del work[0]
-            if isinstance(each, TruncateWork):
-                for_files = self._limits_for_files(limits)
+    def _change_files(self, work: RollWork | TruncateWork | RemakeWork) -> None:
+        """Do the work, unless an interrupted flush has done it, and let the readers follow."""
+        if work is not self._writer.done:
+            self.presence.check()  # a deleted file cannot be put back once it is closed
+            self._writer.perform(work, self._limits_for_files())
+        if isinstance(work, RollWork):
+            self._release_index(work)
+        elif isinstance(work, TruncateWork):
+            for segment in (work.segment, *work.removed):
+                self._files.forget(segment.path)
+        else:
+            self._files.forget(work.segment.path)
 
-    def _limits_for_files(self, limits: Limits) -> Limits:
-        """``limits``, without the batches that the rest of the taken work truncates.
+    def _limits_for_files(self) -> Limits:
+        """The limits, without the batches that the rest of the taken work truncates.
 
         The owner may have committed the batches that replace them. With that floor in a mark, the
         truncated batches would count as committed after a crash.
         """
-        kept = last_kept_by(self._state.layout.taken)
+        limits, kept = self._limits, last_kept_by(self._state.layout.taken)
         if kept is None:
             return limits
         is_start_kept = limits.start_offset <= kept.next_offset
@@ -261,24 +220,20 @@ class Flusher:
             limits.start_offset if is_start_kept else self._writer.durable_start,
         )
 
-    def _sync_if_due(self, limits: Limits, sync: bool) -> None:
-        if self._writer.is_synced:
-            self.sync_due_s = None
-        elif sync or self._is_sync_due():
-            self._writer.sync(limits)
-            self.sync_due_s = None
-
-    def _is_sync_due(self) -> bool:
+    def _is_interval_over(self) -> bool:
+        """Whether no write may wait for its sync any longer. The first one starts the interval."""
         config = self._state.config
+        if self._writer.is_synced:
+            return True
         if config.fsync != FSYNC_INTERVAL:
-            return config.fsync == FSYNC_ALWAYS
+            return False
         now_s = self._state.clock.monotonic_s()
         if self.sync_due_s is None:
             self.sync_due_s = now_s + config.fsync_interval_s
         return now_s >= self.sync_due_s
 
-    def _guarded(self, action: Callable[[], None]) -> None:
-        """Run ``action``. Convert errors of the disk to DiskFull, or fence the log.
+    def _guarded(self, action: Callable[[T], None], argument: T) -> None:
+        """Call ``action``. Convert errors of the disk to DiskFull, or fence the log.
 
         After an exception of a signal handler, the next flush continues the taken work. But if the
         exception interrupted the handling of a disk error, the contents of the disk are unknown,
@@ -286,7 +241,7 @@ class Flusher:
         """
         outer = sys.exception()
         try:
-            action()
+            action(argument)
         except OSError as error:
             if is_interruption(error):
                 self._fence_if_disk_failed(error, outer)

@@ -22,7 +22,8 @@ segments that are not in the list."""
 
 
 class SegmentListUpdater:
-    """Is notified after each flush and after the close, on the same thread."""
+    """Is notified after the close, and after each flush while ``noted`` is not the last segment,
+    on the same thread."""
 
     def __init__(
         self,
@@ -37,7 +38,7 @@ class SegmentListUpdater:
         self._state = state
         self._maintenance = maintenance
         self._writer = writer
-        self._noted: Segment = state.layout.segments[-1]
+        self.noted: Segment = state.layout.segments[-1]
         """According to the list, this segment has batches on disk."""
         self._listed = state.layout.segments
         """The segments when the log was opened. They are in the list."""
@@ -50,12 +51,12 @@ class SegmentListUpdater:
     def flushed(self) -> None:
         """Record a new segment in the list, once it has batches that must not be lost."""
         last = self._state.layout.segments[-1]
-        if last is self._noted or self._writer.synced_index < last.first_index:
+        if last is self.noted or self._writer.synced_index < last.first_index:
             return
         durable_index = self._durable_index()
         if durable_index < last.first_index:
             return
-        self._noted = last
+        self.noted = last
         self._unlisted += 1
         if self._unlisted < SEGMENTS_BETWEEN or not self._save():
             save_durable_index(self._disk, self._state.directory, durable_index)

@@ -1,6 +1,6 @@
 """Writes, syncs, seals and truncates segment files.
 
-The flusher passes each piece of pending *work* to ``SegmentWriter.perform``: a write of batches,
+The flusher passes each piece of pending *work* to a ``SegmentWriter``: a write of batches,
 a *roll* (the last segment is sealed, and a new one begun), or a truncation. After a sync the writer
 stores the *mark* of the segment, which says up to which byte it is durable. With the mark, the next
 open can tell a torn end, which it cuts off, from damage. So a mark never covers unsynced bytes.
@@ -41,7 +41,8 @@ from quorumlog.log.segments.segment import (
     DATA_START,
     PREALLOCATION_STEP_BYTES,
     Segment,
-    first_mark,
+    header_at_mark,
+    header_before,
     reserve_segment,
     write_first_pages,
 )
@@ -125,17 +126,16 @@ class SegmentWriter:
         """The term of the last written batch."""
         return self._last.term
 
-    def perform(self, work: Work, limits: Limits) -> None:
-        """Perform one piece of work. ``limits`` are the values for marks.
+    def perform(self, work: RollWork | TruncateWork | RemakeWork, limits: Limits) -> None:
+        """Perform work that changes more than the end of a file. ``limits`` are the values for
+        marks.
 
         Raises:
             SyncFailed: a sync has failed, so the contents of the files are unknown.
             OSError: another error. The work is undone or incomplete, and can be repeated.
         """
         self._limits = limits
-        if isinstance(work, AppendWork):
-            self.append(work)
-        elif isinstance(work, RollWork):
+        if isinstance(work, RollWork):
             self._roll(work)
         elif isinstance(work, RemakeWork):
             self.identity = None
@@ -151,7 +151,7 @@ class SegmentWriter:
         if not self.is_synced:
             self._sync(self._file)
             self.synced_index = Index(self.next_index - 1)
-            self._store_mark()
+            self._marks.store(self._file, self._mark_behind(self._last, self._byte_position))
             self.is_synced = True
 
     def sync_mark(self, limits: Limits) -> None:
@@ -161,7 +161,7 @@ class SegmentWriter:
         self._sync(self._file)
         self._store_mark()
         self._sync(self._file)
-        self.durable_start = self._start(self._last.next_offset)
+        self.durable_start = self._mark().start_offset
 
     def finish(self, limits: Limits, index: SparseIndex | None) -> None:
         """Sync, free preallocated space, mark the log as closed, and close the file."""
@@ -210,7 +210,7 @@ class SegmentWriter:
         deleted.close()
 
     def append(self, work: AppendWork) -> None:
-        """As ``perform``. This work stores no mark, so it needs no limits."""
+        """Write batches. Raises as ``perform``."""
         if work.segment is not self._segment or work.byte_position != self._byte_position:
             raise InvariantViolation(
                 f"{work.segment.path}: cannot write at {work.byte_position}, because "
@@ -383,11 +383,11 @@ class SegmentWriter:
             marks = MarkPages()
             mark = marks.load(file)
             if mark is not None:
-                floor = Index(min(self._limits.commit_floor, mark.index))
+                new = self._mark_behind(header_at_mark(mark), mark.byte_position)
                 self._sync(file)
                 marks.store(
                     file,
-                    replace(mark, commit_floor=floor, start_offset=self._start(mark.next_offset)),
+                    replace(mark, commit_floor=new.commit_floor, start_offset=new.start_offset),
                 )
                 self._sync(file)
         finally:
@@ -405,7 +405,7 @@ class SegmentWriter:
         before = self._file
         next_index = last.next_index
         synced_index = Index(next_index - 1)
-        start_offset = self._start(last.next_offset)
+        start_offset = self._mark_behind(last, byte_position).start_offset
         allocated_bytes = file.size_bytes()
         identity = self._identity_of(work.segment.path)
         (
@@ -425,37 +425,31 @@ class SegmentWriter:
             return self._disk.identity_of(path)
         return None
 
-    def _floor(self, next_index: int) -> Index:
-        return Index(min(self._limits.commit_floor, next_index - 1))
-
-    def _start(self, next_offset: int) -> Offset:
-        """The start offset for a mark. Records may be deleted before this replica has written them,
-        if other replicas have committed them. Then the last durable start offset is used."""
-        start_offset = self._limits.start_offset
-        return start_offset if start_offset <= next_offset else self.durable_start
-
     def _mark(self) -> Mark:
         """The mark of the written batches, which are synced."""
         return self._mark_behind(self._last, self._byte_position)
 
     def _first_mark(self, header: SegmentHeader) -> Mark:
-        return first_mark(header, self._floor(header.first_index), self._start(header.base_offset))
+        return self._mark_behind(header_before(header), DATA_START)
 
     def _mark_behind(
         self, last: BatchHeader, byte_position: int, *, is_closed: bool = False
     ) -> Mark:
-        next_index = last.index + last.index_count
+        last_index = Index(last.index + last.index_count - 1)
         next_offset = Offset(last.base_offset + last.record_count)
-        return Mark(
-            Index(next_index - 1),
+        floor, start_offset = self._limits.commit_floor, self._limits.start_offset
+        mark = Mark(
+            last_index,
             byte_position,
             next_offset,
             last.term,
             last.timestamp_ms,
-            self._floor(next_index),
-            self._start(next_offset),
-            is_closed=is_closed,
+            floor if floor < last_index else last_index,
+            # Records may be deleted before this replica has written them, if other replicas have
+            # committed them.
+            start_offset if start_offset <= next_offset else self.durable_start,
         )
+        return replace(mark, is_closed=True) if is_closed else mark
 
     def _store_mark(self, *, is_closed: bool = False) -> None:
         mark = self._mark_behind(self._last, self._byte_position, is_closed=is_closed)

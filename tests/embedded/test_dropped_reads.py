@@ -12,7 +12,7 @@ def test_a_read_is_collected_while_its_thread_looks_for_a_segment(tmp_path):
         for _ in range(100):
             log.append(bytes(10_000))
     with quorumlog.open(tmp_path) as log:
-        files = log._log._view._lookup._files
+        files = log._log._lookup._files
         cycle = [log._log.stream(1)]
         cycle.append(cycle)
         next(cycle[0])

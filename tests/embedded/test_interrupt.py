@@ -210,7 +210,9 @@ def test_an_interrupted_append_is_in_the_log_at_most_once(filling: int, fsync: s
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_flushed_next", [False, True])
-def test_an_interrupted_write_through_is_in_the_log_at_most_once(is_flushed_next: bool) -> None:
+def test_an_interrupted_unsynced_append_is_in_the_log_at_most_once(
+    is_flushed_next: bool,
+) -> None:
     config = LogConfig(tail_cache_bytes=100, fsync="never")
 
     def interrupt(at: int) -> Interruption:

@@ -183,7 +183,7 @@ def _check_time_index(data: bytes) -> None:
     file.truncate(0)
     file.write_at(0, [data])
     file.sync()
-    log._view.scanner.forget()
+    log.scanner.forget()
     expect(log.scan(0, 3, ReadFilter(1002)).offset > 0, "a scan advances with any index")
     expect(log.scan_backward(0, 3, ReadFilter(1002)).offset < 3, "it also does backwards")
 

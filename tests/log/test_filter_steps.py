@@ -158,7 +158,7 @@ def test_a_checksum_that_is_wrong_only_once_is_corruption_too(monkeypatch):
     log = committed(open_log(SimDisk(Random(0)), ON_DISK), single_records(3))
     fetched = log.fetch(0, 1, 3)
     flipped = fetched._replace(data=bytes(fetched.data)[:-1] + b"?")
-    monkeypatch.setattr(log._view, "fetch", lambda *_: flipped)
+    monkeypatch.setattr(log, "fetch", lambda *_: flipped)
     with pytest.raises(Corrupt) as raised:
         log.scan(0, 3, ReadFilter(key=b"7"))
     assert raised.value.position == DATA_START

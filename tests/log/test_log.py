@@ -237,7 +237,7 @@ def test_open_read_handles_are_bounded() -> None:
     for reader in readers:
         next(reader)
     assert all(len(list(reader)) > 0 for reader in readers[:-1])
-    assert len(log._view._files._opened) <= 2
+    assert len(log._files._opened) <= 2
     log.close()
 
 

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from quorumlog._dataclasses import dataclass
 from quorumlog.embedded.watches import Watches
 from quorumlog.errors import DiskFull, WrongContext, WrongExpectedOffset
-from quorumlog.log.format.batch import BatchHeader, Draft
+from quorumlog.log.format.batch import Batch, Draft
 from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.log import Log
 from quorumlog.ports import Clock
@@ -30,6 +30,9 @@ if TYPE_CHECKING:
     from quorumlog.log.key_index.appends import KeyedAppends, PreparedBatch
 
 _FIRST_TERM = 1
+_KEPT_BATCHES: Final = 256
+"""A thread that appends alone leaves up to twice this many batches in memory. Tens of thousands of
+small ones would keep the garbage collector busy."""
 
 ONLY_INCARNATION: Final = 1
 """For a :class:`Receipt`. What a store knows of an embedded log ends when the log is closed."""
@@ -77,17 +80,8 @@ class GroupCommit:
         flush_mutex: held by the thread that flushes. Lock order: a gate, then this, then ``mutex``.
     """
 
-    def __init__(
-        self,
-        log: Log,
-        clock: Clock,
-        on_written: Callable[[], None],
-        *,
-        writes_through: bool = False,
-    ) -> None:
-        """``on_written`` is called after each flush that wrote something. ``writes_through``: most
-        flushes do not call fdatasync."""
-        self._writes_through = writes_through
+    def __init__(self, log: Log, clock: Clock, on_written: Callable[[], None]) -> None:
+        """``on_written`` is called after each flush that wrote something."""
         self._log = log
         self._clock = clock
         self._on_written = on_written
@@ -150,41 +144,20 @@ class GroupCommit:
                     reraise_interruption(error)
 
     def append(self, draft: Draft, expected_end: int | None) -> Offset:
-        """As ``submit`` and ``commit``, for a log without a key index.
-
-        Without an fdatasync there is little to share. So a thread that is alone writes its batch at
-        once, without a ticket.
-        """
-        if self._writes_through and not (self.flush_mutex.locked() or self.mutex.locked()):
-            with self.flush_mutex:
-                try:
-                    with self.mutex:
-                        header = self._write_through(draft, expected_end)
-                except DiskFull as error:
-                    self._full = error
-                    self._roll_back(error)
-                    raise _rolled_back(error) from None
-                except BaseException:
-                    # The batch may be visible already, and its followers not notified.
-                    self.wake_followers()
-                    raise
-                if header is not None:
-                    self._on_written()
-                    return header.base_offset
-        return self.commit(self.submit(draft, expected_end))
-
-    def _write_through(self, draft: Draft, expected_end: int | None) -> BatchHeader | None:
-        """Write ``draft`` and make it visible. None: it needs a ticket, and nothing was changed."""
-        if self._waiting or self._full is not None:
-            return None
-        if expected_end is not None and expected_end != self._log.end_offset:
-            return None
-        header = self._log.write_through(draft)
-        if header is not None:
-            self.durable_end, self.durable_index = header.next_offset, header.index
-            if self._followers:
-                self.wake_followers()
-        return header
+        """As ``submit`` and ``commit``, for a log without a key index. A thread that is alone
+        flushes at once, so it needs no ticket."""
+        if self._waiting or self.flush_mutex.locked() or self.mutex.locked():
+            return self.commit(self.submit(draft, expected_end))
+        with self.flush_mutex:
+            with self.mutex:
+                batch = self._stamp(draft, expected_end)
+                self._log.append([batch])
+            full, header = self._flush(), batch.header
+            if full is not None:
+                raise _rolled_back(full)
+            if header.index % _KEPT_BATCHES == 0:
+                self._log.expire_before(header.index - _KEPT_BATCHES)
+        return header.base_offset
 
     def submit(
         self,
@@ -212,14 +185,7 @@ class GroupCommit:
                 if check is not None:
                     check(prepared)
                 draft, _, versions = prepared
-            elif expected_end is not None and log.end_offset != expected_end:
-                raise WrongExpectedOffset(argument(expected_end), log.end_offset)
-            batch = draft.stamp(
-                log.next_index,
-                max(log.last_term, _FIRST_TERM),
-                log.end_offset,
-                max(self._clock.wall_ms(), log.last_timestamp_ms),
-            )
+            batch = self._stamp(draft, expected_end)
             header = batch.header
             ticket = Ticket(header.index, header.base_offset, header.next_offset, self._gate)
             ticket.versions, ticket.timestamp_ms = versions, header.timestamp_ms
@@ -236,6 +202,16 @@ class GroupCommit:
             if self.keyed is not None:
                 self.keyed.appended(batch)
         return ticket
+
+    def _stamp(self, draft: Draft, expected_end: int | None) -> Batch:
+        """The next batch of the log. The caller holds ``mutex``."""
+        end, now_ms = self._log.end, self._clock.wall_ms()
+        if expected_end is not None and end.end_offset != expected_end:
+            raise WrongExpectedOffset(argument(expected_end), end.end_offset)
+        timestamp_ms = now_ms if now_ms > end.last_timestamp_ms else end.last_timestamp_ms
+        return draft.stamp(
+            end.next_index, end.last_term or _FIRST_TERM, end.end_offset, timestamp_ms
+        )
 
     def _prepare(
         self,
@@ -301,19 +277,21 @@ class GroupCommit:
                 "flag in the handler, and write after it has returned"
             )
 
-    def _flush(self) -> None:
-        """Flush. The caller holds ``flush_mutex``."""
-        gate = Lock()
-        with self.mutex:
-            self._gate = gate
+    def _flush(self) -> DiskFull | None:
+        """Flush, or roll the appends back and return why. The caller holds ``flush_mutex``."""
+        if self._waiting:
+            gate = Lock()
+            with self.mutex:
+                self._gate = gate
         if self._full is None:
             try:
                 flushed = self._log.flush()
             except DiskFull as error:
                 self._full = error
-        if self._full is not None:
-            self._roll_back(self._full)
-            return
+        full = self._full
+        if full is not None:
+            self._roll_back(full)
+            return full
         self._log.advance_commit_floor(flushed.last_index)
         try:
             self._settle(flushed.last_index)
@@ -323,6 +301,7 @@ class GroupCommit:
             self._settle(flushed.last_index)
             raise
         self._on_written()
+        return None
 
     def _settle(self, last_index: int) -> None:
         """Mark the appends through ``last_index`` as durable, and notify the threads that wait for
@@ -335,9 +314,10 @@ class GroupCommit:
                 self.durable_end, self.durable_index = ticket.end_offset, ticket.index
                 ticket.is_done = True
                 waiting.popleft()
-            if self.durable_index < last_index == self._log.last_index:
-                # An append without a ticket was interrupted.
-                self.durable_end, self.durable_index = self._log.end_offset, last_index
+            if self.durable_index < last_index:
+                # The last append had no ticket. All that came during the flush have one.
+                end_offset = waiting[0].base_offset if waiting else self._log.end.end_offset
+                self.durable_end, self.durable_index = end_offset, last_index
             if self._followers:
                 self.wake_followers()
 

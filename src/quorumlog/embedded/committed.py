@@ -57,18 +57,18 @@ class CommittedLog(Log):
         return [self._outcomes.for_readers(batch) for batch in batches]
 
     def slice(self, first_index: int, max_bytes: int) -> list[Batch]:
-        return self.as_read(self._view.slice(first_index, max_bytes))
+        return self.as_read(super().slice(first_index, max_bytes))
 
     def batch_at(self, offset: int) -> Batch:
-        batch = self._view.batch_at(offset)
+        batch = super().batch_at(offset)
         return self.as_read([batch])[0] if batch.header.flags else batch
 
     def stream(self, first_index: int, first_bytes: int = STREAM_BYTES) -> Iterator[list[Batch]]:
-        for batches in self._view.stream(first_index, first_bytes):
+        for batches in super().stream(first_index, first_bytes):
             yield self.as_read(batches)
 
     def batches_before(self, index: int, max_bytes: int) -> list[Batch]:
-        return self.as_read(self._view.batches_before(index, max_bytes))
+        return self.as_read(super().batches_before(index, max_bytes))
 
     def scan(
         self, start: int, end: int, wanted: ReadFilter, max_bytes: int = STREAM_BYTES
@@ -85,7 +85,7 @@ class CommittedLog(Log):
         while True:
             # Repeated if retention deletes the next segment in the meantime.
             with suppress(IndexOutOfRange):
-                lists = self._view.stream(max(next_index, self.start_index), STREAM_BYTES)
+                lists = super().stream(max(next_index, self.start_index), STREAM_BYTES)
                 for batch in chain.from_iterable(lists):
                     outcomes.add(batch)
                     next_index = batch.header.next_index

@@ -40,7 +40,7 @@ from quorumlog.errors import (
     TimedOut,
     WrongContext,
 )
-from quorumlog.log.config import FSYNC_ALWAYS, FSYNC_INTERVAL, MIN_SEGMENT_BYTES, LogConfig
+from quorumlog.log.config import FSYNC_INTERVAL, MIN_SEGMENT_BYTES, LogConfig
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.format.batch import Draft
 from quorumlog.log.format.records import encode_fields
@@ -184,9 +184,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         open_key_store: "Callable[[], KeyStore] | None",
     ) -> None:
         """Create what works on the open log: the group commit, the key index and maintenance."""
-        self._commits = GroupCommit(
-            self._log, clock, self._written, writes_through=config.fsync != FSYNC_ALWAYS
-        )
+        self._commits = GroupCommit(self._log, clock, self._written)
         self._log.watch_sealed_segments(log_missing_segment)
         if open_key_store is not None:
             from quorumlog.embedded import keyed
@@ -636,7 +634,8 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         """Raise Closed if the log is closed, and WrongContext in a forked process."""
         if self._is_closed:
             raise Closed(f"{self._directory}: the log is closed")
-        self._check_process()
+        if self._process_id() != self._opened_by:
+            self._check_process()
 
     def _require_keyed(self) -> "KeyedLog":
         """The key index. Raises InvalidArgument if there is none. For

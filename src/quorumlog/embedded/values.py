@@ -6,7 +6,7 @@ from itertools import islice
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import InvalidArgument
-from quorumlog.log.format.batch import CODEC_NONE, MAX_RECORDS_PER_BATCH, Draft
+from quorumlog.log.format.batch import MAX_RECORDS_PER_BATCH, Draft
 from quorumlog.log.format.compression import CODECS, DEFAULT_LEVEL, require_codec, shrink
 from quorumlog.log.format.records import encode_parts
 from quorumlog.types import MAX_BATCH_BYTES, RecordLike
@@ -78,7 +78,7 @@ class Drafter:
 
         Compressing 4 MiB takes 10 to 20 ms at level 3, and seconds at level 22.
         """
-        codec = CODEC_NONE
-        if self.level is not None:
-            body, codec = shrink(body, self.level)
+        if self.level is None:
+            return Draft(body, crc32c(body), count)
+        body, codec = shrink(body, self.level)
         return Draft(body, crc32c(body), count, codec=codec)

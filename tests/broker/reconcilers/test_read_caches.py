@@ -37,7 +37,7 @@ async def test_files_and_indexes_of_old_segments_are_freed_and_found_again() -> 
     log = leader.log
     reconciler = ReadCacheReconciler(cluster.hosts[cluster.node_of(leader)])
     assert matches_in(log) == RECORDS
-    files, time_indexes = log._view._files._opened, log._view.scanner._indexes
+    files, time_indexes = log._files._opened, log.scanner._indexes
 
     await reconciler.reconcile()
     assert min(len(files), len(time_indexes)) > 5

@@ -18,9 +18,7 @@ def test_the_tail_returns_and_evicts_batches_like_a_list(data: st.DataObject) ->
     log = open_log(SimDisk(Random(1)))
     sizes = data.draw(st.lists(st.integers(1, 100), min_size=1, max_size=20))
     batches = [append(log, 1, values=[b"x" * size])[0] for size in sizes]
-    tail = Tail(log.start_index)
-    for batch in batches:
-        tail.append(batch)
+    tail = Tail(log.start_index, batches)
     keep_bytes = data.draw(st.integers(0, 3000))
     written = data.draw(st.integers(0, len(batches)))
     tail.evict(written, keep_bytes)
@@ -28,7 +26,7 @@ def test_the_tail_returns_and_evicts_batches_like_a_list(data: st.DataObject) ->
     assert len(tail) == len(kept)
     assert tail.first_index <= written + 1
     if tail.first_index <= written:
-        assert sum(batch.size_bytes for batch in kept) <= keep_bytes + keep_bytes // 8
+        assert sum(batch.size_bytes for batch in kept) <= keep_bytes
     for first in range(tail.first_index, len(batches) + 1):
         got = tail.slice(first, len(batches), 500)
         assert got == batches[first - 1 : first - 1 + len(got)]

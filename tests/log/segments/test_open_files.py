@@ -34,7 +34,7 @@ def read_everywhere(log: Log) -> None:
 
 
 def opened_in(log: Log) -> list[OpenSegment]:
-    return list(log._view._files._opened.values())
+    return list(log._files._opened.values())
 
 
 def test_reads_of_a_large_log_open_each_segment_once() -> None:

@@ -35,9 +35,8 @@ class Written:
 
     def write(self) -> None:
         log = self.log
-        if log.last_index == 0 or log.write_through(DRAFT) is None:
-            log.append([DRAFT.stamp(log.next_index, 1, log.end_offset, log.last_timestamp_ms)])
-            log.advance_commit_floor(log.flush().last_index)
+        log.append([DRAFT.stamp(log.next_index, 1, log.end_offset, log.last_timestamp_ms)])
+        log.advance_commit_floor(log.flush().last_index)
 
     def write_later(self) -> None:
         self.clock.now_s += CHECK_INTERVAL_S

@@ -99,9 +99,9 @@ def _cut_from_the_front(cut: Any) -> Any:
 
 def _one_slot(store: Any) -> Any:
     def mutant(self: SlotPair, file: Any, payload: bytes) -> None:
-        # Increased by two, so that it always selects the same slot.
-        self._number += 2
-        self._write(file, payload)
+        # Increased twice, so that it always selects the same slot.
+        self._number += 1
+        store(self, file, payload)
 
     return mutant
 

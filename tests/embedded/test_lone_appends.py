@@ -1,4 +1,4 @@
-"""Appends without an fdatasync that one thread writes at once, without group commit."""
+"""Appends of a thread that is alone, which need no ticket of the group commit."""
 
 import errno
 from dataclasses import replace
@@ -10,10 +10,11 @@ import pytest
 
 import quorumlog
 from quorumlog.embedded import EmbeddedLog
+from quorumlog.embedded.commit import GroupCommit
 from quorumlog.errors import DiskFull, LogFenced, WrongExpectedOffset
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft
-from quorumlog.log.log import Log
+from quorumlog.log.log import Flushed, Log
 from sim.disk import SimDisk
 from sim.storage.batches import FixedClock
 
@@ -58,34 +59,45 @@ def test_the_files_are_those_that_group_commit_writes(
         log.close()
         return [*states, files(disk)]
 
-    written_through = history()
-    monkeypatch.setattr(Log, "write_through", lambda log, draft: None)
-    assert written_through == history()
+    alone = history()
+    monkeypatch.setattr(
+        GroupCommit, "append", lambda self, *batch: self.commit(self.submit(*batch))
+    )
+    assert alone == history()
 
 
-def test_only_a_batch_that_needs_nothing_but_a_write_is_written_through() -> None:
-    disk, clock = SimDisk(Random(1)), FixedClock()
-    log = Log.open(disk, DIRECTORY, replace(CONFIG, fsync="interval"), clock)
-    draft = Draft.of(b"body", 1)
+@pytest.mark.parametrize("is_covered", [False, True])
+def test_an_append_may_arrive_during_the_flush_of_another(
+    monkeypatch: pytest.MonkeyPatch, is_covered: bool
+) -> None:
+    log = started(SimDisk(Random(1)))
+    flush, tickets = Log.flush, []
 
-    def append_pending() -> None:
-        log.append([draft.stamp(log.next_index, 1, log.end_offset, 2_000)])
+    def submit() -> None:
+        body = log.source.slice(1, 1)[0].body
+        tickets.append(log.commits.submit(Draft.of(body, 1)))
 
-    assert log.write_through(draft) is None
-    append_pending()
-    log.flush()
-    changes = disk.changes
-    header = log.write_through(draft)
-    assert header is not None
-    assert (header.index, header.base_offset, header.timestamp_ms) == (2, 1, 2_000)
-    assert (log.durable_index, log.commit_floor, disk.changes) == (2, 2, changes + 1)
-    assert log.write_through(Draft.of(bytes(4096), 1)) is None
-    append_pending()
-    assert log.write_through(draft) is None
-    log.flush()
-    clock.now_s += 1
-    assert log.write_through(draft) is None, "a sync is due"
-    assert log.last_index == 3
+    def flush_with_company(source: Log) -> Flushed:
+        monkeypatch.undo()
+        if is_covered:
+            submit()
+        flushed = flush(source)
+        if not is_covered:
+            submit()
+        return flushed
+
+    monkeypatch.setattr(Log, "flush", flush_with_company)
+    assert log.append(b"second") == 1
+    assert (log.end_offset, tickets[0].is_done) == (2 + is_covered, is_covered)
+    assert log.commits.commit(tickets[0]) == 2
+    assert values(log) == [b"first", b"second", b"first"]
+
+
+def test_few_batches_stay_in_memory() -> None:
+    log = started(SimDisk(Random(1)), LogConfig(fsync="never"))
+    for _ in range(800):
+        log.append(b"small")
+    assert 256 <= log.source.next_index - log.source.memory_index <= 512
 
 
 def test_the_expected_end_is_checked() -> None:
