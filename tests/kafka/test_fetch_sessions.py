@@ -9,6 +9,7 @@ import pytest
 from quorumlog.broker.broker import Broker
 from quorumlog.kafka import fetch_session
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.kafka.wire.messages.fetch import FetchPartition, PartitionData
 from support.brokers import Brokers
 from support.kafka_sessions import ClientSession, partitions_in
 from support.kafka_wire import batch_of, fetch_request, records_in, session_of
@@ -203,6 +204,50 @@ async def test_a_partition_that_is_named_twice_is_answered_once():
         request = fetch_request("t", 0)
         response = await reader.wire.call(replace(request, topics=request.topics * 3))
         assert [*map(records_in, partitions_in(response))] == [[(0, b"x")]]
+
+
+@simulated
+async def test_a_full_request_decodes_and_encodes_only_the_partitions_that_changed(monkeypatch):
+    async with reading(20, has_session=False) as (_, reader, writer):
+        offsets = [0] * 20
+        await reader.fetch(*offsets)
+        await writer.produce("t", batch_of(b"x"), partition=7)
+        await reader.fetch(*offsets)
+        offsets[7] = 1
+        decoded, decode = [], FetchPartition.decode
+        encoded, write = [], PartitionData.write
+        monkeypatch.setattr(FetchPartition, "decode", lambda *it: decoded.append(it) or decode(*it))
+        monkeypatch.setattr(PartitionData, "write", lambda *it: encoded.append(it) or write(*it))
+        # librdkafka begins each request with another partition.
+        for first in range(3):
+            request = fetch_request("t", *offsets)
+            (topic,) = request.topics
+            rotated = replace(topic, partitions=topic.partitions[first:] + topic.partitions[:first])
+            results = partitions_in(await reader.wire.call(replace(request, topics=(rotated,))))
+            assert [(it.partition_index, it.high_watermark) for it in results] == [
+                (it.partition, it.fetch_offset) for it in rotated.partitions
+            ]
+        assert (len(decoded), len(encoded)) == (1, 1)
+
+
+@simulated
+async def test_of_two_rows_for_a_partition_the_last_counts_even_if_it_is_unchanged():
+    async with reading(1, has_session=False) as (_, reader, writer):
+        await writer.produce("t", batch_of(b"x"))
+        await reader.fetch(1)
+        for offsets, records in (((0, 1), []), ((1, 0), [(0, b"x")])):
+            topics = tuple(fetch_request("t", offset).topics[0] for offset in offsets)
+            response = await reader.wire.call(replace(fetch_request("t"), topics=topics))
+            assert [*map(records_in, partitions_in(response))] == [records]
+
+
+@simulated
+async def test_a_partition_that_a_full_request_omits_is_read_anew_when_it_returns():
+    async with reading(2, has_session=False) as (_, reader, writer):
+        assert await reader.fetch(0) == {0: []}
+        await writer.produce("t", batch_of(b"x"), partition=1)
+        assert await reader.fetch(0) == {0: []}
+        assert await reader.fetch(0, 0) == {0: [], 1: [0]}
 
 
 @simulated

@@ -2,6 +2,7 @@
 
 import struct
 import tracemalloc
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -15,6 +16,7 @@ from quorumlog.kafka.wire.frames import Header, read_header, read_request, respo
 from quorumlog.kafka.wire.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from quorumlog.kafka.wire.messages.fetch import (
     FetchableTopicResponse,
+    FetchPartition,
     FetchRequest,
     FetchResponse,
     LeaderIdAndEpoch,
@@ -24,7 +26,15 @@ from quorumlog.kafka.wire.messages.join_group import JoinGroupResponse
 from quorumlog.kafka.wire.messages.metadata import MetadataRequest
 from quorumlog.kafka.wire.messages.offset_fetch import OffsetFetchRequest
 from quorumlog.kafka.wire.primitives import Reader, Writer
-from support.kafka_messages import KINDS, VERSIONS, encoded, seeded_request, seeded_response
+from support.kafka_messages import (
+    KINDS,
+    VERSIONS,
+    encoded,
+    row_of,
+    seeded_fetch_partition,
+    seeded_request,
+    seeded_response,
+)
 
 SEEDS = 10
 
@@ -200,6 +210,18 @@ def test_the_partitions_of_a_fetch_are_read_with_and_without_tagged_fields():
         assert (list(reader.rows(layout, flexible=True)), reader.remaining) == ([(1, 2), (3, 4)], 0)
     with pytest.raises(ProtocolError, match="malformed"):
         Reader(b"\3" + layout.pack(1, 2) + b"\0\0").rows(layout, flexible=True)
+
+
+@pytest.mark.parametrize("version", range(FetchRequest.MIN_VERSION, FetchRequest.MAX_VERSION + 1))
+def test_the_row_of_a_fetch_partition_is_decoded(version):
+    theirs, ours = seeded_fetch_partition(version, Random(version))
+    assert FetchPartition.decode(row_of(theirs), version) == ours
+
+
+def test_an_encoded_result_is_written_as_it_is():
+    result = PartitionData(partition_index=3, records=[b"abc"])
+    topic = FetchableTopicResponse(topic="t", partitions=[result, _written(result, 12)])
+    assert _written(topic, 12) == _written(replace(topic, partitions=[result, result]), 12)
 
 
 def test_records_are_not_copied():

@@ -104,13 +104,10 @@ def _unknown_as_not_leader(code_of: Any) -> Any:
     )
 
 
-def _refuses_and_goes_on(append: Any) -> Any:
-    async def wrong(
-        call: Any, acks: int, topic: str, data: Any, rules: Any, may_wait: Any, *more: Any
-    ) -> Any:
-        outcome = await append(call, acks, topic, data, rules, lambda: False, *more)
-        call.peer.is_refused = False
-        return outcome
+def _refuses_and_goes_on(note_refusal: Any) -> Any:
+    def wrong(self: Any, *arguments: Any) -> None:
+        note_refusal(self, *arguments)
+        self.call.peer.is_refused = False
 
     return wrong
 
@@ -125,13 +122,17 @@ def _only_from_sequence_0(produce_for_kafka: Any) -> Any:
 
 def _no_turn_for_the_unknown(check_turn: Any) -> Any:
     def wrong(self: Appender, sender: Any, number: Any) -> None:
-        if self._broker.next_sequence(*sender, number.epoch) is not None:
+        topic, partition, producer_id = sender
+        epoch, _ = number
+        if self._broker.next_sequence(topic, partition, producer_id, epoch) is not None:
             check_turn(self, sender, number)
 
     return wrong
 
 
 _NO_WAIT: Final = Mutant("no wait for a transfer", Broker, "is_elected", returns(False), 0)
+
+_NO_PATIENCE: Final = Mutant("no wait for room", produce._Produce, "_may_wait", returns(False), 0)
 
 _FORGETS: Final = Mutant(
     "Kafka producer forgotten with its expired records",
@@ -162,25 +163,27 @@ _OF_PRODUCERS: Final = (
     ),
     Mutant(
         "overload refuses one batch and accepts the next",
-        produce,
-        "_append",
+        produce._Produce,
+        "_note_refusal",
         _refuses_and_goes_on,
         _SOME,
         _overloaded(ACKS_ALL),
+        also=_NO_PATIENCE,
     ),
     Mutant(
         "overload reorders batches with acks=1",
-        produce,
-        "_append",
+        produce._Produce,
+        "_note_refusal",
         _refuses_and_goes_on,
         _SOME,
         _overloaded(ACKS_1),
+        also=_NO_PATIENCE,
     ),
     Mutant(
         "overload drops batches with acks=0",
-        produce,
-        "_patience",
-        returns(lambda: False),
+        produce._Produce,
+        "_may_wait",
+        returns(False),
         _SOME,
         _overloaded(ACKS_0),
     ),

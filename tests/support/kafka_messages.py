@@ -5,7 +5,7 @@ from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime, timedelta
 from importlib import import_module
 from io import BytesIO
-from types import NoneType, UnionType
+from types import UnionType
 from typing import get_args, get_origin, get_type_hints
 from uuid import UUID
 
@@ -14,6 +14,7 @@ from kio.schema.errors import ErrorCode
 from kio.serial import entity_writer
 
 from quorumlog.kafka.wire import messages
+from quorumlog.kafka.wire.messages.fetch import FetchPartition, FetchRequest
 
 
 def _request_class(name):
@@ -40,6 +41,11 @@ def encoded(value):
     return buffer.getvalue()
 
 
+def row_of(value):
+    """Return the bytes of a structure of kio, without its count of tagged fields."""
+    return encoded(value)[: -1 if value.__flexible__ else None]
+
+
 def seeded_request(kind, version, rng):
     """Return a frame that kio has encoded, without its length, and the request in it."""
     schema = load_request_schema(kind.KEY, version)
@@ -54,6 +60,12 @@ def seeded_response(kind, version, rng):
     """Return the same response as a value of kio and as ours."""
     ours = getattr(import_module(kind.__module__), f"{kind.NAME}Response")
     return _pair(load_response_schema(kind.KEY, version), ours, rng)
+
+
+def seeded_fetch_partition(version, rng):
+    """Return the same partition of a Fetch as a value of kio and as ours."""
+    schema = import_module(load_request_schema(FetchRequest.KEY, version).__module__).FetchPartition
+    return _pair(schema, FetchPartition, rng)
 
 
 def _pair(schema, kind, rng):
@@ -80,6 +92,9 @@ def _values(hint, our_hint, kafka_type, rng):
             for _ in range(rng.choice([0, 1, 1, 2, 3]))
         ]
         return tuple(theirs for theirs, _ in pairs), [ours for _, ours in pairs]
+    if is_dataclass(hint) and our_hint is bytes:
+        theirs, _ = _pair(hint, FetchPartition, rng)
+        return theirs, row_of(theirs)
     if is_dataclass(hint):
         return _pair(hint, our_hint, rng)
     theirs, ours = _scalars(kafka_type, rng)
@@ -90,8 +105,7 @@ def _values(hint, our_hint, kafka_type, rng):
 def _without_none(hint):
     if not isinstance(hint, UnionType):
         return hint
-    (hint,) = set(get_args(hint)) - {NoneType}
-    return hint
+    return get_args(hint)[0]
 
 
 def _scalars(kafka_type, rng):

@@ -48,26 +48,23 @@ _SECOND_BYTE: Final = [(byte << 7) - 0x80 for byte in range(0x80)]
 """What the last of two bytes adds to a varint. 0x80 was the bit that announced it."""
 
 
-class Times(NamedTuple):
-    """The smallest and the largest time of the records of a batch."""
-
-    smallest_ms: int
-    largest_ms: int
-
-
 def check(
     data: bytes, fields: BodyFields, max_record_bytes: int, max_batch_bytes: int, work: Work
-) -> Generator[None, None, Times]:
-    """Check ``data``, the decompressed records of the batch with ``fields``. Raises Unusual."""
+) -> Generator[None, None, tuple[int, int]]:
+    """Check ``data``, the decompressed records of the batch with ``fields``, and return their
+    smallest and their largest time. Raises Unusual."""
     walk = _Walk(data, max_record_bytes)
     count = fields.record_count
     try:
         while walk.records < count:
-            stop = min(count, walk.records + _RECORDS_PER_STEP)
-            in_run = walk.run(stop) if stop - walk.records >= _MIN_RUN else 0
-            cost = in_run * RECORD
-            if in_run < _MIN_RUN and walk.records < stop:
-                cost += walk.step(min(stop, walk.records + _RECORDS_WITHOUT_RUN))
+            if count - walk.records < _MIN_RUN:
+                cost = walk.step(count)
+            else:
+                stop = min(count, walk.records + _RECORDS_PER_STEP)
+                in_run = walk.run(stop)
+                cost = in_run * RECORD
+                if in_run < _MIN_RUN:
+                    cost += walk.step(min(stop, walk.records + _RECORDS_WITHOUT_RUN))
             if work.ends_slice(cost):
                 yield
     except IndexError as error:
@@ -75,11 +72,11 @@ def check(
     translated_bytes = len(data) + _GROWTH_BYTES * (count + walk.headers)
     if walk.end != len(data) or translated_bytes > max_batch_bytes:
         raise Unusual
-    base_ms = fields.base_time_ms
-    times = Times(base_ms + min(walk.time_deltas), base_ms + max(walk.time_deltas))
-    if times.smallest_ms < 0 or times.largest_ms > MAX_TIME_MS:
+    smallest_ms = fields.base_time_ms + min(walk.time_deltas)
+    largest_ms = fields.base_time_ms + max(walk.time_deltas)
+    if smallest_ms < 0 or largest_ms > MAX_TIME_MS:
         raise Unusual
-    return times
+    return smallest_ms, largest_ms
 
 
 class _Walk:
@@ -225,7 +222,7 @@ class _Walk:
         self.records += checked
         self.headers += headers
         self.end = end
-        self.time_deltas += min(times), max(times)
+        self.time_deltas += times if len(times) < 3 else (min(times), max(times))
         return checked * RECORD + checked_headers * HEADER
 
 

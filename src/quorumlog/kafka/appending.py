@@ -79,25 +79,35 @@ class Appender:
                 the next batch of this partition.
             QuorumlogError: any other reason why nothing was appended.
         """
-        if not draft.producer_id:
-            return await self._when_possible(topic, partition, draft, may_wait, None)
-
-        sender = Sender(topic, partition, draft.producer_id)
-        number = BatchNumber(draft.producer_epoch, draft.sequence)
-        # True if this batch was refused or lost before. All refusals of the sender are then void.
-        is_repeated = self._refused.start_again(sender, number)
-        # A producer repeats its oldest batch first, so no earlier one can still come.
-        check_turn = None if is_repeated else partial(self._check_turn, sender, number)
-        try:
-            outcome = await self._when_possible(
-                topic, partition, draft, may_wait, check_turn, confirm
-            )
-        except QuorumlogError as error:
-            if code_of(error) in _RETRIED_BY_CLIENTS:
-                self._refused.add(sender, number)
-            raise
-        self._refused.forget(sender)
-        outcome.add_done_callback(partial(self._note_loss, sender, number))
+        sender = (topic, partition, draft.producer_id)
+        number = (draft.producer_epoch, draft.sequence)
+        # A batch is repeated if it was refused or lost before. All refusals of the sender are then
+        # void. A producer repeats its oldest batch first, so no earlier one can still come.
+        checks_turn = draft.producer_id and not self._refused.start_again(sender, number)
+        # It stays valid during a wait for room: its guard notices an end of the transaction.
+        confirmation: Confirmation | None = None
+        broker = self._broker
+        while True:
+            try:
+                # Kafka's clients must not append to the log of a table.
+                if broker.metadata.topic(topic).config.table:
+                    raise UnknownTopic(topic)
+                if confirm is not None and confirmation is None:
+                    confirmation = await confirm(topic, partition, draft)
+                if checks_turn:
+                    self._check_turn(sender, number)
+                if draft.flags:
+                    outcome = broker.produce_in_transaction(topic, partition, draft, confirmation)
+                else:
+                    outcome = broker.produce_for_kafka(topic, partition, draft)
+                break
+            except QuorumlogError as error:
+                if isinstance(error, NotLeader):
+                    confirmation = None  # a guard ends with the leadership
+                await self._wait_or_refuse(sender, number, error, may_wait)
+        if draft.producer_id:
+            self._refused.forget(sender)
+            outcome.add_done_callback(partial(self._note_loss, sender, number))
         return outcome
 
     def note_too_large(self, topic: str, partition: int, sent: BodyFields) -> None:
@@ -106,8 +116,8 @@ class Appender:
 
         Raises ProtocolError."""
         if sent.producer_id > 0 and sent.record_count > 1:
-            sender = Sender(topic, partition, sent.producer_id)
-            number = BatchNumber(sent.producer_epoch, sent.base_sequence)
+            sender = (topic, partition, sent.producer_id)
+            number = (sent.producer_epoch, sent.base_sequence)
             self._refused.start_again(sender, number)
             self._refused.add(sender, number)
 
@@ -118,13 +128,13 @@ class Appender:
         for a gap in the sequence, librdkafka would begin a new epoch, and repeat in it the
         unanswered batches of all partitions.
         """
-        topic = sender.topic
-        partition = sender.partition
+        topic, partition, producer_id = sender
+        epoch, sequence = number
         # None if the partition does not know the producer, and 0 if it knows another epoch.
-        expected = self._broker.next_sequence(topic, partition, sender.producer_id, number.epoch)
-        if number.sequence == (expected or 0) % KAFKA_SEQUENCES:
+        expected = self._broker.next_sequence(topic, partition, producer_id, epoch)
+        if sequence == (expected or 0) % KAFKA_SEQUENCES:
             return
-        is_early = self._refused.awaits_retry(sender, number.epoch)
+        is_early = self._refused.awaits_retry(sender, epoch)
         if expected is None and not is_early:
             # An unknown producer may begin anywhere. But its first batch may be on its way back
             # from an earlier leader, and could not be stored after this one. A refusal makes the
@@ -135,7 +145,7 @@ class Appender:
         if is_early:
             raise Refusal(
                 Code.NOT_ENOUGH_REPLICAS,
-                f"the batches of this producer before sequence {number.sequence} may still come: "
+                f"the batches of this producer before sequence {sequence} may still come: "
                 "send the oldest unacknowledged batch again",
             )
 
@@ -147,42 +157,27 @@ class Appender:
         if isinstance(error, QuorumlogError) and code_of(error) in _RETRIED_BY_CLIENTS:
             self._refused.add_lost(sender, number)
 
-    async def _when_possible(
+    async def _wait_or_refuse(
         self,
-        topic: str,
-        partition: int,
-        draft: Draft,
+        sender: Sender,
+        number: BatchNumber,
+        obstacle: QuorumlogError,
         may_wait: Callable[[], bool],
-        check_turn: Callable[[], None] | None,
-        confirm: Confirm | None = None,
-    ) -> "asyncio.Future[ProduceAck]":
-        """Try to append ``draft`` until that succeeds, or until waiting has no use."""
-        # It stays valid during a wait for room: its guard notices an end of the transaction.
-        confirmation: Confirmation | None = None
-        while True:
-            # Kafka's clients must not append to the log of a table.
-            if self._broker.metadata.topic(topic).config.table:
-                raise UnknownTopic(topic)
-            try:
-                if confirm is not None and confirmation is None:
-                    confirmation = await confirm(topic, partition, draft)
-                if check_turn is not None:
-                    check_turn()
-                if draft.flags:
-                    return self._broker.produce_in_transaction(
-                        topic, partition, draft, confirmation
-                    )
-                return self._broker.produce_for_kafka(topic, partition, draft)
-            except (Overloaded, DiskFull):
-                if not may_wait():
-                    raise
-            except NotLeader as error:
-                confirmation = None  # a guard ends with the leadership
-                if not self._broker.is_elected(topic, partition):
-                    raise
+    ) -> None:
+        """Return when another attempt is due. If waiting has no use, raise the reason, and remember
+        the batch if its producer will repeat it."""
+        topic, partition, producer_id = sender
+        try:
+            if isinstance(obstacle, NotLeader) and self._broker.is_elected(topic, partition):
                 if not may_wait():
                     raise Overloaded(
                         "this node leads the partition, but has not been able to commit since its "
                         "election, or to hand its leadership over: check the disks of the replicas"
-                    ) from error
+                    ) from obstacle
+            elif not (isinstance(obstacle, Overloaded | DiskFull) and may_wait()):
+                raise obstacle
             await self._broker.wait_for_commit(topic, partition, _POLL_S)
+        except QuorumlogError as error:
+            if producer_id and code_of(error) in _RETRIED_BY_CLIENTS:
+                self._refused.add(sender, number)
+            raise

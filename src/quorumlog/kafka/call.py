@@ -15,6 +15,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import cached_property
+from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from quorumlog.broker.access.call_rules import STORED, Callers, CallRule, Need
@@ -30,6 +31,7 @@ from quorumlog.broker.transactions.node import NodeTransactions
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import CodecUnavailable, QuorumlogError, Unauthenticated, UnknownTopic
 from quorumlog.kafka.appending import Appender
+from quorumlog.kafka.batches.incoming import TopicRules
 from quorumlog.kafka.closing import Closing
 from quorumlog.kafka.cluster import Cluster
 from quorumlog.kafka.errors import Refusal, code_of, lost_login_in
@@ -38,11 +40,13 @@ from quorumlog.kafka.groups.coordinator import Coordinator
 from quorumlog.kafka.largest_time import LargestTimes
 from quorumlog.kafka.scram import Login
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.kafka.wire.frames import response_frame
 from quorumlog.kafka.wire.primitives import Request, Response
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.runtime.time_slices import SharedTimeSlices
+from quorumlog.types import Buffer
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -84,6 +88,7 @@ class KafkaNode:
         codec_warnings: limits the log lines about a missing compression library.
         transactions: the way to the coordinator of transactions, which may be at this node.
         groups: the coordinator of the consumer groups whose tables this node leads.
+        topic_rules: how each topic checks and stores batches.
     """
 
     broker: Broker
@@ -105,20 +110,22 @@ class KafkaNode:
     codec_warnings: RateLimit = field(default_factory=lambda: RateLimit(_CODEC_WARNING_INTERVAL_S))
     transactions: NodeTransactions = field(kw_only=True)
     groups: Coordinator = field(init=False)
+    topic_rules: TopicRules = field(init=False)
 
     def __post_init__(self) -> None:
         own = Credentials(is_node=True)
         self.groups = Coordinator(self.broker, lambda: self.clients(own, CALL_TIMEOUT_S))
+        self.topic_rules = TopicRules(self.broker)
 
     async def in_slices(self, work: "Generator[None, None, T]") -> T:
         """Return the result of ``work``, and let heartbeats run where it yields."""
         while True:
-            await self.slices.pause_if_due()
             try:
                 next(work)
             except StopIteration as end:
                 result: T = end.value
                 return result
+            await self.slices.pause_if_due()
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,6 +155,7 @@ class Peer:
         appender: appends its batches.
         fetches: the partitions that it reads.
         closing: whether the connection has to close.
+        now: the clock of the event loop.
         mechanism: the SASL mechanism that it has chosen, from the handshake to the login.
         sign_in: its last login.
         login: its SCRAM login, between the two messages.
@@ -161,6 +169,7 @@ class Peer:
     appender: Appender
     fetches: FetchSession
     closing: Closing
+    now: Callable[[], float]
     mechanism: str = ""
     sign_in: SignIn | None = None
     login: Login | None = None
@@ -175,20 +184,32 @@ class Call:
     """One request of a caller that its rule has admitted.
 
     Attributes:
-        path: the name of the request in metrics and in the audit log.
+        api: the declaration of the request.
         version: the version of the request, which the response has too.
         client_id: the ``client.id`` of the caller, which proves nothing.
+        correlation_id: the number by which the client recognises the response.
+        size_bytes: the size of the request.
+        arrived_s: by ``perf_counter``.
         checked: the principal of the caller, and what it may do.
+        throttle_ms: the pause that the response announces.
         has_lost_login: the credentials were refused during the request.
     """
 
     node: KafkaNode
     peer: Peer
-    path: str
+    api: "AnyApi"
     version: int
     client_id: str
+    correlation_id: int
+    size_bytes: int
+    arrived_s: float
     checked: CheckedCall
+    throttle_ms: int = 0
     has_lost_login: bool = False
+
+    @property
+    def path(self) -> str:
+        return self.api.path
 
     @property
     def client(self) -> AsyncClient:
@@ -233,6 +254,13 @@ class Call:
             raise Refusal(code, f"the leader epoch is {term}, not {leader_epoch}")
         return led
 
+    def frame_of(self, response: Response) -> list[Buffer]:
+        """Return the parts of the frame with ``response``, and record the request's duration."""
+        if self.throttle_ms and hasattr(response, "throttle_time_ms"):
+            response.throttle_time_ms = self.throttle_ms
+        self.node.requests.durations[self.api.path].observe(perf_counter() - self.arrived_s)
+        return response_frame(self.api.request, self.version, self.correlation_id, response)
+
     def failed(self, error: QuorumlogError) -> Code:
         """Count the error of a part of the request, and return its code for a topic."""
         self.node.requests.errors[self.path, error.reason].value += 1
@@ -255,7 +283,6 @@ class Call:
             _log.warning("kafka_codec_unavailable", request=self.path, error=advice)
 
 
-@dataclass(slots=True)
 class Later:
     """A response that is not ready yet, and for which the next request need not wait.
 
@@ -263,13 +290,18 @@ class Later:
         commits: what the response waits for. The connection removes those that are done.
         deadline_s: by the clock of the event loop. The response does not wait longer.
         batches: the number of batches in the request, and at least 1.
-        response: returns it after the wait, or None if the request gets no response.
     """
 
+    __slots__ = ("batches", "call", "commits", "deadline_s")
+
+    call: Call
     commits: "list[asyncio.Future[Any]]"
     deadline_s: float
     batches: int
-    response: Callable[[], Response | None]
+
+    def response(self) -> Response | None:
+        """Return it after the wait, or None if the request gets no response."""
+        raise NotImplementedError
 
 
 @dataclass(frozen=True)

@@ -18,28 +18,29 @@ With the epoch 0, a client asks for a *session*, whose id it needs for increment
 partitions of a client that wants none are remembered too. A connection has one session, which ends
 with it. So a session never has two requests at a time (docs/design/kafka.md).
 
+A request has a *row* of bytes for each partition that it names. A row that equals the previous one
+of its partition is not decoded, and the result of a quiet partition is encoded only once.
+
 From version 13 on, a request names topics by their ids. A session knows a topic as its client does,
 so a deleted topic and a new one with the same name are different entries.
 """
 
 import asyncio
 import math
+from collections.abc import Iterable
 from operator import attrgetter
 from typing import Final
 
-from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.watchers import Watchers
 from quorumlog.kafka.alarm import Alarm
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.read_ahead import ReadAhead, ReadAheadBudget
-from quorumlog.kafka.topic_ids import topic_with_uuid
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.fetch import (
     FetchPartition,
     FetchRequest,
     FetchTopic,
     ForgottenTopic,
-    PartitionData,
 )
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS
 
@@ -85,21 +86,40 @@ class FetchSessions:
         return self._last_id
 
 
+class FollowedTopic:
+    """One topic of a session, with at least one partition.
+
+    Attributes:
+        key: what the client calls it.
+        by_number, by_row: its partitions, by their numbers and by their last rows.
+        name, takes_zstd: what a read has found in the metadata.
+        found_at: the applied index of that metadata, and the version of that request.
+    """
+
+    __slots__ = ("by_number", "by_row", "found_at", "key", "name", "takes_zstd")
+
+    def __init__(self, key: TopicKey) -> None:
+        self.key = key
+        self.by_number: dict[int, Followed] = {}
+        self.by_row: dict[bytes, Followed] = {}
+        self.name = ""
+        self.takes_zstd = False
+        self.found_at = (-1, -1)
+
+
 class Followed:
     """One partition of a session.
 
     Attributes:
-        asked: what the client has last said about it.
+        asked: what the client has last said about it, and ``row`` is the same in bytes.
         rank: a response that cannot have all records takes those of the lowest ranks.
         quiet_at: where it ends for this client. None: it may have changed since it was read.
         reported: the first offset, the stable offset and the high watermark that the client was
             last told.
-        quiet_result: its part of a full response while it is quiet, once that was needed.
+        quiet_result: its part of a full response while it is quiet. Empty until that is needed.
     """
 
     __slots__ = (
-        "_name",
-        "_named_at",
         "_session",
         "_watchers",
         "asked",
@@ -107,30 +127,22 @@ class Followed:
         "quiet_result",
         "rank",
         "reported",
+        "row",
         "topic",
     )
 
-    def __init__(self, session: "FetchSession", topic: TopicKey, asked: FetchPartition) -> None:
+    def __init__(
+        self, session: "FetchSession", topic: FollowedTopic, asked: FetchPartition, row: bytes
+    ) -> None:
         self._session = session
         self._watchers: Watchers | None = None
-        self._name = ""
-        self._named_at = -1
-        """The applied index of the metadata in which an id had ``_name``."""
         self.topic = topic
         self.asked = asked
+        self.row = row
         self.rank = 0
         self.quiet_at: int | None = None
         self.reported = (-1, -1, -1)
-        self.quiet_result: PartitionData | None = None
-
-    def name_in(self, metadata: MetadataState) -> str:
-        """Return the name of its topic. Raises Refusal if no topic has its id."""
-        if isinstance(self.topic, str):
-            return self.topic
-        if self._named_at != metadata.applied_index:
-            self._name = topic_with_uuid(metadata, self.topic).name
-            self._named_at = metadata.applied_index
-        return self._name
+        self.quiet_result = b""
 
     def watch(self, watchers: Watchers, end: int) -> None:
         """Call this when the partition was read. Its next change makes it due."""
@@ -147,24 +159,24 @@ class Followed:
             self._watchers = None
 
     def _changed(self) -> None:
-        self.quiet_at = None
-        self._session.make_due(self)
-        self._session.wake()
+        self._session.note_change(self)
 
 
 class FetchSession:
     """The partitions that one connection reads.
 
-    Each request calls :meth:`begin`, then :meth:`take_due` and :meth:`wait` in turns, and
-    :meth:`end`.
+    Each request calls :meth:`begin`, then :meth:`has_due`, :meth:`take_due` and :meth:`wait` in
+    turns, and :meth:`end`.
 
     Attributes:
-        partitions: by topic and number, in the order of the last full request.
+        topics: by what the client calls them.
+        partitions: in the order of the last full request.
         caught_up_s: when the client last got records, if those were all that there were.
     """
 
     def __init__(self, shared: FetchSessions) -> None:
-        self.partitions: dict[tuple[TopicKey, int], Followed] = {}
+        self.topics: dict[TopicKey, FollowedTopic] = {}
+        self.partitions: dict[Followed, None] = {}
         self.caught_up_s = -math.inf
         self.read_ahead = ReadAhead(shared.read_ahead)
         self._shared = shared
@@ -177,6 +189,7 @@ class FetchSession:
         self._last_rank = 0
         self._has_long_name = False
         self._due: dict[Followed, None] = {}
+        """Between two requests, it has every partition that is not quiet."""
         self._conditions: object = None
         self._is_woken = False
         self._waiter: asyncio.Future[None] | None = None
@@ -187,18 +200,15 @@ class FetchSession:
         if is_full(request):
             self._id = _NO_SESSION
             self._uses_ids = version >= _FIRST_WITH_IDS
-            earlier, self.partitions = self.partitions, {}
-            self._follow(request, version, earlier)
-            for followed in earlier.values():
-                self._drop(followed)
+            self._keep_only(dict.fromkeys(self._follow(request, version)))
         else:
             self._check_is_next(request, version)
-            self._follow(request, version, None)
-            for topic in request.forgotten_topics_data:
-                for number in topic.partitions:
-                    key = (topic_key(topic, version), number)
-                    if key in self.partitions:
-                        self._drop(self.partitions.pop(key))
+            self._follow(request, version)
+            for forgotten in request.forgotten_topics_data:
+                topic = self.topics.get(topic_key(forgotten, version))
+                for number in forgotten.partitions:
+                    if topic is not None and number in topic.by_number:
+                        self._drop(topic.by_number[number])
         self._epoch = request.session_epoch
 
     def _check_is_next(self, request: FetchRequest, version: int) -> None:
@@ -214,58 +224,93 @@ class FetchSession:
             message = "a session cannot change between names and ids of topics"
             raise Refusal(Code.FETCH_SESSION_TOPIC_ID_ERROR, message)
 
-    def _follow(
-        self,
-        request: FetchRequest,
-        version: int,
-        earlier: dict[tuple[TopicKey, int], Followed] | None,
-    ) -> None:
-        """Add or update the partitions that ``request`` names. A full request moves them here from
-        ``earlier``. Of two entries for one partition, the last one counts, as in Kafka."""
-        partitions = self.partitions
-        for topic in request.topics:
-            name = topic_key(topic, version)
-            self._has_long_name |= len(name) > MAX_NAME_CHARACTERS
-            for asked in topic.partitions:
-                key = (name, asked.partition)
-                followed = partitions.get(key)
-                if followed is None:
-                    followed = earlier.pop(key, None) if earlier else None
-                    followed = partitions[key] = followed or Followed(self, name, asked)
-                    followed.rank = self._last_rank = self._last_rank + 1
-                if asked.current_leader_epoch != followed.asked.current_leader_epoch:
-                    followed.quiet_at = None
-                followed.asked = asked
-                if asked.fetch_offset != followed.quiet_at:
-                    self._due[followed] = None
+    def _follow(self, request: FetchRequest, version: int) -> list[Followed]:
+        """Add or update the partitions that ``request`` names, and return them. Of two rows for one
+        partition, the last one counts, as in Kafka."""
+        named: list[Followed] = []
+        for asked in request.topics:
+            key = topic_key(asked, version)
+            self._has_long_name |= len(key) > MAX_NAME_CHARACTERS
+            if not asked.partitions:
+                continue
+            topic = self.topics.get(key)
+            if topic is None:
+                topic = self.topics[key] = FollowedTopic(key)
+            known = topic.by_row.get
+            named += [known(row) or self._update(topic, row, version) for row in asked.partitions]
+        return named
+
+    def _update(self, topic: FollowedTopic, row: bytes, version: int) -> Followed:
+        """Take the row of a partition that is new or has changed."""
+        asked = FetchPartition.decode(row, version)
+        followed = topic.by_number.get(asked.partition)
+        if followed is None:
+            followed = topic.by_number[asked.partition] = Followed(self, topic, asked, row)
+            self.partitions[followed] = None
+            self.move_to_end(followed)
+        else:
+            del topic.by_row[followed.row]
+            if asked.current_leader_epoch != followed.asked.current_leader_epoch:
+                followed.quiet_at = None
+            followed.asked, followed.row = asked, row
+        topic.by_row[row] = followed
+        if asked.fetch_offset != followed.quiet_at:
+            self._due[followed] = None
+        return followed
+
+    def _keep_only(self, named: dict[Followed, None]) -> None:
+        """Drop the partitions that a full request has not named, and take its order."""
+        if len(named) < len(self.partitions):
+            for followed in [each for each in self.partitions if each not in named]:
+                self._drop(followed)
+        self.partitions = named
+        for rank, followed in enumerate(named):
+            followed.rank = rank
+        self._last_rank = len(named)
 
     def _drop(self, followed: Followed) -> None:
         followed.unwatch()
         self._due.pop(followed, None)
+        topic = followed.topic
+        del self.partitions[followed], topic.by_row[followed.row]
+        del topic.by_number[followed.asked.partition]
+        if not topic.by_number:
+            del self.topics[topic.key]
 
-    def make_due(self, followed: Followed) -> None:
-        """Let :meth:`take_due` return a partition, unless it is quiet by then."""
+    def make_due(self, partitions: Iterable[Followed]) -> None:
+        """Let :meth:`take_due` return these partitions, unless they are quiet by then."""
+        for followed in partitions:
+            self._due[followed] = None
+
+    def note_change(self, followed: Followed) -> None:
+        """Let the next pass read a partition, and end the wait for that pass."""
+        followed.quiet_at = None
         self._due[followed] = None
+        if not self._is_woken:
+            self.wake()
 
-    def take_due(self, conditions: object) -> list[Followed]:
-        """Return the partitions that have to be read, by rank.
+    def has_due(self, conditions: object) -> bool:
+        """Return whether any partition has to be read.
 
         ``conditions`` is all that decides a result besides the partition itself, such as the
         permissions. If it has changed, no partition is quiet.
         """
         if conditions != self._conditions:
             self._conditions = conditions
-            for followed in self.partitions.values():
+            for followed in self.partitions:
                 followed.quiet_at = None
                 self._due[followed] = None
-        due = [each for each in self._due if each.quiet_at != each.asked.fetch_offset]
-        self._due.clear()
+        self._due = {each: None for each in self._due if each.quiet_at != each.asked.fetch_offset}
         self._is_woken = False
-        due.sort(key=_RANK)
-        return due
+        return bool(self._due)
+
+    def take_due(self) -> list[Followed]:
+        """Return the partitions that :meth:`has_due` has just found, by rank."""
+        due, self._due = self._due, {}
+        return sorted(due, key=_RANK)
 
     async def wait(self, timeout_s: float) -> None:
-        """Wait until a partition has changed since :meth:`take_due`, or :meth:`wake` was called."""
+        """Wait until a partition has changed since :meth:`has_due`, or :meth:`wake` was called."""
         if self._is_woken:
             return
         loop = asyncio.get_running_loop()
@@ -298,9 +343,13 @@ class FetchSession:
 
     def close(self) -> None:
         """Forget the partitions and the session. A full request can begin another one."""
-        for followed in self.partitions.values():
+        for followed in self.partitions:
             followed.unwatch()
-        self.partitions, self._due = {}, {}
+        for topic in self.topics.values():
+            # Otherwise these cycles would keep the partitions until a garbage collection.
+            topic.by_number.clear()
+            topic.by_row.clear()
+        self.topics, self.partitions, self._due = {}, {}, {}
         self._shared.partitions -= self._counted
         self._counted = 0
         self._id = _NO_SESSION

@@ -31,9 +31,11 @@ _LIST_OFFSETS_WITH_EPOCHS: Final = 4
 _READ_COMMITTED: Final = 1
 """The ``isolation_level`` of a request that asks only for committed transactions."""
 
+_STABLE, _ALL = Isolation.STABLE, Isolation.ALL  # an attribute of an enum is slow
+
 
 def isolation_of(isolation_level: int) -> Isolation:
-    return Isolation.STABLE if isolation_level == _READ_COMMITTED else Isolation.ALL
+    return _STABLE if isolation_level == _READ_COMMITTED else _ALL
 
 
 def skips_markers(fetch_version: int) -> bool:
@@ -91,9 +93,7 @@ async def _end_of_next_records(
     offset = offsets.start
     while offset < offsets.stop:
         await node.slices.pause_if_due()
-        fetched = await node.broker.fetch(
-            topic, partition, offset, STEP_BYTES, 0, isolation=Isolation.ALL
-        )
+        fetched = await node.broker.fetch(topic, partition, offset, STEP_BYTES, 0, isolation=_ALL)
         end = outgoing.end_of_records(fetched.data)
         if end > offset:
             return end

@@ -5,7 +5,7 @@ A request is carried out at once. Its response has the time that pays for it in
 
 To *book* a request is to charge its bytes to the quotas of its principal and its topics. The result
 is a ``Turn``: the time at which the quotas allow it. For each request, the session calls ``begin``,
-the handler, ``end`` and ``pause``.
+the handler, ``end`` and ``pause``, unless no quota is set.
 """
 
 import math
@@ -19,7 +19,7 @@ from quorumlog.kafka.closing import Closing
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.fetch_session import TopicKey, is_full, topic_key
 from quorumlog.kafka.topic_ids import topic_with_uuid
-from quorumlog.kafka.wire.messages.fetch import FetchRequest, FetchResponse
+from quorumlog.kafka.wire.messages.fetch import FetchableTopicResponse, FetchRequest, FetchResponse
 from quorumlog.kafka.wire.messages.list_offsets import ListOffsetsRequest
 from quorumlog.kafka.wire.messages.produce import ProduceRequest
 from quorumlog.permissions.rules import DESCRIBE, READ, WRITE
@@ -28,16 +28,20 @@ _MAX_THROTTLE_MS: Final = (1 << 31) - 1
 
 
 class Pacing:
-    """The pause that one connection owes for its last request."""
+    """The pause that one connection owes for its last request.
+
+    Attributes:
+        owed: the turn at which that request is paid for. None: it was not booked.
+    """
 
     def __init__(self, rates: Rates, closing: Closing) -> None:
         self._rates = rates
         self._closing = closing
         self._kinds: set[type] = set()
         """The types of the requests that the connection has sent so far."""
-        self._pause: Turn | None = None
+        self.owed: Turn | None = None
 
-    async def begin(self, call: Call, request: Any, size_bytes: int, *, is_large: bool) -> None:
+    async def begin(self, call: Call, request: Any, *, is_large: bool) -> None:
         """Book a request. The first of its kind waits for its turn, or a client could escape each
         pause with a new connection.
 
@@ -47,14 +51,14 @@ class Pacing:
             Unavailable: the connection had to close during the wait.
         """
         principal = call.checked.principal
-        cost = _cost_of(call, request, size_bytes)
+        cost = _cost_of(call, request, call.size_bytes)
         turn = self._rates.book(principal, cost)
         if type(request) not in self._kinds:
             self._kinds.add(type(request))
             async with self._closing.interrupts():
                 await turn.wait_or_refuse(HOLD_S if is_large else math.inf)
         # A turn waits only for earlier requests. The next turn also waits for this one's cost.
-        self._pause = turn.next()
+        self.owed = turn.next()
         # A Fetch gets at most the bytes of one second, so that the pause after it is short.
         if isinstance(request, FetchRequest):
             for name, _ in cost.parts:
@@ -62,29 +66,32 @@ class Pacing:
 
     def end(self, call: Call, outcome: object) -> int:
         """Book the records of a response, and return ``throttle_time_ms``."""
-        if self._pause is None:
+        if self.owed is None:
             return 0
         if isinstance(outcome, FetchResponse):
             sizes = [
-                (
-                    topic.topic or _name_of(call, topic.topic_id),
-                    sum(len(part) for each in topic.partitions for part in each.records or ()),
-                )
+                (topic.topic or _name_of(call, topic.topic_id), _record_bytes(topic))
                 for topic in outcome.responses
             ]
             read = self._rates.book_read(call.checked.principal, sizes).next()
-            self._pause = max(self._pause.next(), read, key=lambda turn: turn.wait_s)
-        return min(math.ceil(1000 * self._pause.wait_s), _MAX_THROTTLE_MS)
+            self.owed = max(self.owed.next(), read, key=lambda turn: turn.wait_s)
+        return min(math.ceil(1000 * self.owed.wait_s), _MAX_THROTTLE_MS)
 
     async def pause(self) -> None:
         """Wait until the last request is paid for. Call this before the next request is read.
         Raises Unavailable if the connection has to close."""
-        pause = self._pause
+        pause = self.owed
         if pause is not None:
-            self._pause = None
+            self.owed = None
             if pause.wait_s:
                 async with self._closing.interrupts():
                     await pause.wait()
+
+
+def _record_bytes(topic: FetchableTopicResponse) -> int:
+    """The results that are already encoded belong to quiet partitions, and have no records."""
+    results = [each for each in topic.partitions if not isinstance(each, bytes)]
+    return sum(len(part) for each in results for part in each.records or ())
 
 
 def _name_of(call: Call, topic: TopicKey) -> str:
@@ -119,7 +126,7 @@ def _cost_of(call: Call, request: Any, size_bytes: int) -> Cost:
     if isinstance(request, FetchRequest):
         topics = [topic_key(topic, call.version) for topic in request.topics]
         if not is_full(request):
-            topics += [topic for topic, _ in call.peer.fetches.partitions]
+            topics += call.peer.fetches.topics
         names = [charged(allows, READ, _name_of(call, topic)) for topic in dict.fromkeys(topics)]
     elif isinstance(request, ListOffsetsRequest):
         names = [charged(allows, DESCRIBE, topic.name) for topic in request.topics]

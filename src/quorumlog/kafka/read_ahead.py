@@ -46,7 +46,8 @@ class ReadAhead:
     def begin(self, work: Mapping[Hashable, Prepare], size_bytes: int) -> None:
         """Replace the results with those of ``work``, which have at most ``size_bytes``. Call this
         after each response. Only the second one in a row with work is taken for a replay."""
-        self._drop()
+        if self._size_bytes or self._tasks:
+            self._drop()
         if not work:
             self._replay_until_s = -math.inf
             return

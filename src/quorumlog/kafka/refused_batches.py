@@ -10,7 +10,7 @@ refusal has nothing before it that could still come, and only then is a gap a re
 """
 
 from collections import deque
-from typing import Final, NamedTuple
+from typing import Final
 
 from quorumlog.errors import ProtocolError
 
@@ -22,19 +22,12 @@ _MAX_BATCHES: Final = 32
 """The most refused batches of one sender. That is more than a producer has in flight."""
 
 
-class Sender(NamedTuple):
-    """A producer in one partition."""
+Sender = tuple[str, int, int]
+"""A producer in one partition: the topic, the partition and the producer id."""
 
-    topic: str
-    partition: int
-    producer_id: int
-
-
-class BatchNumber(NamedTuple):
-    """Identifies a batch of a sender, also when the batch is repeated."""
-
-    epoch: int
-    sequence: int
+BatchNumber = tuple[int, int]
+"""The epoch and the sequence number, which identify a batch of a sender, also when it is repeated.
+"""
 
 
 class RefusedBatches:
@@ -69,7 +62,7 @@ class RefusedBatches:
 
     def awaits_retry(self, sender: Sender, epoch: int) -> bool:
         """Whether the sender has a refused batch of this epoch that it has not repeated yet."""
-        return any(batch.epoch == epoch for batch in self._by_sender.get(sender, ()))
+        return any(refused == epoch for refused, _ in self._by_sender.get(sender, ()))
 
     def forget(self, sender: Sender) -> None:
         self._by_sender.pop(sender, None)

@@ -48,7 +48,6 @@ from quorumlog.kafka.stream import TRANSFER_S, Stream
 from quorumlog.kafka.unanswered import Unanswered
 from quorumlog.kafka.wire.frames import Header, read_header, read_request, response_frame
 from quorumlog.kafka.wire.messages.api_versions import ApiVersionsRequest
-from quorumlog.kafka.wire.primitives import Response
 from quorumlog.types import Buffer
 
 MAX_REQUEST_BYTES: Final = 32 * 1024 * 1024
@@ -91,8 +90,9 @@ class Session:
         """
         self._node = node
         self._closing = closing = Closing(self._stop_waiting)
+        self._loop = asyncio.get_running_loop()
         fetches = FetchSession(node.fetch_sessions)
-        self._peer = Peer(credentials, Appender(node.broker), fetches, closing)
+        self._peer = Peer(credentials, Appender(node.broker), fetches, closing, self._loop.time)
         self._stream = stream
         self._needs_permissions = needs_permissions
         self._is_admitted = False
@@ -104,7 +104,6 @@ class Session:
         """The entry under which the connection counts for the quota of its principal."""
         self._pacing = Pacing(node.tenants.rates, closing)
         self._unanswered = Unanswered(stream, closing)
-        self._loop = asyncio.get_running_loop()
         self._admit_by_s = self._loop.time() + ADMISSION_S
         self._idle_limit = Alarm(self._idle_for_too_long)
         self._transfer_limit = Alarm(lambda: closing.begin(TimeoutError()))
@@ -172,7 +171,8 @@ class Session:
         stream = self._stream
         while not (self._peer.is_refused or self._closing.has_begun):
             # A stranger whose requests keep arriving never waits, and so meets no alarm.
-            if not self._may_stay() and self._loop.time() >= self._admit_by_s:
+            is_stranger = not (self._is_admitted or self._may_stay())
+            if is_stranger and self._loop.time() >= self._admit_by_s:
                 self._admit_at_last()
             if stream.unread_bytes < _SIZE_BYTES:
                 try:
@@ -180,7 +180,8 @@ class Session:
                 except EOFError:
                     return
             size_bytes = int.from_bytes(stream.take(_SIZE_BYTES))
-            self._check_size(size_bytes)
+            if size_bytes > MAX_OPEN_REQUEST_BYTES:
+                self._check_size(size_bytes)
             if size_bytes <= LARGE_REQUEST_BYTES:
                 await self._take(size_bytes)
             else:
@@ -189,8 +190,10 @@ class Session:
             if self._unanswered.is_full:
                 await self._unanswered.wait_for_room()
             # So a client that does not read has few responses in memory, however many it asks for.
-            await stream.drain()
-            await self._pacing.pause()
+            if stream.must_drain:
+                await stream.drain()
+            if self._pacing.owed is not None:
+                await self._pacing.pause()
 
     async def _send_the_rest(self) -> None:
         stream = self._stream
@@ -232,13 +235,14 @@ class Session:
         return self._is_admitted or (self._node.gate.is_open and not self._needs_permissions)
 
     def _check_size(self, size_bytes: int) -> None:
+        """Check a request that is larger than a stranger may send."""
         if size_bytes > MAX_REQUEST_BYTES:
             raise ProtocolError(
                 f"a request must have at most {MAX_REQUEST_BYTES} bytes, not {size_bytes}: check "
                 "that the client speaks the Kafka protocol, and uses TLS only if the node does"
             )
         # Check the credentials before a large frame is read. Its request has no name yet.
-        if size_bytes > MAX_OPEN_REQUEST_BYTES and not self._may_stay():
+        if not self._may_stay():
             self._admit("/kafka", CHECKED)
 
     async def _take(self, size_bytes: int) -> None:
@@ -288,18 +292,28 @@ class Session:
             return _refuse_version(header)
         if api.rule is OPEN and len(frame) > MAX_OPEN_REQUEST_BYTES:
             raise ProtocolError(f"{api.path} must have at most {MAX_OPEN_REQUEST_BYTES} bytes")
-        requests = self._node.requests
+        node = self._node
         try:
             # Kafka too ends the connection of a caller that has not authenticated.
             checked = self._admit(api.path, api.rule)
             request = read_request(api.request, header, reader)
         except QuorumlogError as error:
-            requests.errors[api.path, error.reason].value += 1
+            node.requests.errors[api.path, error.reason].value += 1
             raise
-        call = Call(self._node, self._peer, api.path, header.version, header.client_id, checked)
-        if api.rule is not OPEN and self._node.tenants.rates.are_set:
-            is_large = len(frame) > LARGE_REQUEST_BYTES
-            await self._pacing.begin(call, request, len(frame), is_large=is_large)
+        call = Call(
+            node,
+            self._peer,
+            api,
+            header.version,
+            header.client_id,
+            header.correlation_id,
+            len(frame),
+            arrived_s,
+            checked,
+        )
+        is_booked = api.rule is not OPEN and node.tenants.rates.are_set
+        if is_booked:
+            await self._pacing.begin(call, request, is_large=len(frame) > LARGE_REQUEST_BYTES)
         try:
             outcome = await api.handle(call, request)
         except QuorumlogError as error:
@@ -310,19 +324,13 @@ class Session:
             if refusal is None:
                 raise
             outcome = refusal
-        throttle_ms = self._pacing.end(call, outcome)
-
-        def encoded(response: Response) -> list[Buffer]:
-            if throttle_ms and hasattr(response, "throttle_time_ms"):
-                response.throttle_time_ms = throttle_ms
-            requests.durations[api.path].observe(perf_counter() - arrived_s)
-            return response_frame(api.request, header.version, header.correlation_id, response)
-
+        if is_booked:
+            call.throttle_ms = self._pacing.end(call, outcome)
         # `Later` is a response that is not ready yet, and for which the next request need not wait.
         if not isinstance(outcome, Later):
             # Clients take most errors of a part for final, but repeat a request without a response.
-            return None if call.has_lost_login else encoded(outcome)
-        self._unanswered.add(outcome, len(frame), encoded)
+            return None if call.has_lost_login else call.frame_of(outcome)
+        self._unanswered.add(outcome)
         return None
 
     def _admit(self, path: str, rule: CallRule) -> CheckedCall:

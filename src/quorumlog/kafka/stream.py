@@ -33,14 +33,17 @@ class Stream(asyncio.Protocol):
     Attributes:
         unread_bytes: what :meth:`take` can return now.
         written_s: when the transport last took a response, by the clock of the event loop.
+        must_drain: :meth:`drain` may wait, or raise an error.
         on_end: called as soon as the client has closed the connection, also with bytes unread.
     """
 
     def __init__(self) -> None:
         self.unread_bytes = 0
         self.written_s = -math.inf
+        self.must_drain = False
         self.on_end: Callable[[], None] = lambda: None
-        self._now = asyncio.get_running_loop().time
+        self._loop = asyncio.get_running_loop()
+        self._now = self._loop.time
         self._transport: asyncio.Transport
         self._chunks: deque[bytes] = deque()
         self._position = 0
@@ -73,7 +76,8 @@ class Stream(asyncio.Protocol):
                     return
                 if self._has_ended or self._is_discarding:
                     raise EOFError
-                self._resume_reading()
+                if self._is_paused:
+                    self._resume_reading()
                 await self._changed()
         finally:
             self._wanted_bytes = 0
@@ -83,9 +87,13 @@ class Stream(asyncio.Protocol):
         self.unread_bytes -= size_bytes
         chunks, start = self._chunks, self._position
         end = start + size_bytes
-        if chunks and end < len(chunks[0]):
+        if chunks and end <= len(chunks[0]):
+            chunk = chunks[0]
             self._position = end
-            return chunks[0][start:end]
+            if end == len(chunk):
+                chunks.popleft()
+                self._position = 0
+            return chunk[start:end]
         parts = []
         while chunks and end >= len(chunks[0]):
             chunk = chunks.popleft()
@@ -116,6 +124,7 @@ class Stream(asyncio.Protocol):
         while self._is_blocked:
             await self._changed()
             self.check()
+        self.must_drain = False
 
     def check(self) -> None:
         """Raise the error of the connection, if it has one."""
@@ -126,6 +135,7 @@ class Stream(asyncio.Protocol):
         """Make the present wait raise ``error``, and all later ones."""
         if self._failure is None:
             self._failure = error
+        self.must_drain = True
         self._wake()
 
     def discard_input(self) -> None:
@@ -174,9 +184,9 @@ class Stream(asyncio.Protocol):
                     while not is_done():
                         await self._changed()
 
-    async def _changed(self) -> None:
-        self._waiter = asyncio.get_running_loop().create_future()
-        await self._waiter
+    def _changed(self) -> "asyncio.Future[None]":
+        self._waiter = self._loop.create_future()
+        return self._waiter
 
     def _wake(self) -> None:
         if self._waiter is not None and not self._waiter.done():
@@ -217,7 +227,7 @@ class Stream(asyncio.Protocol):
         self._end()
 
     def pause_writing(self) -> None:
-        self._is_blocked = True
+        self._is_blocked = self.must_drain = True
         self._send_limit.set(self._now() + TRANSFER_S)
 
     def resume_writing(self) -> None:

@@ -7,8 +7,6 @@ batches of many requests at once, and their responses then leave in one write.
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any, Final
 
 from quorumlog.errors import QuorumlogError
@@ -16,7 +14,6 @@ from quorumlog.kafka.alarm import Alarm
 from quorumlog.kafka.call import Later
 from quorumlog.kafka.closing import Closing
 from quorumlog.kafka.stream import Stream
-from quorumlog.kafka.wire.primitives import Response
 from quorumlog.types import Buffer
 
 MAX_BATCHES: Final = 2048
@@ -24,41 +21,31 @@ MAX_BYTES: Final = 32 * 1024 * 1024
 """With this number of batches, or of bytes, in unanswered requests, the connection is not read."""
 
 
-@dataclass(slots=True)
-class _Request:
-    """One unanswered request. ``encode`` returns the parts of its response's frame."""
-
-    later: Later
-    size_bytes: int
-    encode: Callable[[Response], list[Buffer]]
-
-
 class Unanswered:
     """The queue of these requests, which sends their responses.
 
     An error that no response can carry closes the connection, after the other responses.
+
+    Attributes:
+        is_full: the connection has to wait for room before it reads the next request.
     """
 
     def __init__(self, stream: Stream, closing: Closing) -> None:
+        self.is_full = False
         self._stream = stream
         self._closing = closing
-        self._requests: deque[_Request] = deque()
+        self._requests: deque[Later] = deque()
         self._batches = 0
         self._size_bytes = 0
         self._watched: asyncio.Future[Any] | None = None
         self._alarm = Alarm(self._time_out)
         self._waiter: asyncio.Future[None] | None = None
 
-    @property
-    def is_full(self) -> bool:
-        return self._batches >= MAX_BATCHES or self._size_bytes >= MAX_BYTES
-
-    def add(
-        self, later: Later, size_bytes: int, encode: Callable[[Response], list[Buffer]]
-    ) -> None:
-        self._requests.append(_Request(later, size_bytes, encode))
-        self._batches += later.batches
-        self._size_bytes += size_bytes
+    def add(self, request: Later) -> None:
+        self._requests.append(request)
+        self._batches += request.batches
+        self._size_bytes += request.call.size_bytes
+        self.is_full = self._batches >= MAX_BATCHES or self._size_bytes >= MAX_BYTES
         if len(self._requests) == 1:
             self._send_ready()
 
@@ -75,6 +62,7 @@ class Unanswered:
         """Drop the requests. Their batches may still be committed."""
         self._requests.clear()
         self._batches = self._size_bytes = 0
+        self.is_full = False
         self._watch(None)
         self._alarm.close()
 
@@ -83,10 +71,12 @@ class Unanswered:
         await self._waiter
 
     def _time_out(self) -> None:
-        self._requests[0].later.commits.clear()
+        self._requests[0].commits.clear()
         self._send_ready()
 
-    def _committed(self, _: object) -> None:
+    def _committed(self, commit: "asyncio.Future[Any]") -> None:
+        if commit is self._watched:
+            self._watched = None
         self._send_ready()
 
     def _send_ready(self) -> None:
@@ -100,6 +90,8 @@ class Unanswered:
         except Exception as error:  # the event loop would only log it, and the client would wait
             self.close()
             self._stream.fail(error)
+        if self.is_full:
+            self.is_full = self._batches >= MAX_BATCHES or self._size_bytes >= MAX_BYTES
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
@@ -108,23 +100,23 @@ class Unanswered:
         requests = self._requests
         while requests:
             request = requests[0]
-            commits = request.later.commits
+            commits = request.commits
             while commits and commits[-1].done():
                 commits.pop()
             if commits:
                 self._watch(commits[-1])
-                self._alarm.set(request.later.deadline_s)
+                self._alarm.set(request.deadline_s)
                 return
             requests.popleft()
-            self._batches -= request.later.batches
-            self._size_bytes -= request.size_bytes
+            self._batches -= request.batches
+            self._size_bytes -= request.call.size_bytes
             try:
-                response = request.later.response()
+                response = request.response()
             except QuorumlogError as error:
                 self._closing.begin(error)
                 continue
             if response is not None:
-                parts += request.encode(response)
+                parts += request.call.frame_of(response)
         self._watch(None)
         self._alarm.clear()
 

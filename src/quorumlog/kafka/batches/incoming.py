@@ -1,8 +1,8 @@
 """Turns the batch of a Kafka producer into a *draft*: a batch of ours that has no offsets yet.
 
-Produce calls :func:`accept` for each partition. From feature level 0.4 on, the draft keeps Kafka's
-*body*, the part of the batch that its checksum covers. The records are translated
-into our own body in four cases:
+Produce calls :func:`draft_of` for each partition. From feature level 0.4 on, the draft keeps
+Kafka's *body*, the part of the batch that its checksum covers. The records are translated into our
+own body in four cases:
 
 - The cluster has a lower level. The body is then not compressed, as with release 0.3.
 - The topic has a key index, which adds versions to the body.
@@ -18,11 +18,12 @@ from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.levels import LEVEL_0_4
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import InvalidArgument, InvalidBatch, RecordTooLarge
-from quorumlog.kafka.settings.producing import NO_RULES, BatchRules
+from quorumlog.kafka.settings.producing import NO_RULES, BatchRules, rules_of
 from quorumlog.log.format.batch import (
     CODEC_BOUNDED,
     CODEC_KAFKA,
@@ -62,12 +63,31 @@ class Form(NamedTuple):
 AS_SENT: Final = Form(keeps_body=True, method=None)
 PLAIN: Final = Form(keeps_body=False, method=UNCOMPRESSED)
 
+_RECORDS: Final = Kind.RECORDS  # an attribute of an enum is slow
 
-def accept(
-    records: Buffer, limits: Limits, metadata: MetadataState, topic: str, rules: BatchRules
-) -> Generator[None, None, Draft]:
-    """As :func:`draft_of`, in the form that ``topic`` stores. The topic need not exist."""
-    return draft_of(records, limits, _form_of(metadata, topic), rules)
+
+class TopicRules:
+    """The form and the rules of each topic, which are looked up once for all its batches."""
+
+    def __init__(self, broker: Broker) -> None:
+        self._broker = broker
+        self._metadata = broker.known_metadata
+        self._known: dict[str, tuple[Form, BatchRules]] = {}
+        self._known_at = -1
+        """The applied index of the metadata for which ``_known`` is true."""
+
+    def of(self, topic: str) -> tuple[Form, BatchRules]:
+        """Return them for a batch that arrives now. The topic need not exist."""
+        metadata = self._metadata
+        if self._known_at != metadata.applied_index:
+            self._known, self._known_at = {}, metadata.applied_index
+        if topic in self._known:
+            return self._known[topic]
+        form, rules = _form_of(metadata, topic), rules_of(self._broker, topic)
+        # Other rules depend on the time.
+        if rules is NO_RULES and metadata.has_topic(topic):
+            self._known[topic] = form, rules
+        return form, rules
 
 
 def draft_of(
@@ -109,21 +129,21 @@ def draft_of(
     try:
         if not form.keeps_body or rules.times is None:
             raise Unusual
-        times = yield from check(plain, sent, record_bytes, batch_bytes, work)
-        if times.smallest_ms < rules.times.start or times.largest_ms >= rules.times.stop:
+        smallest_ms, largest_ms = yield from check(plain, sent, record_bytes, batch_bytes, work)
+        if smallest_ms < rules.times.start or largest_ms >= rules.times.stop:
             raise Unusual  # the translation names the error
         is_changed = method != sent_method or not compression.is_portable(data, method)
         if is_changed:
             data = yield from compression.compress(plain, method, work)
         # As Kafka does, correct the largest time, and clear the attributes that only a broker sets.
-        if is_changed or sent.attributes != method or sent.largest_time_ms != times.largest_ms:
-            corrected = sent._replace(attributes=method, largest_time_ms=times.largest_ms)
+        if is_changed or sent.attributes != method or sent.largest_time_ms != largest_ms:
+            corrected = sent._replace(attributes=method, largest_time_ms=largest_ms)
             body = layout.FIELDS.pack(*corrected) + data
             checksum = crc32c(body)
         if len(body) > batch_bytes:
             raise Unusual
         codec = CODEC_KAFKA | method
-        if times.smallest_ms == sent.base_time_ms:
+        if smallest_ms == sent.base_time_ms:
             codec |= CODEC_BOUNDED
     except Unusual:
         translated = yield from _translated(plain, sent, record_bytes, batch_bytes, rules, work)
@@ -170,12 +190,12 @@ def _form_of(metadata: MetadataState, topic: str) -> Form:
 
 def _draft(body: bytes, checksum: int, codec: int, sent: BodyFields) -> Draft:
     if sent.producer_id <= 0:
-        return Draft(body, checksum, sent.record_count, Kind.RECORDS, codec)
+        return Draft(body, checksum, sent.record_count, _RECORDS, codec)
     if sent.producer_epoch < 0 or sent.base_sequence < 0:
         raise InvalidArgument("a batch with a producer id needs an epoch and a sequence")
     producer = sent.producer_id, sent.producer_epoch, sent.base_sequence
     flags = TRANSACTIONAL if sent.attributes & layout.TRANSACTIONAL else 0
-    return Draft(body, checksum, sent.record_count, Kind.RECORDS, codec, *producer, flags)
+    return Draft(body, checksum, sent.record_count, _RECORDS, codec, *producer, flags)
 
 
 def _check_fields(sent: BodyFields) -> None:

@@ -111,14 +111,16 @@ def translate(
     view = memoryview(data)
     parts: list[Buffer] = []
     work = Work()
-    runs = Runs(data, takes_zstd, work)
+    runs = Runs(data, takes_zstd, work) if len(view) >= MIN_RUN_BYTES else None
     next_at = 0
     while next_at < len(view) and (max_bytes >= layout.HEADER_SIZE or not parts):
         at = next_at
         body_crc, length, count, term, base_offset, codec = _STORED.unpack_from(view, at)
         next_at = at + HEADER_SIZE + length
-        may_begin_run = length <= MAX_COPIED_BYTES and at <= len(view) - MIN_RUN_BYTES
-        if may_begin_run and at >= runs.search_from and base_offset >= max(offset, log_start):
+        may_begin_run = (
+            length <= MAX_COPIED_BYTES and base_offset >= offset and base_offset >= log_start
+        )
+        if runs and may_begin_run and runs.search_from <= at <= len(view) - MIN_RUN_BYTES:
             run = yield from runs.translate(at, max_bytes)
             if run is not None:
                 parts.append(run.batches)

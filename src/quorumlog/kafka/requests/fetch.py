@@ -22,18 +22,21 @@ they are told that the partition ends before the hole.
 
 import asyncio
 import math
-from collections.abc import Coroutine, Hashable
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Coroutine, Hashable, Iterable
 from functools import partial
+from itertools import groupby
+from operator import attrgetter
 from typing import Any, Final, NoReturn
 
+from quorumlog.broker.access.call_rules import STORED
 from quorumlog.broker.partition.leader import LedPartition
 from quorumlog.broker.values import At, Fetch, Isolation
 from quorumlog.errors import InvariantViolation, NotLeader, OffsetOutOfRange, QuorumlogError
 from quorumlog.kafka import holes, read_ahead
 from quorumlog.kafka.batches import outgoing
 from quorumlog.kafka.call import CHECKED, Api, Call
-from quorumlog.kafka.fetch_session import Followed, TopicKey, is_full
+from quorumlog.kafka.fetch_session import Followed, FollowedTopic, is_full
+from quorumlog.kafka.topic_ids import topic_with_uuid
 from quorumlog.kafka.wire.messages.fetch import (
     FetchableTopicResponse,
     FetchRequest,
@@ -60,8 +63,10 @@ _LONGEST_PAUSE_S: Final = 0.01
 """A full request costs the node and the client something for each partition, however few records it
 gets. So a consumer that has got all records gets the next ones only after a pause."""
 
+_STABLE, _ALL = Isolation.STABLE, Isolation.ALL  # an attribute of an enum is slow
+_TOPIC: Final = attrgetter("topic")
 
-@dataclass(slots=True)
+
 class _Read:
     """A partition that a request has found due.
 
@@ -78,28 +83,34 @@ class _Read:
         is_slow: the last pass has left it to ``task``, or found no free download.
     """
 
-    followed: Followed
-    topic: str
-    partition: int
-    position: int
-    offset: int
-    room_bytes: int
-    result: PartitionData
-    end: int = -1
-    takes_markers: bool = False
-    parts: list[Buffer] = field(default_factory=list)
-    is_slow: bool = False
-    task: asyncio.Task[Fetch] | None = None
+    __slots__ = (
+        "end",
+        "followed",
+        "is_slow",
+        "offset",
+        "partition",
+        "parts",
+        "position",
+        "result",
+        "room_bytes",
+        "takes_markers",
+        "task",
+        "topic",
+    )
 
-    @classmethod
-    def of(cls, followed: Followed) -> "_Read":
+    def __init__(self, followed: Followed) -> None:
         asked = followed.asked
-        result = PartitionData(
-            partition_index=asked.partition, high_watermark=-1, aborted_transactions=None
-        )
-        position = offset = asked.fetch_offset
-        room_bytes = asked.partition_max_bytes
-        return cls(followed, "", asked.partition, position, offset, room_bytes, result)
+        self.followed = followed
+        self.topic = ""
+        self.partition = asked.partition
+        self.position = self.offset = asked.fetch_offset
+        self.room_bytes = asked.partition_max_bytes
+        self.result = _result(asked.partition, -1, -1, -1)
+        self.end = -1
+        self.takes_markers = False
+        self.parts: list[Buffer] = []
+        self.is_slow = False
+        self.task: asyncio.Task[Fetch] | None = None
 
     @property
     def has_more(self) -> bool:
@@ -120,27 +131,9 @@ class _Read:
         self.followed.watch(led.machine.watchers, end)
 
 
-class _QuietResult(PartitionData):
-    """The result for a quiet partition, which is encoded once for all full responses."""
-
-    __slots__ = ("_encoded",)
-
-    def __init__(self, followed: Followed, version: int) -> None:
-        start, stable_offset, end = followed.reported
-        super().__init__(
-            partition_index=followed.asked.partition,
-            high_watermark=end,
-            last_stable_offset=stable_offset,
-            log_start_offset=start,
-            aborted_transactions=None,
-            records=[],
-        )
-        writer = Writer()
-        super().write(writer, version)
-        self._encoded = writer.getvalue()
-
-    def write(self, writer: Writer, version: int) -> None:
-        writer.add(self._encoded)
+def _result(partition: int, start: int, stable_offset: int, end: int) -> PartitionData:
+    """The result for a partition, without records or an error."""
+    return PartitionData(partition, 0, end, stable_offset, start, aborted_transactions=None)
 
 
 async def _handle(call: Call, request: FetchRequest) -> FetchResponse:
@@ -157,14 +150,17 @@ async def _handle(call: Call, request: FetchRequest) -> FetchResponse:
             if read.task is not None:
                 _abandon(read.task)
     with_news = [read for read in reads.values() if _finish(read)]
-    for followed in reads:
-        # A client that does not move its offset gets the same records again, or the same error.
-        session.make_due(followed)
+    # A client that does not move its offset gets the same records again, or the same error.
+    session.make_due(reads)
     response = FetchResponse()
     if is_full(request):
-        _add_all(response, call, reads)
+        _add_results(response, session.partitions, reads, call.version)
     else:
-        _add_news(response, call, with_news)
+        with_news.sort(key=lambda read: read.followed.rank)
+        _add_results(response, [read.followed for read in with_news], reads, call.version)
+        for read in with_news:
+            if read.result.records:
+                session.move_to_end(read.followed)
     response.session_id = session.end()
     return response
 
@@ -175,41 +171,36 @@ def _finish(read: _Read) -> bool:
     result.records = [] if result.error_code else read.parts
     offsets = (result.log_start_offset, result.last_stable_offset, result.high_watermark)
     has_news = bool(result.records or result.error_code) or offsets != followed.reported
-    followed.reported, followed.quiet_result = offsets, None
+    followed.reported, followed.quiet_result = offsets, b""
     return has_news
 
 
-def _add_all(response: FetchResponse, call: Call, reads: dict[Followed, _Read]) -> None:
-    topic = None
-    for followed in call.peer.fetches.partitions.values():
-        if followed.topic != topic:
-            topic = followed.topic
-            results = _results_of(response, topic)
-        if followed in reads:
-            results.append(reads[followed].result)
-            continue
-        if followed.quiet_result is None:
-            followed.quiet_result = _QuietResult(followed, call.version)
-        results.append(followed.quiet_result)
+def _add_results(
+    response: FetchResponse,
+    partitions: Iterable[Followed],
+    reads: dict[Followed, _Read],
+    version: int,
+) -> None:
+    """As in Kafka, a topic appears again if another one comes between two of its partitions."""
+    for topic, adjacent in groupby(partitions, _TOPIC):
+        results = [
+            each.quiet_result or (reads[each].result if each in reads else _quiet(each, version))
+            for each in adjacent
+        ]
+        if isinstance(topic.key, bytes):
+            response.responses.append(FetchableTopicResponse("", topic.key, results))
+        else:
+            response.responses.append(FetchableTopicResponse(topic.key, partitions=results))
 
 
-def _add_news(response: FetchResponse, call: Call, reads: list[_Read]) -> None:
-    for read in sorted(reads, key=lambda read: read.followed.rank):
-        _results_of(response, read.followed.topic).append(read.result)
-        if read.result.records:
-            call.peer.fetches.move_to_end(read.followed)
-
-
-def _results_of(response: FetchResponse, topic: TopicKey) -> list[PartitionData]:
-    """The list for the next results, which are of ``topic``. As in Kafka, a topic appears again if
-    another one comes between two of its partitions."""
-    responses = response.responses
-    if isinstance(topic, bytes):
-        if not responses or responses[-1].topic_id != topic:
-            responses.append(FetchableTopicResponse(topic_id=topic))
-    elif not responses or responses[-1].topic != topic:
-        responses.append(FetchableTopicResponse(topic=topic))
-    return responses[-1].partitions
+def _quiet(followed: Followed, version: int) -> bytes:
+    """Encode the result of a quiet partition, and keep it for the next full responses."""
+    result = _result(followed.asked.partition, *followed.reported)
+    result.records = []
+    writer = Writer()
+    result.write(writer, version)
+    followed.quiet_result = writer.getvalue()
+    return followed.quiet_result
 
 
 def _abandon(task: asyncio.Task[Fetch]) -> None:
@@ -224,6 +215,7 @@ class _Passes:
         """The passes add each partition that they read to ``reads``."""
         self._call = call
         self._broker = call.node.broker
+        self._metadata = self._broker.known_metadata
         self._session = call.peer.fetches
         self._request = request
         self._reads = reads
@@ -232,6 +224,7 @@ class _Passes:
         self._must_answer = False
         """Whether a partition has an error, or more records than the response can take."""
         self._max_bytes = min(request.max_bytes, call.node.limits.max_fetch_bytes)
+        self._max_wait_s = min(request.max_wait_ms / 1000, call.node.limits.max_wait_s)
         self._isolation = holes.isolation_of(request.isolation_level)
         self._skips_markers = holes.skips_markers(call.version)
         self._size_bytes = 0
@@ -240,39 +233,45 @@ class _Passes:
     async def run(self) -> None:
         now = asyncio.get_running_loop().time
         began_s = now()
-        pause_s = self._pause_s(began_s)
-        if pause_s >= _SHORTEST_WAIT_S:
-            await asyncio.sleep(pause_s)
-        closing = self._call.peer.closing
-        while self._session.partitions:
-            await self._pass()
+        pause_ends_s = self._end_of_pause_s(began_s)
+        session, closing = self._session, self._call.peer.closing
+        while session.partitions:
+            if session.has_due(self._conditions()):
+                # Only now, because most pauses have ended before the next record. A timer at the
+                # start of each request would wake the node in vain.
+                pause_s, pause_ends_s = pause_ends_s - now(), -math.inf
+                if pause_s >= _SHORTEST_WAIT_S:
+                    await asyncio.sleep(pause_s)
+                    continue
+                await self._pass(session.take_due())
             remaining_s = began_s + self._longest_wait_s() - now()
             if remaining_s <= 0 or closing.has_begun:
                 break
-            await self._session.wait(max(remaining_s, _SHORTEST_WAIT_S))
+            await session.wait(max(remaining_s, _SHORTEST_WAIT_S))
             if closing.has_begun:
                 break
+            while self._slow:
+                session.note_change(self._slow.pop())
         has_caught_up = self._size_bytes and not self._must_answer
-        self._session.caught_up_s = now() if has_caught_up else -math.inf
-        self._read_ahead()
+        session.caught_up_s = now() if has_caught_up else -math.inf
+        if self._must_answer:
+            self._read_ahead()
+        else:
+            session.read_ahead.begin({}, 0)
 
-    def _pause_s(self, now_s: float) -> float:
-        """How long the request waits before its first pass."""
+    def _end_of_pause_s(self, now_s: float) -> float:
+        """The earliest time of the first pass."""
         if not is_full(self._request):
-            return 0
+            return now_s
         pause_s = min(len(self._session.partitions) * _PAUSE_PER_PARTITION_S, _LONGEST_PAUSE_S)
-        return min(self._session.caught_up_s + pause_s - now_s, self._longest_wait_s())
+        return min(self._session.caught_up_s + pause_s, now_s + self._longest_wait_s())
 
-    async def _pass(self) -> None:
+    async def _pass(self, due: list[Followed]) -> None:
         call = self._call
-        for followed in self._slow:
-            followed.quiet_at = None
-            self._session.make_due(followed)
-        self._slow = []
-        for followed in self._session.take_due(self._conditions()):
+        for followed in due:
             read = self._reads.get(followed)
             if read is None:
-                read = self._reads[followed] = _Read.of(followed)
+                read = self._reads[followed] = _Read(followed)
             await call.node.slices.pause_if_due()
             try:
                 await self._continue(read)
@@ -291,7 +290,7 @@ class _Passes:
         """All that decides the result for a partition, besides the partition itself."""
         call = self._call
         return (
-            self._broker.known_metadata.applied_index,
+            self._metadata.applied_index,
             call.node.gate.version,
             call.checked.principal,
             call.version,
@@ -300,13 +299,12 @@ class _Passes:
 
     def _longest_wait_s(self) -> float:
         """How long the request may take, with what it has so far."""
-        request = self._request
-        if self._must_answer or self._size_bytes >= max(request.min_bytes, 1):
+        min_bytes = self._request.min_bytes
+        if self._must_answer or (self._size_bytes and self._size_bytes >= min_bytes):
             return 0
-        max_wait_s = min(request.max_wait_ms / 1000, self._call.node.limits.max_wait_s)
         if self._slow and not self._size_bytes:
-            return max(max_wait_s, _SLOW_WAIT_S)
-        return max_wait_s if request.min_bytes > 0 else 0
+            return max(self._max_wait_s, _SLOW_WAIT_S)
+        return self._max_wait_s if min_bytes > 0 else 0
 
     # -- one partition -------------------------------------------------------------------------
 
@@ -330,7 +328,8 @@ class _Passes:
                     # The response is full. Each further partition would read a batch in vain.
                     self._max_bytes = self._size_bytes
                 return  # this saves the translation of a batch that does not fit
-            parts, end = await self._translate(read, fetched, room_bytes)
+            takes_zstd = read.followed.topic.takes_zstd
+            parts, end = await self._translate(read, fetched, room_bytes, takes_zstd)
             if parts:
                 self._add(read, parts, end, room_bytes)
                 return
@@ -342,9 +341,10 @@ class _Passes:
             step_bytes = max(step_bytes, holes.STEP_BYTES)
             await self._call.node.slices.pause_if_due()
 
-    async def _translate(self, read: _Read, fetched: Fetch, max_bytes: int) -> read_ahead.Batches:
-        takes_zstd = outgoing.takes_zstd(self._call.version, self._broker.metadata, read.topic)
-        return await self._call.node.in_slices(
+    def _translate(
+        self, read: _Read, fetched: Fetch, max_bytes: int, takes_zstd: bool
+    ) -> Awaitable[read_ahead.Batches]:
+        return self._call.node.in_slices(
             outgoing.translate(
                 fetched.data,
                 read.offset,
@@ -390,20 +390,18 @@ class _Passes:
 
     async def _fetch(self, read: _Read, max_bytes: int) -> Fetch | None:
         """The stored batches at the offset of ``read``. None: they would have to be waited for."""
-        topic = read.topic = read.followed.name_in(self._broker.metadata)
-        partition = read.partition
-        # The permission may have been withdrawn during a wait.
-        self._call.topic(READ, topic)
-        led = self._call.check_leader(topic, partition, read.followed.asked.current_leader_epoch)
+        topic = read.topic = self._check_topic(read.followed.topic)
+        epoch = read.followed.asked.current_leader_epoch
+        led = self._call.check_leader(topic, read.partition, epoch)
         read.takes_markers = self._skips_markers or (
-            led.machine.transactions.is_used and self._isolation is Isolation.STABLE
+            led.machine.transactions.is_used and self._isolation is _STABLE
         )
         if read.task is not None:
             downloaded = self._take_result(read)
             if downloaded is not None:
                 # A commit during the download has moved the end, and has used up the watcher.
                 start, end = led.readable
-                if self._isolation is Isolation.ALL:
+                if self._isolation is _ALL:
                     end = led.replica.high_watermark.value
                 read.watch(led, start, end)
             return downloaded
@@ -423,6 +421,22 @@ class _Passes:
             return None
         download = self._download(read, min(max_bytes, _MAX_DOWNLOAD_BYTES))
         return await self._start(read, download, is_download=True)
+
+    def _check_topic(self, topic: FollowedTopic) -> str:
+        """Return the name of a topic that exists, and that the caller may read."""
+        call = self._call
+        found_at = (self._metadata.applied_index, call.version)
+        if topic.found_at == found_at:
+            # The permission may have been withdrawn during a wait.
+            call.check((READ, STORED, topic.name))
+            return topic.name
+        metadata = self._broker.metadata
+        key = topic.key
+        name = key if isinstance(key, str) else topic_with_uuid(metadata, key).name
+        call.topic(READ, name)
+        topic.takes_zstd = outgoing.takes_zstd(call.version, metadata, name)
+        topic.name, topic.found_at = name, found_at
+        return name
 
     # -- reading ahead -------------------------------------------------------------------------
 
@@ -450,7 +464,8 @@ class _Passes:
             led = self._broker.led(read.topic, read.partition)
             fetched = self._broker.read_local(led, read.offset, max_bytes, self._isolation)
             if len(fetched.data) <= max_bytes:
-                parts, end = await self._translate(read, fetched, max_bytes)
+                takes_zstd = outgoing.takes_zstd(self._call.version, self._metadata, read.topic)
+                parts, end = await self._translate(read, fetched, max_bytes, takes_zstd)
                 # The first batch may exceed the limit, and so the budget, once it is decompressed.
                 if sum(map(len, parts)) <= max_bytes:
                     return parts, end

@@ -13,9 +13,6 @@ A request has two steps, so that a producer can have several in flight:
 """
 
 import asyncio
-from collections.abc import Callable
-from dataclasses import dataclass
-from functools import partial
 from typing import Final
 
 from quorumlog.broker.access import denials
@@ -32,10 +29,10 @@ from quorumlog.errors import (
     QuorumlogError,
     RecordTooLarge,
 )
+from quorumlog.kafka.appending import Confirm
 from quorumlog.kafka.batches import incoming
 from quorumlog.kafka.call import CHECKED, Api, Call, Later
 from quorumlog.kafka.errors import Refusal
-from quorumlog.kafka.settings.producing import BatchRules, rules_of
 from quorumlog.kafka.transactions.confirmations import Confirmations
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.produce import (
@@ -51,6 +48,10 @@ from quorumlog.protocol.names import MAX_NAME_CHARACTERS
 _NO_ACKS: Final = 0
 _LEADER_ACKS: Final = 1
 _ALL_ACKS: Final = -1
+_ALLOWED_ACKS: Final = (_ALL_ACKS, _NO_ACKS, _LEADER_ACKS)
+
+_NO_ERROR: Final = 0
+_NO_OFFSET: Final = -1
 
 ROOM_WAIT_S: Final = 25.0
 """How long a request waits for *room*: until the partition and the disk accept a batch again.
@@ -62,157 +63,142 @@ _Outcome = asyncio.Future[ProduceAck] | QuorumlogError
 """The future of a batch's commit, or the reason why the batch was not appended."""
 
 
-@dataclass(slots=True)
-class _Appended:
-    """What remains of a topic of the request until the commit: its records are not needed."""
+class _Produce(Later):
+    """One request. After step 1, it keeps none of the records."""
 
-    topic: str
-    outcomes: list[tuple[int, _Outcome]]
-    """With the numbers of their partitions."""
-    has_append_time: bool
-    """The topic has ``LogAppendTime``, so the response names the time of the records."""
+    __slots__ = ("_acks", "_arrived_s", "_confirmations", "_outcomes", "_topics")
 
+    def __init__(self, call: Call, request: ProduceRequest) -> None:
+        self.call = call
+        self.commits = []
+        self.batches = 0
+        self._acks = request.acks
+        self._arrived_s = call.peer.now()
+        self._topics: list[TopicProduceResponse] = []
+        self._outcomes: list[tuple[str, PartitionProduceResponse, _Outcome, bool]] = []
+        """For each batch: its topic, its entry in the response, its outcome, and whether the topic
+        has ``LogAppendTime``, so that the response names the time of the records."""
+        self._confirmations = None
+        if request.transactional_id is not None:
+            self._confirmations = Confirmations(call, request, request.transactional_id)
 
-async def _handle(call: Call, request: ProduceRequest) -> Later:
-    """Do step 1, and return step 2."""
-    acks = request.acks
-    may_wait = _patience(call, acks)
-    topics = []
-    commits = []
-    batches = 0
-    confirmations = None
-    if request.transactional_id is not None:
-        confirmations = Confirmations(call, request, request.transactional_id)
-    try:
-        for topic in request.topic_data:
-            outcomes = []
-            name = topic.name
-            rules = rules_of(call.node.broker, name)
-            for data in topic.partition_data:
-                outcome = await _append(call, acks, name, data, rules, may_wait, confirmations)
-                outcomes.append((data.index, outcome))
-                if not isinstance(outcome, QuorumlogError):
-                    commits.append(outcome)
-            topics.append(_Appended(name, outcomes, has_append_time=rules.times is None))
-            batches += len(outcomes) or 1
-    finally:
-        if confirmations is not None:
-            confirmations.close()
+    @classmethod
+    async def handle(cls, call: Call, request: ProduceRequest) -> Later:
+        """Do step 1, and return step 2."""
+        self = cls(call, request)
+        try:
+            for topic in request.topic_data:
+                results: list[PartitionProduceResponse] = []
+                self._topics.append(TopicProduceResponse(topic.name, results))
+                for data in topic.partition_data:
+                    results.append(await self._append(topic.name, data))
+                self.batches += len(results) or 1
+        finally:
+            if self._confirmations is not None:
+                self._confirmations.close()
+                self._confirmations = None  # it has the request
+        self.batches = self.batches or 1
 
-    # In Kafka too, the timeout begins after the append, and only limits the wait for followers.
-    timeout_s = call.node.limits.max_wait_s
-    if acks == _ALL_ACKS:
-        timeout_s = min(timeout_s, request.timeout_ms / 1000)
-    deadline_s = asyncio.get_running_loop().time() + timeout_s
-    return Later(commits, deadline_s, batches or 1, partial(_response, call, acks, topics))
+        # As in Kafka, the timeout begins after the append, and only limits the wait for followers.
+        timeout_s = call.node.limits.max_wait_s
+        if request.acks == _ALL_ACKS and request.timeout_ms / 1000 < timeout_s:
+            timeout_s = request.timeout_ms / 1000
+        self.deadline_s = call.peer.now() + timeout_s
+        return self
 
+    async def _append(self, topic: str, data: PartitionProduceData) -> PartitionProduceResponse:
+        """Append the batch of one partition, and return its entry, which step 2 completes.
 
-def _response(call: Call, acks: int, topics: list[_Appended]) -> ProduceResponse | None:
-    if acks != _NO_ACKS:
-        return ProduceResponse(responses=[_topic_result(call, topic) for topic in topics])
-    # Raising the error ends the connection. Only that makes a client without responses look for the
-    # leader again.
-    for topic in topics:
-        for _, outcome in topic.outcomes:
-            if isinstance(outcome, QuorumlogError):
-                raise outcome
-    return None
-
-
-def _patience(call: Call, acks: int) -> Callable[[], bool]:
-    """The function that tells whether the request may still wait for room."""
-    now = asyncio.get_running_loop().time
-    arrived_s = now()
-    peer = call.peer
-    if acks == _NO_ACKS:
-        # This client may close the connection as soon as it has sent its records.
-        return lambda: now() < arrived_s + ROOM_WAIT_WITHOUT_ACKS_S and not peer.closing.has_begun
-    # A client that has left sends the batch again on another connection.
-    return lambda: now() < arrived_s + ROOM_WAIT_S and not (peer.has_left or peer.closing.has_begun)
-
-
-async def _append(
-    call: Call,
-    acks: int,
-    topic: str,
-    data: PartitionProduceData,
-    rules: BatchRules,
-    may_wait: Callable[[], bool],
-    confirmations: Confirmations | None,
-) -> _Outcome:
-    """Append the batch of one partition, and return the future of its commit.
-
-    Raises ProtocolError. Other errors concern only this partition, and are returned.
-    """
-    records = data.records or b""
-    try:
-        await call.node.slices.pause_if_due()
-        if acks not in (_ALL_ACKS, _NO_ACKS, _LEADER_ACKS):
-            raise Refusal(Code.INVALID_REQUIRED_ACKS, f"acks must be -1, 0 or 1, not {acks}")
-        call.check((WRITE, STORED, topic))
-        if len(topic) > MAX_NAME_CHARACTERS:  # the connection would remember it after a refusal
-            raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION, "no topic has such a long name")
+        Raises ProtocolError. Other errors concern only this partition.
+        """
+        call, records = self.call, data.records or b""
         node = call.node
-        draft = await node.in_slices(
-            incoming.accept(records, node.limits, node.broker.known_metadata, topic, rules)
-        )
-        if call.checked.has_denials and node.broker.known_metadata.has_topic(topic):
-            call.check(*denials.of_batches(topic, [draft], call.checked.allows))
-        appender = call.peer.appender
-        if not draft.flags:
-            return await appender.append(topic, data.index, draft, may_wait)
-        if confirmations is None:
+        await node.slices.pause_if_due()
+        form, rules = node.topic_rules.of(topic)
+        outcome: _Outcome
+        try:
+            if self._acks not in _ALLOWED_ACKS:
+                message = f"acks must be -1, 0 or 1, not {self._acks}"
+                raise Refusal(Code.INVALID_REQUIRED_ACKS, message)
+            call.check((WRITE, STORED, topic))
+            if len(topic) > MAX_NAME_CHARACTERS:  # the connection would remember it after a refusal
+                raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION, "no topic has such a long name")
+            draft = await node.in_slices(incoming.draft_of(records, node.limits, form, rules))
+            if call.checked.has_denials and node.broker.known_metadata.has_topic(topic):
+                call.check(*denials.of_batches(topic, [draft], call.checked.allows))
+            confirm = self._confirm() if draft.flags else None
+            appender = call.peer.appender
+            outcome = await appender.append(topic, data.index, draft, self._may_wait, confirm)
+            self.commits.append(outcome)
+        except ProtocolError:
+            raise
+        except QuorumlogError as error:
+            self._note_refusal(topic, data.index, records, error)
+            # A traceback would keep the records in memory until the response is sent.
+            outcome = _with_code(error).with_traceback(None)
+        result = PartitionProduceResponse(data.index, _NO_ERROR, _NO_OFFSET)
+        self._outcomes.append((topic, result, outcome, rules.times is None))
+        return result
+
+    def _confirm(self) -> Confirm:
+        if self._confirmations is None:
             raise Refusal(
                 Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
                 "a request with a transactional batch must have a transactional id",
             )
-        return await appender.append(topic, data.index, draft, may_wait, confirmations.of)
-    except ProtocolError:
-        raise
-    except QuorumlogError as error:
+        return self._confirmations.of
+
+    def _may_wait(self) -> bool:
+        """Whether the request may still wait for room."""
+        peer = self.call.peer
+        waited_s = peer.now() - self._arrived_s
+        if self._acks == _NO_ACKS:
+            # This client may close the connection as soon as it has sent its records.
+            return waited_s < ROOM_WAIT_WITHOUT_ACKS_S and not peer.closing.has_begun
+        # A client that has left sends the batch again on another connection.
+        return waited_s < ROOM_WAIT_S and not (peer.has_left or peer.closing.has_begun)
+
+    def _note_refusal(
+        self, topic: str, partition: int, records: bytes, error: QuorumlogError
+    ) -> None:
+        peer = self.call.peer
         if isinstance(error, Overloaded | DiskFull):
             # The later batches of this connection must not overtake the retry of this one. So the
             # connection ends after this response.
-            call.peer.is_refused = True
+            peer.is_refused = True
         elif isinstance(error, incoming.BatchTooLarge | RecordTooLarge):
-            call.peer.appender.note_too_large(topic, data.index, incoming.fields_in(records))
-        # A traceback would keep the records in memory until the response is sent.
-        return _with_code(error).with_traceback(None)
+            peer.appender.note_too_large(topic, partition, incoming.fields_in(records))
+
+    def response(self) -> ProduceResponse | None:
+        """Give each partition its first new offset, or its error."""
+        if self._acks == _NO_ACKS:
+            # Raising the error ends the connection. Only that makes a client without responses look
+            # for the leader again.
+            for _, _, outcome, _ in self._outcomes:
+                if isinstance(outcome, QuorumlogError):
+                    raise outcome
+            return None
+        for topic, result, outcome, has_append_time in self._outcomes:
+            try:
+                if isinstance(outcome, QuorumlogError):
+                    raise outcome
+                # Also after an error: by it, Java's client tells deleted records from lost ones.
+                result.log_start_offset = _log_start(self.call, topic, result.index)
+                if not outcome.done() or outcome.cancelled():
+                    raise OutcomeUnknown("the batch was not committed in time, but may still be")
+                ack = outcome.result()
+                result.base_offset = ack.base_offset
+                if has_append_time:
+                    result.log_append_time_ms = ack.timestamp_ms
+            except QuorumlogError as error:
+                result.error_code, result.error_message = self.call.failed(error), str(error)
+        return ProduceResponse(self._topics)
 
 
 def _with_code(error: QuorumlogError) -> QuorumlogError:
     """Give an error the code that it has in a response to Produce, if that is a special one."""
     code = _CODES.get(type(error))
     return error if code is None else Refusal(code, str(error))
-
-
-def _topic_result(call: Call, appended: _Appended) -> TopicProduceResponse:
-    results = [
-        _result(call, appended, partition, outcome) for partition, outcome in appended.outcomes
-    ]
-    return TopicProduceResponse(name=appended.topic, partition_responses=results)
-
-
-def _result(
-    call: Call, appended: _Appended, partition: int, outcome: _Outcome
-) -> PartitionProduceResponse:
-    """Return the entry of one partition in the response: its first new offset, or its error."""
-    result = PartitionProduceResponse(index=partition, base_offset=-1)
-    if not isinstance(outcome, QuorumlogError):
-        # Also after an error: by it, Java's client tells deleted records from lost ones.
-        result.log_start_offset = _log_start(call, appended.topic, partition)
-    try:
-        if isinstance(outcome, QuorumlogError):
-            raise outcome
-        if not outcome.done() or outcome.cancelled():
-            raise OutcomeUnknown("the batch was not committed in time, but may still be")
-        ack = outcome.result()
-        result.base_offset = ack.base_offset
-        if appended.has_append_time:
-            result.log_append_time_ms = ack.timestamp_ms
-    except QuorumlogError as error:
-        result.error_code, result.error_message = call.failed(error), str(error)
-    return result
 
 
 def _log_start(call: Call, topic: str, partition: int) -> int:
@@ -236,4 +222,4 @@ _CODES: Final[dict[type, Code]] = {
 }
 
 # librdkafka compresses only if version 0 is listed.
-API: Final = Api(ProduceRequest, CHECKED, _handle, advertised_from=0)
+API: Final = Api(ProduceRequest, CHECKED, _Produce.handle, advertised_from=0)

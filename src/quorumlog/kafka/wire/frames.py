@@ -10,8 +10,9 @@ For each request, ``kafka/session.py`` calls ``read_header``, finds the class of
 key, and passes it as ``kind`` to ``read_request`` and ``response_frame``.
 """
 
+from dataclasses import dataclass
 from struct import Struct
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, TypeVar
 
 from quorumlog.errors import ProtocolError
 from quorumlog.kafka.wire.messages.api_versions import ApiVersionsRequest
@@ -24,7 +25,8 @@ _REQUEST_HEADER: Final = Struct(">hhi")
 _RESPONSE_HEADER: Final = Struct(">i")
 
 
-class Header(NamedTuple):
+@dataclass(slots=True)
+class Header:
     """The start of every request. A client id that is null becomes empty."""
 
     key: int

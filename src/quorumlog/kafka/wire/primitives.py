@@ -14,12 +14,12 @@ Bytes (a *blob*) and arrays are alike, but their fixed length has four bytes.
 
 from collections.abc import Iterable, Sequence
 from functools import cache
-from struct import Struct, pack, unpack_from
+from struct import Struct, pack, unpack
 from struct import error as StructError
 from typing import Any, ClassVar, Final, Protocol, Self
 
 from quorumlog.errors import ProtocolError
-from quorumlog.runtime.varints import varint
+from quorumlog.runtime.varints import Encodings, varint
 from quorumlog.types import Buffer
 
 MAX_ELEMENTS: Final = 100_000
@@ -29,7 +29,12 @@ _INT8: Final = Struct(">b")
 _INT16: Final = Struct(">h")
 _INT32: Final = Struct(">i")
 _INT64: Final = Struct(">q")
-_VARINT_SHIFTS: Final = (0, 7, 14, 21, 28)
+_NO_TAGS: Final = b"\0"
+_VARINT_SHIFTS: Final = (7, 14, 21, 28)
+
+LENGTHS: Final = (Encodings(_INT32.pack), Encodings(lambda length: varint(length + 1)))
+"""``LENGTHS[flexible][length]`` precedes a blob or an array. The length of null is -1."""
+_STRING_LENGTHS: Final = (Encodings(_INT16.pack), LENGTHS[True])
 
 
 class Reader:
@@ -65,19 +70,21 @@ class Reader:
     def varint(self) -> int:
         """Read an unsigned integer of at most 32 bits."""
         # Not `read_varint`: this runs for every string and array, and has a lower limit.
-        data, position, value = self._data, self.position, 0
+        data, position = self._data, self.position
         try:
-            if data[position] < 0x80:  # nearly all lengths and counts
+            value = data[position]
+            if value < 0x80:  # nearly all lengths and counts
                 self.position = position + 1
-                return data[position]
+                return value
+            value &= 0x7F
             for shift in _VARINT_SHIFTS:
-                byte = data[position]
                 position += 1
+                byte = data[position]
                 value |= (byte & 0x7F) << shift
                 if byte < 0x80:
                     if value >> 32:
                         break
-                    self.position = position
+                    self.position = position + 1
                     return value
         except IndexError:
             raise self._truncated(self.remaining + 1) from None
@@ -95,9 +102,8 @@ class Reader:
             return None
         if size > MAX_STRING_BYTES:
             raise self._malformed(f"a string of {size} bytes, more than {MAX_STRING_BYTES}")
-        start = self._advance(size)
         try:
-            return self._data[start : start + size].decode()
+            return self._take(size).decode()
         except UnicodeDecodeError:
             raise self._malformed("a string that is not UTF-8") from None
 
@@ -109,10 +115,7 @@ class Reader:
 
     def nullable_blob(self, flexible: bool) -> bytes | None:
         size = self.varint() - 1 if flexible else self.unpack(_INT32)[0]
-        if size == -1:
-            return None
-        start = self._advance(size)
-        return self._data[start : start + size]
+        return None if size == -1 else self._take(size)
 
     def array(self, flexible: bool) -> range:
         """Read the length of an array. The caller reads one element for each item of the result."""
@@ -155,7 +158,7 @@ class Reader:
         return None if elements is None else self._int32s(len(elements))
 
     def _int32s(self, count: int) -> list[int]:
-        return list(unpack_from(f">{count}i", self._data, self._advance(4 * count)))
+        return list(unpack(f">{count}i", self._take(4 * count)))
 
     def is_present(self) -> bool:
         """Read the byte before a structure that may be null."""
@@ -164,10 +167,10 @@ class Reader:
     def skip_tags(self) -> None:
         """Pass over the tagged fields of a structure: their count, then the tag, size and bytes of
         each."""
-        if count := self.varint():
-            for _ in self._elements(count):
-                self.varint()
-                self._advance(self.varint())
+        if self._data[self.position : self.position + 1] == _NO_TAGS:
+            self.position += 1
+        else:
+            self.tags()
 
     def tags(self, *known: int) -> "dict[int, Reader]":
         """Return a reader for each known tagged field that is present, and skip the others.
@@ -177,9 +180,9 @@ class Reader:
         found = {}
         for _ in self._elements(self.varint()):
             tag = self.varint()
-            start = self._advance(self.varint())
+            value = self._take(self.varint())
             if tag in known:
-                found[tag] = Reader(self._data[start : self.position], max_elements=0)
+                found[tag] = Reader(value, max_elements=0)
         return found
 
     def _elements(self, count: int) -> range:
@@ -196,15 +199,15 @@ class Reader:
             )
         return range(count)
 
-    def _advance(self, size: int) -> int:
-        """Pass over ``size`` bytes, and return where they start."""
+    def _take(self, size: int) -> bytes:
         start = self.position
+        end = start + size
         if size < 0:
             raise self._malformed(f"a length of {size}")
-        if start + size > len(self._data):
+        if end > len(self._data):
             raise self._truncated(size)
-        self.position = start + size
-        return start
+        self.position = end
+        return self._data[start:end]
 
     def _truncated(self, size: int) -> ProtocolError:
         return self._malformed(f"a field of {size} bytes with {self.remaining} bytes left")
@@ -243,35 +246,24 @@ class Writer:
         data = value.encode(errors="replace")
         if len(data) > MAX_STRING_BYTES:
             data = data[:MAX_STRING_BYTES].decode(errors="ignore").encode()
-        self.add((varint(len(data) + 1) if flexible else _INT16.pack(len(data))) + data)
+        self.add(_STRING_LENGTHS[flexible][len(data)] + data)
 
     def blob(self, value: bytes | None, flexible: bool) -> None:
-        size = -1 if value is None else len(value)
-        self.add(varint(size + 1) if flexible else _INT32.pack(size))
+        self.add(LENGTHS[flexible][-1 if value is None else len(value)])
         if value:
             self.add(value)
 
     def parts(self, parts: Sequence[Buffer] | None, flexible: bool) -> None:
         """Write a blob that consists of ``parts``."""
-        size = -1 if parts is None else sum(map(len, parts))
-        self.add(varint(size + 1) if flexible else _INT32.pack(size))
+        self.add(LENGTHS[flexible][-1 if parts is None else sum(map(len, parts))])
         if parts:
             self._parts += parts
 
-    def array(self, values: Sequence[object] | None, flexible: bool) -> None:
-        """Write the length of an array. The caller writes its elements."""
-        count = -1 if values is None else len(values)
-        self.add(varint(count + 1) if flexible else _INT32.pack(count))
-
     def int32s(self, values: Sequence[int] | None, flexible: bool) -> None:
         if values is None:
-            self.array(None, flexible)
-            return
-        count = len(values)
-        if flexible:
-            self.add(varint(count + 1) + pack(f">{count}i", *values))
+            self.add(LENGTHS[flexible][-1])
         else:
-            self.add(pack(f">i{count}i", count, *values))
+            self.add(LENGTHS[flexible][len(values)] + pack(f">{len(values)}i", *values))
 
     def tags(self, fields: "dict[int, Writer]") -> None:
         """Write tagged fields, which must be in the order of their tags."""

@@ -12,7 +12,7 @@ _I64_I16: Final = Struct(">qh")
 _I32_I16: Final = Struct(">ih")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AddOffsetsToTxnRequest:
     KEY: ClassVar[int] = 25
     NAME: ClassVar[str] = "AddOffsetsToTxn"
@@ -27,7 +27,7 @@ class AddOffsetsToTxnRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 3
         self.transactional_id = reader.string(flexible)
         self.producer_id, self.producer_epoch = reader.unpack(_I64_I16)
@@ -37,7 +37,7 @@ class AddOffsetsToTxnRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AddOffsetsToTxnResponse:
     throttle_time_ms: int = 0
     error_code: int = 0

@@ -6,21 +6,21 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I64_I16: Final = Struct(">qh")
 _I32_I16: Final = Struct(">ih")
 _I32: Final = Struct(">i")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AddPartitionsToTxnRequestAddPartitionsToTxnTopic:
     name: str = ""
     partitions: list[int] = field(default_factory=list)
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 3
         self.name = reader.string(flexible)
         self.partitions = reader.int32s(flexible)
@@ -29,7 +29,7 @@ class AddPartitionsToTxnRequestAddPartitionsToTxnTopic:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AddPartitionsToTxnRequest:
     KEY: ClassVar[int] = 24
     NAME: ClassVar[str] = "AddPartitionsToTxn"
@@ -46,20 +46,21 @@ class AddPartitionsToTxnRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 3
         self.v3_and_below_transactional_id = reader.string(flexible)
         self.v3_and_below_producer_id, self.v3_and_below_producer_epoch = reader.unpack(_I64_I16)
-        self.v3_and_below_topics = [
-            AddPartitionsToTxnRequestAddPartitionsToTxnTopic.read(reader, version)
-            for _ in reader.array(flexible)
-        ]
+        self.v3_and_below_topics = []
+        for _ in reader.array(flexible):
+            self.v3_and_below_topics.append(
+                AddPartitionsToTxnRequestAddPartitionsToTxnTopic.read(reader, version)
+            )
         if version >= 3:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AddPartitionsToTxnResponseAddPartitionsToTxnPartitionResult:
     partition_index: int = 0
     partition_error_code: int = 0
@@ -70,7 +71,7 @@ class AddPartitionsToTxnResponseAddPartitionsToTxnPartitionResult:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AddPartitionsToTxnResponseAddPartitionsToTxnTopicResult:
     name: str = ""
     results_by_partition: list[AddPartitionsToTxnResponseAddPartitionsToTxnPartitionResult] = field(
@@ -80,14 +81,14 @@ class AddPartitionsToTxnResponseAddPartitionsToTxnTopicResult:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 3
         writer.string(self.name, flexible)
-        writer.array(self.results_by_partition, flexible)
+        writer.add(LENGTHS[flexible][len(self.results_by_partition)])
         for results_by_partition_item in self.results_by_partition:
             results_by_partition_item.write(writer, version)
         if version >= 3:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AddPartitionsToTxnResponse:
     throttle_time_ms: int = 0
     results_by_topic_v3_and_below: list[AddPartitionsToTxnResponseAddPartitionsToTxnTopicResult] = (
@@ -97,7 +98,7 @@ class AddPartitionsToTxnResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 3
         writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.results_by_topic_v3_and_below, flexible)
+        writer.add(LENGTHS[flexible][len(self.results_by_topic_v3_and_below)])
         for results_by_topic_v3_and_below_item in self.results_by_topic_v3_and_below:
             results_by_topic_v3_and_below_item.write(writer, version)
         if version >= 3:

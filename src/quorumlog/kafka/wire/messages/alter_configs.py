@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I8: Final = Struct(">b")
 _BOOL: Final = Struct(">?")
@@ -14,14 +14,14 @@ _I16: Final = Struct(">h")
 _I32: Final = Struct(">i")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AlterableConfig:
     name: str = ""
     value: str | None = ""
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
         self.name = reader.string(flexible)
         self.value = reader.nullable_string(flexible)
@@ -30,7 +30,7 @@ class AlterableConfig:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AlterConfigsResource:
     resource_type: int = 0
     resource_name: str = ""
@@ -38,17 +38,19 @@ class AlterConfigsResource:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
         self.resource_type = reader.unpack(_I8)[0]
         self.resource_name = reader.string(flexible)
-        self.configs = [AlterableConfig.read(reader, version) for _ in reader.array(flexible)]
+        self.configs = []
+        for _ in reader.array(flexible):
+            self.configs.append(AlterableConfig.read(reader, version))
         if version >= 2:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AlterConfigsRequest:
     KEY: ClassVar[int] = 33
     NAME: ClassVar[str] = "AlterConfigs"
@@ -61,18 +63,18 @@ class AlterConfigsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
-        self.resources = [
-            AlterConfigsResource.read(reader, version) for _ in reader.array(flexible)
-        ]
+        self.resources = []
+        for _ in reader.array(flexible):
+            self.resources.append(AlterConfigsResource.read(reader, version))
         self.validate_only = reader.unpack(_BOOL)[0]
         if version >= 2:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AlterConfigsResourceResponse:
     error_code: int = 0
     error_message: str | None = ""
@@ -89,7 +91,7 @@ class AlterConfigsResourceResponse:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AlterConfigsResponse:
     throttle_time_ms: int = 0
     responses: list[AlterConfigsResourceResponse] = field(default_factory=list)
@@ -97,7 +99,7 @@ class AlterConfigsResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 2
         writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.responses, flexible)
+        writer.add(LENGTHS[flexible][len(self.responses)])
         for responses_item in self.responses:
             responses_item.write(writer, version)
         if version >= 2:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I32: Final = Struct(">i")
 _I32_BOOL: Final = Struct(">i?")
@@ -14,14 +14,14 @@ _I32_I16: Final = Struct(">ih")
 _I32_BOOL_I16: Final = Struct(">i?h")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ReassignablePartition:
     partition_index: int = 0
     replicas: list[int] | None = None
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
         self.partition_index = reader.unpack(_I32)[0]
         self.replicas = reader.nullable_int32s(flexible)
@@ -29,24 +29,24 @@ class ReassignablePartition:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ReassignableTopic:
     name: str = ""
     partitions: list[ReassignablePartition] = field(default_factory=list)
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
         self.name = reader.string(flexible)
-        self.partitions = [
-            ReassignablePartition.read(reader, version) for _ in reader.array(flexible)
-        ]
+        self.partitions = []
+        for _ in reader.array(flexible):
+            self.partitions.append(ReassignablePartition.read(reader, version))
         reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AlterPartitionReassignmentsRequest:
     KEY: ClassVar[int] = 45
     NAME: ClassVar[str] = "AlterPartitionReassignments"
@@ -61,18 +61,21 @@ class AlterPartitionReassignmentsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.allow_replication_factor_change = True
         flexible = True
         if version >= 1:
             self.timeout_ms, self.allow_replication_factor_change = reader.unpack(_I32_BOOL)
         else:
             self.timeout_ms = reader.unpack(_I32)[0]
-        self.topics = [ReassignableTopic.read(reader, version) for _ in reader.array(flexible)]
+        self.topics = []
+        for _ in reader.array(flexible):
+            self.topics.append(ReassignableTopic.read(reader, version))
         reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ReassignablePartitionResponse:
     partition_index: int = 0
     error_code: int = 0
@@ -85,7 +88,7 @@ class ReassignablePartitionResponse:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ReassignableTopicResponse:
     name: str = ""
     partitions: list[ReassignablePartitionResponse] = field(default_factory=list)
@@ -93,13 +96,13 @@ class ReassignableTopicResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = True
         writer.string(self.name, flexible)
-        writer.array(self.partitions, flexible)
+        writer.add(LENGTHS[flexible][len(self.partitions)])
         for partitions_item in self.partitions:
             partitions_item.write(writer, version)
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AlterPartitionReassignmentsResponse:
     throttle_time_ms: int = 0
     allow_replication_factor_change: bool = True
@@ -119,7 +122,7 @@ class AlterPartitionReassignmentsResponse:
         else:
             writer.add(_I32_I16.pack(self.throttle_time_ms, self.error_code))
         writer.string(self.error_message, flexible)
-        writer.array(self.responses, flexible)
+        writer.add(LENGTHS[flexible][len(self.responses)])
         for responses_item in self.responses:
             responses_item.write(writer, version)
         writer.add(b"\0")

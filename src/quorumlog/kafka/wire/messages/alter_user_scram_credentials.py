@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I8: Final = Struct(">b")
 _I8_I32: Final = Struct(">bi")
@@ -14,14 +14,14 @@ _I16: Final = Struct(">h")
 _I32: Final = Struct(">i")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ScramCredentialDeletion:
     name: str = ""
     mechanism: int = 0
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
         self.name = reader.string(flexible)
         self.mechanism = reader.unpack(_I8)[0]
@@ -29,7 +29,7 @@ class ScramCredentialDeletion:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ScramCredentialUpsertion:
     name: str = ""
     mechanism: int = 0
@@ -39,7 +39,7 @@ class ScramCredentialUpsertion:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
         self.name = reader.string(flexible)
         self.mechanism, self.iterations = reader.unpack(_I8_I32)
@@ -49,7 +49,7 @@ class ScramCredentialUpsertion:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AlterUserScramCredentialsRequest:
     KEY: ClassVar[int] = 51
     NAME: ClassVar[str] = "AlterUserScramCredentials"
@@ -62,19 +62,19 @@ class AlterUserScramCredentialsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
-        self.deletions = [
-            ScramCredentialDeletion.read(reader, version) for _ in reader.array(flexible)
-        ]
-        self.upsertions = [
-            ScramCredentialUpsertion.read(reader, version) for _ in reader.array(flexible)
-        ]
+        self.deletions = []
+        for _ in reader.array(flexible):
+            self.deletions.append(ScramCredentialDeletion.read(reader, version))
+        self.upsertions = []
+        for _ in reader.array(flexible):
+            self.upsertions.append(ScramCredentialUpsertion.read(reader, version))
         reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AlterUserScramCredentialsResult:
     user: str = ""
     error_code: int = 0
@@ -88,7 +88,7 @@ class AlterUserScramCredentialsResult:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AlterUserScramCredentialsResponse:
     throttle_time_ms: int = 0
     results: list[AlterUserScramCredentialsResult] = field(default_factory=list)
@@ -96,7 +96,7 @@ class AlterUserScramCredentialsResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = True
         writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.results, flexible)
+        writer.add(LENGTHS[flexible][len(self.results)])
         for results_item in self.results:
             results_item.write(writer, version)
         writer.add(b"\0")

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I16_I16_I16: Final = Struct(">hhh")
 _I16_I16: Final = Struct(">hh")
@@ -16,7 +16,7 @@ _I64: Final = Struct(">q")
 _BOOL: Final = Struct(">?")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ApiVersionsRequest:
     KEY: ClassVar[int] = 18
     NAME: ClassVar[str] = "ApiVersions"
@@ -31,7 +31,9 @@ class ApiVersionsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.client_software_name = ""
+        self.client_software_version = ""
         flexible = version >= 3
         if version >= 3:
             self.client_software_name = reader.string(flexible)
@@ -42,7 +44,7 @@ class ApiVersionsRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ApiVersion:
     api_key: int = 0
     min_version: int = 0
@@ -54,7 +56,7 @@ class ApiVersion:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class SupportedFeatureKey:
     name: str = ""
     """From version 3."""
@@ -70,7 +72,7 @@ class SupportedFeatureKey:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class FinalizedFeatureKey:
     name: str = ""
     """From version 3."""
@@ -86,7 +88,7 @@ class FinalizedFeatureKey:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ApiVersionsResponse:
     error_code: int = 0
     api_keys: list[ApiVersion] = field(default_factory=list)
@@ -104,7 +106,7 @@ class ApiVersionsResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 3
         writer.add(_I16.pack(self.error_code))
-        writer.array(self.api_keys, flexible)
+        writer.add(LENGTHS[flexible][len(self.api_keys)])
         for api_keys_item in self.api_keys:
             api_keys_item.write(writer, version)
         if version >= 1:
@@ -113,7 +115,7 @@ class ApiVersionsResponse:
             tags: dict[int, Writer] = {}
             if self.supported_features:
                 tagged = tags[0] = Writer()
-                tagged.array(self.supported_features, flexible)
+                tagged.add(LENGTHS[flexible][len(self.supported_features)])
                 for supported_features_item in self.supported_features:
                     supported_features_item.write(tagged, version)
             if self.finalized_features_epoch != -1:
@@ -121,10 +123,13 @@ class ApiVersionsResponse:
                 tagged.add(_I64.pack(self.finalized_features_epoch))
             if self.finalized_features:
                 tagged = tags[2] = Writer()
-                tagged.array(self.finalized_features, flexible)
+                tagged.add(LENGTHS[flexible][len(self.finalized_features)])
                 for finalized_features_item in self.finalized_features:
                     finalized_features_item.write(tagged, version)
             if self.zk_migration_ready:
                 tagged = tags[3] = Writer()
                 tagged.add(_BOOL.pack(self.zk_migration_ready))
-            writer.tags(tags)
+            if tags:
+                writer.tags(tags)
+            else:
+                writer.add(b"\0")

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _UUID: Final = Struct(">16s")
 _I32: Final = Struct(">i")
@@ -14,14 +14,14 @@ _I32_I16: Final = Struct(">ih")
 _I32_I32: Final = Struct(">ii")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class TopicPartitions:
     topic_id: bytes = bytes(16)
     partitions: list[int] = field(default_factory=list)
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
         self.topic_id = reader.unpack(_UUID)[0]
         self.partitions = reader.int32s(flexible)
@@ -29,7 +29,7 @@ class TopicPartitions:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ConsumerGroupHeartbeatRequest:
     KEY: ClassVar[int] = 68
     NAME: ClassVar[str] = "ConsumerGroupHeartbeat"
@@ -51,7 +51,8 @@ class ConsumerGroupHeartbeatRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.subscribed_topic_regex = None
         flexible = True
         self.group_id = reader.string(flexible)
         self.member_id = reader.string(flexible)
@@ -74,7 +75,7 @@ class ConsumerGroupHeartbeatRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ConsumerGroupHeartbeatResponseTopicPartitions:
     topic_id: bytes = bytes(16)
     partitions: list[int] = field(default_factory=list)
@@ -86,7 +87,7 @@ class ConsumerGroupHeartbeatResponseTopicPartitions:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class Assignment:
     topic_partitions: list[ConsumerGroupHeartbeatResponseTopicPartitions] = field(
         default_factory=list
@@ -94,13 +95,13 @@ class Assignment:
 
     def write(self, writer: Writer, version: int) -> None:
         flexible = True
-        writer.array(self.topic_partitions, flexible)
+        writer.add(LENGTHS[flexible][len(self.topic_partitions)])
         for topic_partitions_item in self.topic_partitions:
             topic_partitions_item.write(writer, version)
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ConsumerGroupHeartbeatResponse:
     throttle_time_ms: int = 0
     error_code: int = 0

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I8: Final = Struct(">b")
 _I8_I8: Final = Struct(">bb")
@@ -14,7 +14,7 @@ _I16: Final = Struct(">h")
 _I32: Final = Struct(">i")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AclCreation:
     resource_type: int = 0
     resource_name: str = ""
@@ -26,7 +26,7 @@ class AclCreation:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
         self.resource_type = reader.unpack(_I8)[0]
         self.resource_name = reader.string(flexible)
@@ -39,7 +39,7 @@ class AclCreation:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class CreateAclsRequest:
     KEY: ClassVar[int] = 30
     NAME: ClassVar[str] = "CreateAcls"
@@ -51,15 +51,17 @@ class CreateAclsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
-        self.creations = [AclCreation.read(reader, version) for _ in reader.array(flexible)]
+        self.creations = []
+        for _ in reader.array(flexible):
+            self.creations.append(AclCreation.read(reader, version))
         if version >= 2:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AclCreationResult:
     error_code: int = 0
     error_message: str | None = ""
@@ -72,7 +74,7 @@ class AclCreationResult:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class CreateAclsResponse:
     throttle_time_ms: int = 0
     results: list[AclCreationResult] = field(default_factory=list)
@@ -80,7 +82,7 @@ class CreateAclsResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 2
         writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.results, flexible)
+        writer.add(LENGTHS[flexible][len(self.results)])
         for results_item in self.results:
             results_item.write(writer, version)
         if version >= 2:

@@ -6,20 +6,20 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I32: Final = Struct(">i")
 _I32_BOOL: Final = Struct(">i?")
 _I16: Final = Struct(">h")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class CreatePartitionsAssignment:
     broker_ids: list[int] = field(default_factory=list)
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
         self.broker_ids = reader.int32s(flexible)
         if version >= 2:
@@ -27,7 +27,7 @@ class CreatePartitionsAssignment:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class CreatePartitionsTopic:
     name: str = ""
     count: int = 0
@@ -35,7 +35,7 @@ class CreatePartitionsTopic:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
         self.name = reader.string(flexible)
         self.count = reader.unpack(_I32)[0]
@@ -50,7 +50,7 @@ class CreatePartitionsTopic:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class CreatePartitionsRequest:
     KEY: ClassVar[int] = 37
     NAME: ClassVar[str] = "CreatePartitions"
@@ -64,16 +64,18 @@ class CreatePartitionsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
-        self.topics = [CreatePartitionsTopic.read(reader, version) for _ in reader.array(flexible)]
+        self.topics = []
+        for _ in reader.array(flexible):
+            self.topics.append(CreatePartitionsTopic.read(reader, version))
         self.timeout_ms, self.validate_only = reader.unpack(_I32_BOOL)
         if version >= 2:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class CreatePartitionsTopicResult:
     name: str = ""
     error_code: int = 0
@@ -88,7 +90,7 @@ class CreatePartitionsTopicResult:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class CreatePartitionsResponse:
     throttle_time_ms: int = 0
     results: list[CreatePartitionsTopicResult] = field(default_factory=list)
@@ -96,7 +98,7 @@ class CreatePartitionsResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 2
         writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.results, flexible)
+        writer.add(LENGTHS[flexible][len(self.results)])
         for results_item in self.results:
             results_item.write(writer, version)
         if version >= 2:

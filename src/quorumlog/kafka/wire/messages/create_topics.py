@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I32: Final = Struct(">i")
 _I32_I16: Final = Struct(">ih")
@@ -16,14 +16,14 @@ _UUID_I16: Final = Struct(">16sh")
 _I16: Final = Struct(">h")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class CreatableReplicaAssignment:
     partition_index: int = 0
     broker_ids: list[int] = field(default_factory=list)
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 5
         self.partition_index = reader.unpack(_I32)[0]
         self.broker_ids = reader.int32s(flexible)
@@ -32,14 +32,14 @@ class CreatableReplicaAssignment:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class CreatableTopicConfig:
     name: str = ""
     value: str | None = ""
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 5
         self.name = reader.string(flexible)
         self.value = reader.nullable_string(flexible)
@@ -48,7 +48,7 @@ class CreatableTopicConfig:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class CreatableTopic:
     name: str = ""
     num_partitions: int = 0
@@ -58,20 +58,22 @@ class CreatableTopic:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 5
         self.name = reader.string(flexible)
         self.num_partitions, self.replication_factor = reader.unpack(_I32_I16)
-        self.assignments = [
-            CreatableReplicaAssignment.read(reader, version) for _ in reader.array(flexible)
-        ]
-        self.configs = [CreatableTopicConfig.read(reader, version) for _ in reader.array(flexible)]
+        self.assignments = []
+        for _ in reader.array(flexible):
+            self.assignments.append(CreatableReplicaAssignment.read(reader, version))
+        self.configs = []
+        for _ in reader.array(flexible):
+            self.configs.append(CreatableTopicConfig.read(reader, version))
         if version >= 5:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class CreateTopicsRequest:
     KEY: ClassVar[int] = 19
     NAME: ClassVar[str] = "CreateTopics"
@@ -85,16 +87,18 @@ class CreateTopicsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 5
-        self.topics = [CreatableTopic.read(reader, version) for _ in reader.array(flexible)]
+        self.topics = []
+        for _ in reader.array(flexible):
+            self.topics.append(CreatableTopic.read(reader, version))
         self.timeout_ms, self.validate_only = reader.unpack(_I32_BOOL)
         if version >= 5:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class CreatableTopicConfigs:
     name: str = ""
     """From version 5."""
@@ -115,7 +119,7 @@ class CreatableTopicConfigs:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class CreatableTopicResult:
     name: str = ""
     topic_id: bytes = bytes(16)
@@ -142,7 +146,7 @@ class CreatableTopicResult:
         if version >= 5:
             writer.add(_I32_I16.pack(self.num_partitions, self.replication_factor))
         if version >= 5:
-            writer.array(self.configs, flexible)
+            writer.add(LENGTHS[flexible][-1 if self.configs is None else len(self.configs)])
             for configs_item in self.configs or ():
                 configs_item.write(writer, version)
         if version >= 5:
@@ -150,10 +154,13 @@ class CreatableTopicResult:
             if self.topic_config_error_code != 0:
                 tagged = tags[0] = Writer()
                 tagged.add(_I16.pack(self.topic_config_error_code))
-            writer.tags(tags)
+            if tags:
+                writer.tags(tags)
+            else:
+                writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class CreateTopicsResponse:
     throttle_time_ms: int = 0
     topics: list[CreatableTopicResult] = field(default_factory=list)
@@ -161,7 +168,7 @@ class CreateTopicsResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 5
         writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.topics, flexible)
+        writer.add(LENGTHS[flexible][len(self.topics)])
         for topics_item in self.topics:
             topics_item.write(writer, version)
         if version >= 5:

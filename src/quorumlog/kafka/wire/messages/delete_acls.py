@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I8: Final = Struct(">b")
 _I8_I8: Final = Struct(">bb")
@@ -14,7 +14,7 @@ _I16: Final = Struct(">h")
 _I32: Final = Struct(">i")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DeleteAclsFilter:
     resource_type_filter: int = 0
     resource_name_filter: str | None = ""
@@ -26,7 +26,7 @@ class DeleteAclsFilter:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
         self.resource_type_filter = reader.unpack(_I8)[0]
         self.resource_name_filter = reader.nullable_string(flexible)
@@ -39,7 +39,7 @@ class DeleteAclsFilter:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DeleteAclsRequest:
     KEY: ClassVar[int] = 31
     NAME: ClassVar[str] = "DeleteAcls"
@@ -51,15 +51,17 @@ class DeleteAclsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
-        self.filters = [DeleteAclsFilter.read(reader, version) for _ in reader.array(flexible)]
+        self.filters = []
+        for _ in reader.array(flexible):
+            self.filters.append(DeleteAclsFilter.read(reader, version))
         if version >= 2:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DeleteAclsMatchingAcl:
     error_code: int = 0
     error_message: str | None = ""
@@ -85,7 +87,7 @@ class DeleteAclsMatchingAcl:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DeleteAclsFilterResult:
     error_code: int = 0
     error_message: str | None = ""
@@ -95,14 +97,14 @@ class DeleteAclsFilterResult:
         flexible = version >= 2
         writer.add(_I16.pack(self.error_code))
         writer.string(self.error_message, flexible)
-        writer.array(self.matching_acls, flexible)
+        writer.add(LENGTHS[flexible][len(self.matching_acls)])
         for matching_acls_item in self.matching_acls:
             matching_acls_item.write(writer, version)
         if version >= 2:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DeleteAclsResponse:
     throttle_time_ms: int = 0
     filter_results: list[DeleteAclsFilterResult] = field(default_factory=list)
@@ -110,7 +112,7 @@ class DeleteAclsResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 2
         writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.filter_results, flexible)
+        writer.add(LENGTHS[flexible][len(self.filter_results)])
         for filter_results_item in self.filter_results:
             filter_results_item.write(writer, version)
         if version >= 2:

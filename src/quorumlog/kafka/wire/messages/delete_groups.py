@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I16: Final = Struct(">h")
 _I32: Final = Struct(">i")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DeleteGroupsRequest:
     KEY: ClassVar[int] = 42
     NAME: ClassVar[str] = "DeleteGroups"
@@ -24,15 +24,17 @@ class DeleteGroupsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
-        self.groups_names = [reader.string(flexible) for _ in reader.array(flexible)]
+        self.groups_names = []
+        for _ in reader.array(flexible):
+            self.groups_names.append(reader.string(flexible))
         if version >= 2:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DeletableGroupResult:
     group_id: str = ""
     error_code: int = 0
@@ -45,7 +47,7 @@ class DeletableGroupResult:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DeleteGroupsResponse:
     throttle_time_ms: int = 0
     results: list[DeletableGroupResult] = field(default_factory=list)
@@ -53,7 +55,7 @@ class DeleteGroupsResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 2
         writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.results, flexible)
+        writer.add(LENGTHS[flexible][len(self.results)])
         for results_item in self.results:
             results_item.write(writer, version)
         if version >= 2:

@@ -7,7 +7,7 @@ from itertools import starmap
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I32_I64: Final = Struct(">iq")
 _I32: Final = Struct(">i")
@@ -24,14 +24,14 @@ class DeleteRecordsPartition:
         return list(starmap(cls, reader.rows(_I32_I64, flexible)))
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DeleteRecordsTopic:
     name: str = ""
     partitions: list[DeleteRecordsPartition] = field(default_factory=list)
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
         self.name = reader.string(flexible)
         self.partitions = DeleteRecordsPartition.read_rows(reader, version, flexible)
@@ -40,7 +40,7 @@ class DeleteRecordsTopic:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DeleteRecordsRequest:
     KEY: ClassVar[int] = 21
     NAME: ClassVar[str] = "DeleteRecords"
@@ -53,16 +53,18 @@ class DeleteRecordsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
-        self.topics = [DeleteRecordsTopic.read(reader, version) for _ in reader.array(flexible)]
+        self.topics = []
+        for _ in reader.array(flexible):
+            self.topics.append(DeleteRecordsTopic.read(reader, version))
         self.timeout_ms = reader.unpack(_I32)[0]
         if version >= 2:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DeleteRecordsPartitionResult:
     partition_index: int = 0
     low_watermark: int = 0
@@ -74,7 +76,7 @@ class DeleteRecordsPartitionResult:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DeleteRecordsTopicResult:
     name: str = ""
     partitions: list[DeleteRecordsPartitionResult] = field(default_factory=list)
@@ -82,14 +84,14 @@ class DeleteRecordsTopicResult:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 2
         writer.string(self.name, flexible)
-        writer.array(self.partitions, flexible)
+        writer.add(LENGTHS[flexible][len(self.partitions)])
         for partitions_item in self.partitions:
             partitions_item.write(writer, version)
         if version >= 2:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DeleteRecordsResponse:
     throttle_time_ms: int = 0
     topics: list[DeleteRecordsTopicResult] = field(default_factory=list)
@@ -97,7 +99,7 @@ class DeleteRecordsResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 2
         writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.topics, flexible)
+        writer.add(LENGTHS[flexible][len(self.topics)])
         for topics_item in self.topics:
             topics_item.write(writer, version)
         if version >= 2:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _UUID: Final = Struct(">16s")
 _I32: Final = Struct(">i")
@@ -14,7 +14,7 @@ _UUID_I16: Final = Struct(">16sh")
 _I16: Final = Struct(">h")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DeleteTopicState:
     name: str | None = None
     """From version 6."""
@@ -23,7 +23,7 @@ class DeleteTopicState:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
         self.name = reader.nullable_string(flexible)
         self.topic_id = reader.unpack(_UUID)[0]
@@ -31,7 +31,7 @@ class DeleteTopicState:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DeleteTopicsRequest:
     KEY: ClassVar[int] = 20
     NAME: ClassVar[str] = "DeleteTopics"
@@ -47,19 +47,25 @@ class DeleteTopicsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.topics = []
+        self.topic_names = []
         flexible = version >= 4
         if version >= 6:
-            self.topics = [DeleteTopicState.read(reader, version) for _ in reader.array(flexible)]
+            self.topics = []
+            for _ in reader.array(flexible):
+                self.topics.append(DeleteTopicState.read(reader, version))
         if version <= 5:
-            self.topic_names = [reader.string(flexible) for _ in reader.array(flexible)]
+            self.topic_names = []
+            for _ in reader.array(flexible):
+                self.topic_names.append(reader.string(flexible))
         self.timeout_ms = reader.unpack(_I32)[0]
         if version >= 4:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DeletableTopicResult:
     name: str | None = ""
     topic_id: bytes = bytes(16)
@@ -81,7 +87,7 @@ class DeletableTopicResult:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DeleteTopicsResponse:
     throttle_time_ms: int = 0
     responses: list[DeletableTopicResult] = field(default_factory=list)
@@ -89,7 +95,7 @@ class DeleteTopicsResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 4
         writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.responses, flexible)
+        writer.add(LENGTHS[flexible][len(self.responses)])
         for responses_item in self.responses:
             responses_item.write(writer, version)
         if version >= 4:

@@ -6,14 +6,14 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I8: Final = Struct(">b")
 _I8_I8: Final = Struct(">bb")
 _I32_I16: Final = Struct(">ih")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeAclsRequest:
     KEY: ClassVar[int] = 29
     NAME: ClassVar[str] = "DescribeAcls"
@@ -31,7 +31,7 @@ class DescribeAclsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
         self.resource_type_filter = reader.unpack(_I8)[0]
         self.resource_name_filter = reader.nullable_string(flexible)
@@ -44,7 +44,7 @@ class DescribeAclsRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AclDescription:
     principal: str = ""
     host: str = ""
@@ -60,7 +60,7 @@ class AclDescription:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeAclsResource:
     resource_type: int = 0
     resource_name: str = ""
@@ -72,14 +72,14 @@ class DescribeAclsResource:
         writer.add(_I8.pack(self.resource_type))
         writer.string(self.resource_name, flexible)
         writer.add(_I8.pack(self.pattern_type))
-        writer.array(self.acls, flexible)
+        writer.add(LENGTHS[flexible][len(self.acls)])
         for acls_item in self.acls:
             acls_item.write(writer, version)
         if version >= 2:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeAclsResponse:
     throttle_time_ms: int = 0
     error_code: int = 0
@@ -90,7 +90,7 @@ class DescribeAclsResponse:
         flexible = version >= 2
         writer.add(_I32_I16.pack(self.throttle_time_ms, self.error_code))
         writer.string(self.error_message, flexible)
-        writer.array(self.resources, flexible)
+        writer.add(LENGTHS[flexible][len(self.resources)])
         for resources_item in self.resources:
             resources_item.write(writer, version)
         if version >= 2:

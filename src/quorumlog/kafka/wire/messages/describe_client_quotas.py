@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I8: Final = Struct(">b")
 _BOOL: Final = Struct(">?")
@@ -14,7 +14,7 @@ _FLOAT64: Final = Struct(">d")
 _I32_I16: Final = Struct(">ih")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ComponentData:
     entity_type: str = ""
     match_type: int = 0
@@ -22,7 +22,7 @@ class ComponentData:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 1
         self.entity_type = reader.string(flexible)
         self.match_type = reader.unpack(_I8)[0]
@@ -32,7 +32,7 @@ class ComponentData:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeClientQuotasRequest:
     KEY: ClassVar[int] = 48
     NAME: ClassVar[str] = "DescribeClientQuotas"
@@ -45,16 +45,18 @@ class DescribeClientQuotasRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 1
-        self.components = [ComponentData.read(reader, version) for _ in reader.array(flexible)]
+        self.components = []
+        for _ in reader.array(flexible):
+            self.components.append(ComponentData.read(reader, version))
         self.strict = reader.unpack(_BOOL)[0]
         if version >= 1:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class EntityData:
     entity_type: str = ""
     entity_name: str | None = ""
@@ -67,7 +69,7 @@ class EntityData:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ValueData:
     key: str = ""
     value: float = 0
@@ -80,24 +82,24 @@ class ValueData:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class EntryData:
     entity: list[EntityData] = field(default_factory=list)
     values: list[ValueData] = field(default_factory=list)
 
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 1
-        writer.array(self.entity, flexible)
+        writer.add(LENGTHS[flexible][len(self.entity)])
         for entity_item in self.entity:
             entity_item.write(writer, version)
-        writer.array(self.values, flexible)
+        writer.add(LENGTHS[flexible][len(self.values)])
         for values_item in self.values:
             values_item.write(writer, version)
         if version >= 1:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeClientQuotasResponse:
     throttle_time_ms: int = 0
     error_code: int = 0
@@ -108,7 +110,7 @@ class DescribeClientQuotasResponse:
         flexible = version >= 1
         writer.add(_I32_I16.pack(self.throttle_time_ms, self.error_code))
         writer.string(self.error_message, flexible)
-        writer.array(self.entries, flexible)
+        writer.add(LENGTHS[flexible][-1 if self.entries is None else len(self.entries)])
         for entries_item in self.entries or ():
             entries_item.write(writer, version)
         if version >= 1:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _BOOL_I8: Final = Struct(">?b")
 _BOOL: Final = Struct(">?")
@@ -15,7 +15,7 @@ _I32_I16: Final = Struct(">ih")
 _I8: Final = Struct(">b")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeClusterRequest:
     KEY: ClassVar[int] = 60
     NAME: ClassVar[str] = "DescribeCluster"
@@ -29,7 +29,8 @@ class DescribeClusterRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.endpoint_type = 1
         if version >= 1:
             self.include_cluster_authorized_operations, self.endpoint_type = reader.unpack(_BOOL_I8)
         else:
@@ -38,7 +39,7 @@ class DescribeClusterRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeClusterBroker:
     broker_id: int = 0
     host: str = ""
@@ -54,7 +55,7 @@ class DescribeClusterBroker:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeClusterResponse:
     throttle_time_ms: int = 0
     error_code: int = 0
@@ -74,7 +75,7 @@ class DescribeClusterResponse:
             writer.add(_I8.pack(self.endpoint_type))
         writer.string(self.cluster_id, flexible)
         writer.add(_I32.pack(self.controller_id))
-        writer.array(self.brokers, flexible)
+        writer.add(LENGTHS[flexible][len(self.brokers)])
         for brokers_item in self.brokers:
             brokers_item.write(writer, version)
         writer.add(_I32.pack(self.cluster_authorized_operations))

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I8: Final = Struct(">b")
 _BOOL_BOOL: Final = Struct(">??")
@@ -16,7 +16,7 @@ _I16: Final = Struct(">h")
 _I32: Final = Struct(">i")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeConfigsResource:
     resource_type: int = 0
     resource_name: str = ""
@@ -24,7 +24,7 @@ class DescribeConfigsResource:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 4
         self.resource_type = reader.unpack(_I8)[0]
         self.resource_name = reader.string(flexible)
@@ -37,7 +37,7 @@ class DescribeConfigsResource:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeConfigsRequest:
     KEY: ClassVar[int] = 32
     NAME: ClassVar[str] = "DescribeConfigs"
@@ -52,11 +52,12 @@ class DescribeConfigsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.include_documentation = False
         flexible = version >= 4
-        self.resources = [
-            DescribeConfigsResource.read(reader, version) for _ in reader.array(flexible)
-        ]
+        self.resources = []
+        for _ in reader.array(flexible):
+            self.resources.append(DescribeConfigsResource.read(reader, version))
         if version >= 3:
             self.include_synonyms, self.include_documentation = reader.unpack(_BOOL_BOOL)
         else:
@@ -66,7 +67,7 @@ class DescribeConfigsRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeConfigsSynonym:
     name: str = ""
     value: str | None = ""
@@ -81,7 +82,7 @@ class DescribeConfigsSynonym:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeConfigsResourceResult:
     name: str = ""
     value: str | None = ""
@@ -99,7 +100,7 @@ class DescribeConfigsResourceResult:
         writer.string(self.name, flexible)
         writer.string(self.value, flexible)
         writer.add(_BOOL_I8_BOOL.pack(self.read_only, self.config_source, self.is_sensitive))
-        writer.array(self.synonyms, flexible)
+        writer.add(LENGTHS[flexible][len(self.synonyms)])
         for synonyms_item in self.synonyms:
             synonyms_item.write(writer, version)
         if version >= 3:
@@ -110,7 +111,7 @@ class DescribeConfigsResourceResult:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeConfigsResult:
     error_code: int = 0
     error_message: str | None = ""
@@ -124,14 +125,14 @@ class DescribeConfigsResult:
         writer.string(self.error_message, flexible)
         writer.add(_I8.pack(self.resource_type))
         writer.string(self.resource_name, flexible)
-        writer.array(self.configs, flexible)
+        writer.add(LENGTHS[flexible][len(self.configs)])
         for configs_item in self.configs:
             configs_item.write(writer, version)
         if version >= 4:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeConfigsResponse:
     throttle_time_ms: int = 0
     results: list[DescribeConfigsResult] = field(default_factory=list)
@@ -139,7 +140,7 @@ class DescribeConfigsResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 4
         writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.results, flexible)
+        writer.add(LENGTHS[flexible][len(self.results)])
         for results_item in self.results:
             results_item.write(writer, version)
         if version >= 4:

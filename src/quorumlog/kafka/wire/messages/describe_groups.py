@@ -6,14 +6,14 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _BOOL: Final = Struct(">?")
 _I16: Final = Struct(">h")
 _I32: Final = Struct(">i")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeGroupsRequest:
     KEY: ClassVar[int] = 15
     NAME: ClassVar[str] = "DescribeGroups"
@@ -27,9 +27,12 @@ class DescribeGroupsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.include_authorized_operations = False
         flexible = version >= 5
-        self.groups = [reader.string(flexible) for _ in reader.array(flexible)]
+        self.groups = []
+        for _ in reader.array(flexible):
+            self.groups.append(reader.string(flexible))
         if version >= 3:
             self.include_authorized_operations = reader.unpack(_BOOL)[0]
         if version >= 5:
@@ -37,7 +40,7 @@ class DescribeGroupsRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribedGroupMember:
     member_id: str = ""
     group_instance_id: str | None = None
@@ -60,7 +63,7 @@ class DescribedGroupMember:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribedGroup:
     error_code: int = 0
     error_message: str | None = None
@@ -82,7 +85,7 @@ class DescribedGroup:
         writer.string(self.group_state, flexible)
         writer.string(self.protocol_type, flexible)
         writer.string(self.protocol_data, flexible)
-        writer.array(self.members, flexible)
+        writer.add(LENGTHS[flexible][len(self.members)])
         for members_item in self.members:
             members_item.write(writer, version)
         if version >= 3:
@@ -91,7 +94,7 @@ class DescribedGroup:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeGroupsResponse:
     throttle_time_ms: int = 0
     """From version 1."""
@@ -101,7 +104,7 @@ class DescribeGroupsResponse:
         flexible = version >= 5
         if version >= 1:
             writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.groups, flexible)
+        writer.add(LENGTHS[flexible][len(self.groups)])
         for groups_item in self.groups:
             groups_item.write(writer, version)
         if version >= 5:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I32_I64_I64_BOOL: Final = Struct(">iqq?")
 _I16: Final = Struct(">h")
@@ -15,14 +15,14 @@ _I32_I16: Final = Struct(">ih")
 _I32: Final = Struct(">i")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribableLogDirTopic:
     topic: str = ""
     partitions: list[int] = field(default_factory=list)
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
         self.topic = reader.string(flexible)
         self.partitions = reader.int32s(flexible)
@@ -31,7 +31,7 @@ class DescribableLogDirTopic:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeLogDirsRequest:
     KEY: ClassVar[int] = 35
     NAME: ClassVar[str] = "DescribeLogDirs"
@@ -43,7 +43,7 @@ class DescribeLogDirsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
         elements = reader.nullable_array(flexible)
         self.topics = (
@@ -56,7 +56,7 @@ class DescribeLogDirsRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeLogDirsPartition:
     partition_index: int = 0
     partition_size: int = 0
@@ -73,7 +73,7 @@ class DescribeLogDirsPartition:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeLogDirsTopic:
     name: str = ""
     partitions: list[DescribeLogDirsPartition] = field(default_factory=list)
@@ -81,14 +81,14 @@ class DescribeLogDirsTopic:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 2
         writer.string(self.name, flexible)
-        writer.array(self.partitions, flexible)
+        writer.add(LENGTHS[flexible][len(self.partitions)])
         for partitions_item in self.partitions:
             partitions_item.write(writer, version)
         if version >= 2:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeLogDirsResult:
     error_code: int = 0
     log_dir: str = ""
@@ -102,7 +102,7 @@ class DescribeLogDirsResult:
         flexible = version >= 2
         writer.add(_I16.pack(self.error_code))
         writer.string(self.log_dir, flexible)
-        writer.array(self.topics, flexible)
+        writer.add(LENGTHS[flexible][len(self.topics)])
         for topics_item in self.topics:
             topics_item.write(writer, version)
         if version >= 4:
@@ -111,7 +111,7 @@ class DescribeLogDirsResult:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeLogDirsResponse:
     throttle_time_ms: int = 0
     error_code: int = 0
@@ -124,7 +124,7 @@ class DescribeLogDirsResponse:
             writer.add(_I32_I16.pack(self.throttle_time_ms, self.error_code))
         else:
             writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.results, flexible)
+        writer.add(LENGTHS[flexible][len(self.results)])
         for results_item in self.results:
             results_item.write(writer, version)
         if version >= 2:

@@ -6,21 +6,21 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I64_I32_I32_I64_I32_I64: Final = Struct(">qiiqiq")
 _I32_I16: Final = Struct(">ih")
 _I32: Final = Struct(">i")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class TopicRequest:
     name: str = ""
     partition_indexes: list[int] = field(default_factory=list)
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
         self.name = reader.string(flexible)
         self.partition_indexes = reader.int32s(flexible)
@@ -28,7 +28,7 @@ class TopicRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeProducersRequest:
     KEY: ClassVar[int] = 61
     NAME: ClassVar[str] = "DescribeProducers"
@@ -40,14 +40,16 @@ class DescribeProducersRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
-        self.topics = [TopicRequest.read(reader, version) for _ in reader.array(flexible)]
+        self.topics = []
+        for _ in reader.array(flexible):
+            self.topics.append(TopicRequest.read(reader, version))
         reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ProducerState:
     producer_id: int = 0
     producer_epoch: int = 0
@@ -70,7 +72,7 @@ class ProducerState:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class PartitionResponse:
     partition_index: int = 0
     error_code: int = 0
@@ -81,13 +83,13 @@ class PartitionResponse:
         flexible = True
         writer.add(_I32_I16.pack(self.partition_index, self.error_code))
         writer.string(self.error_message, flexible)
-        writer.array(self.active_producers, flexible)
+        writer.add(LENGTHS[flexible][len(self.active_producers)])
         for active_producers_item in self.active_producers:
             active_producers_item.write(writer, version)
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class TopicResponse:
     name: str = ""
     partitions: list[PartitionResponse] = field(default_factory=list)
@@ -95,13 +97,13 @@ class TopicResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = True
         writer.string(self.name, flexible)
-        writer.array(self.partitions, flexible)
+        writer.add(LENGTHS[flexible][len(self.partitions)])
         for partitions_item in self.partitions:
             partitions_item.write(writer, version)
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeProducersResponse:
     throttle_time_ms: int = 0
     topics: list[TopicResponse] = field(default_factory=list)
@@ -109,7 +111,7 @@ class DescribeProducersResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = True
         writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.topics, flexible)
+        writer.add(LENGTHS[flexible][len(self.topics)])
         for topics_item in self.topics:
             topics_item.write(writer, version)
         writer.add(b"\0")

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I32: Final = Struct(">i")
 _I16_I32_I32_I32: Final = Struct(">hiii")
@@ -14,27 +14,27 @@ _I16: Final = Struct(">h")
 _UUID_BOOL: Final = Struct(">16s?")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class TopicRequest:
     name: str = ""
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
         self.name = reader.string(flexible)
         reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class Cursor:
     topic_name: str = ""
     partition_index: int = 0
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
         self.topic_name = reader.string(flexible)
         self.partition_index = reader.unpack(_I32)[0]
@@ -42,7 +42,7 @@ class Cursor:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeTopicPartitionsRequest:
     KEY: ClassVar[int] = 75
     NAME: ClassVar[str] = "DescribeTopicPartitions"
@@ -56,16 +56,18 @@ class DescribeTopicPartitionsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
-        self.topics = [TopicRequest.read(reader, version) for _ in reader.array(flexible)]
+        self.topics = []
+        for _ in reader.array(flexible):
+            self.topics.append(TopicRequest.read(reader, version))
         self.response_partition_limit = reader.unpack(_I32)[0]
         self.cursor = Cursor.read(reader, version) if reader.is_present() else None
         reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeTopicPartitionsResponsePartition:
     error_code: int = 0
     partition_index: int = 0
@@ -92,7 +94,7 @@ class DescribeTopicPartitionsResponsePartition:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeTopicPartitionsResponseTopic:
     error_code: int = 0
     name: str | None = ""
@@ -106,14 +108,14 @@ class DescribeTopicPartitionsResponseTopic:
         writer.add(_I16.pack(self.error_code))
         writer.string(self.name, flexible)
         writer.add(_UUID_BOOL.pack(self.topic_id, self.is_internal))
-        writer.array(self.partitions, flexible)
+        writer.add(LENGTHS[flexible][len(self.partitions)])
         for partitions_item in self.partitions:
             partitions_item.write(writer, version)
         writer.add(_I32.pack(self.topic_authorized_operations))
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeTopicPartitionsResponseCursor:
     topic_name: str = ""
     partition_index: int = 0
@@ -125,7 +127,7 @@ class DescribeTopicPartitionsResponseCursor:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeTopicPartitionsResponse:
     throttle_time_ms: int = 0
     topics: list[DescribeTopicPartitionsResponseTopic] = field(default_factory=list)
@@ -134,7 +136,7 @@ class DescribeTopicPartitionsResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = True
         writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.topics, flexible)
+        writer.add(LENGTHS[flexible][len(self.topics)])
         for topics_item in self.topics:
             topics_item.write(writer, version)
         writer.add(b"\xff" if self.next_cursor is None else b"\1")

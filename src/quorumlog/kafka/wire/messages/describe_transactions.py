@@ -6,14 +6,14 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I16: Final = Struct(">h")
 _I32_I64_I64_I16: Final = Struct(">iqqh")
 _I32: Final = Struct(">i")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeTransactionsRequest:
     KEY: ClassVar[int] = 65
     NAME: ClassVar[str] = "DescribeTransactions"
@@ -25,14 +25,16 @@ class DescribeTransactionsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
-        self.transactional_ids = [reader.string(flexible) for _ in reader.array(flexible)]
+        self.transactional_ids = []
+        for _ in reader.array(flexible):
+            self.transactional_ids.append(reader.string(flexible))
         reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class TopicData:
     topic: str = ""
     partitions: list[int] = field(default_factory=list)
@@ -44,7 +46,7 @@ class TopicData:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class TransactionState:
     error_code: int = 0
     transactional_id: str = ""
@@ -68,13 +70,13 @@ class TransactionState:
                 self.producer_epoch,
             )
         )
-        writer.array(self.topics, flexible)
+        writer.add(LENGTHS[flexible][len(self.topics)])
         for topics_item in self.topics:
             topics_item.write(writer, version)
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeTransactionsResponse:
     throttle_time_ms: int = 0
     transaction_states: list[TransactionState] = field(default_factory=list)
@@ -82,7 +84,7 @@ class DescribeTransactionsResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = True
         writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.transaction_states, flexible)
+        writer.add(LENGTHS[flexible][len(self.transaction_states)])
         for transaction_states_item in self.transaction_states:
             transaction_states_item.write(writer, version)
         writer.add(b"\0")

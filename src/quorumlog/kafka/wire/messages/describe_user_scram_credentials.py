@@ -6,27 +6,27 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I8_I32: Final = Struct(">bi")
 _I16: Final = Struct(">h")
 _I32_I16: Final = Struct(">ih")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class UserName:
     name: str = ""
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
         self.name = reader.string(flexible)
         reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeUserScramCredentialsRequest:
     KEY: ClassVar[int] = 50
     NAME: ClassVar[str] = "DescribeUserScramCredentials"
@@ -38,7 +38,7 @@ class DescribeUserScramCredentialsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
         elements = reader.nullable_array(flexible)
         self.users = (
@@ -48,7 +48,7 @@ class DescribeUserScramCredentialsRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class CredentialInfo:
     mechanism: int = 0
     iterations: int = 0
@@ -58,7 +58,7 @@ class CredentialInfo:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeUserScramCredentialsResult:
     user: str = ""
     error_code: int = 0
@@ -70,13 +70,13 @@ class DescribeUserScramCredentialsResult:
         writer.string(self.user, flexible)
         writer.add(_I16.pack(self.error_code))
         writer.string(self.error_message, flexible)
-        writer.array(self.credential_infos, flexible)
+        writer.add(LENGTHS[flexible][len(self.credential_infos)])
         for credential_infos_item in self.credential_infos:
             credential_infos_item.write(writer, version)
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class DescribeUserScramCredentialsResponse:
     throttle_time_ms: int = 0
     error_code: int = 0
@@ -87,7 +87,7 @@ class DescribeUserScramCredentialsResponse:
         flexible = True
         writer.add(_I32_I16.pack(self.throttle_time_ms, self.error_code))
         writer.string(self.error_message, flexible)
-        writer.array(self.results, flexible)
+        writer.add(LENGTHS[flexible][len(self.results)])
         for results_item in self.results:
             results_item.write(writer, version)
         writer.add(b"\0")

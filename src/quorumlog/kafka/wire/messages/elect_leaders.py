@@ -6,21 +6,21 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I8: Final = Struct(">b")
 _I32: Final = Struct(">i")
 _I32_I16: Final = Struct(">ih")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class TopicPartitions:
     topic: str = ""
     partitions: list[int] = field(default_factory=list)
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
         self.topic = reader.string(flexible)
         self.partitions = reader.int32s(flexible)
@@ -29,7 +29,7 @@ class TopicPartitions:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ElectLeadersRequest:
     KEY: ClassVar[int] = 43
     NAME: ClassVar[str] = "ElectLeaders"
@@ -44,7 +44,8 @@ class ElectLeadersRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.election_type = 0
         flexible = version >= 2
         if version >= 1:
             self.election_type = reader.unpack(_I8)[0]
@@ -58,7 +59,7 @@ class ElectLeadersRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class PartitionResult:
     partition_id: int = 0
     error_code: int = 0
@@ -72,7 +73,7 @@ class PartitionResult:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ReplicaElectionResult:
     topic: str = ""
     partition_result: list[PartitionResult] = field(default_factory=list)
@@ -80,14 +81,14 @@ class ReplicaElectionResult:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 2
         writer.string(self.topic, flexible)
-        writer.array(self.partition_result, flexible)
+        writer.add(LENGTHS[flexible][len(self.partition_result)])
         for partition_result_item in self.partition_result:
             partition_result_item.write(writer, version)
         if version >= 2:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ElectLeadersResponse:
     throttle_time_ms: int = 0
     error_code: int = 0
@@ -100,7 +101,7 @@ class ElectLeadersResponse:
             writer.add(_I32_I16.pack(self.throttle_time_ms, self.error_code))
         else:
             writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.replica_election_results, flexible)
+        writer.add(LENGTHS[flexible][len(self.replica_election_results)])
         for replica_election_results_item in self.replica_election_results:
             replica_election_results_item.write(writer, version)
         if version >= 2:

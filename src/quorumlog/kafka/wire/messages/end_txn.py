@@ -13,7 +13,7 @@ _I32_I16_I64_I16: Final = Struct(">ihqh")
 _I32_I16: Final = Struct(">ih")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class EndTxnRequest:
     KEY: ClassVar[int] = 26
     NAME: ClassVar[str] = "EndTxn"
@@ -28,7 +28,7 @@ class EndTxnRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 3
         self.transactional_id = reader.string(flexible)
         self.producer_id, self.producer_epoch, self.committed = reader.unpack(_I64_I16_BOOL)
@@ -37,7 +37,7 @@ class EndTxnRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class EndTxnResponse:
     throttle_time_ms: int = 0
     error_code: int = 0

@@ -3,13 +3,16 @@
 """Fetch, key 1."""
 
 from dataclasses import dataclass, field
-from itertools import starmap
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 from quorumlog.types import Buffer
 
+_BYTES32: Final = Struct(">32s")
+_BYTES28: Final = Struct(">28s")
+_BYTES24: Final = Struct(">24s")
+_BYTES16: Final = Struct(">16s")
 _I32_I32_I64_I32_I64_I32: Final = Struct(">iiqiqi")
 _I32_I32_I64_I64_I32: Final = Struct(">iiqqi")
 _I32_I64_I64_I32: Final = Struct(">iqqi")
@@ -39,54 +42,58 @@ class FetchPartition:
     """From version 5."""
     partition_max_bytes: int = 0
 
-    @classmethod
-    def read_rows(cls, reader: Reader, version: int, flexible: bool) -> list[Self]:
+    @staticmethod
+    def read_rows(reader: Reader, version: int, flexible: bool) -> list[bytes]:
         if version >= 12:
-            return list(starmap(cls, reader.rows(_I32_I32_I64_I32_I64_I32, flexible)))
+            return [row for (row,) in reader.rows(_BYTES32, flexible)]
         if version >= 9:
-            return [
-                cls(
-                    partition,
-                    current_leader_epoch,
-                    fetch_offset,
-                    -1,
-                    log_start_offset,
-                    partition_max_bytes,
-                )
-                for (
-                    partition,
-                    current_leader_epoch,
-                    fetch_offset,
-                    log_start_offset,
-                    partition_max_bytes,
-                ) in reader.rows(_I32_I32_I64_I64_I32, flexible)
-            ]
+            return [row for (row,) in reader.rows(_BYTES28, flexible)]
         if version >= 5:
-            return [
-                cls(partition, -1, fetch_offset, -1, log_start_offset, partition_max_bytes)
-                for (partition, fetch_offset, log_start_offset, partition_max_bytes) in reader.rows(
-                    _I32_I64_I64_I32, flexible
-                )
-            ]
-        return [
-            cls(partition, -1, fetch_offset, -1, -1, partition_max_bytes)
-            for (partition, fetch_offset, partition_max_bytes) in reader.rows(
-                _I32_I64_I32, flexible
+            return [row for (row,) in reader.rows(_BYTES24, flexible)]
+        return [row for (row,) in reader.rows(_BYTES16, flexible)]
+
+    @classmethod
+    def decode(cls, row: bytes, version: int) -> Self:
+        if version >= 12:
+            return cls(*_I32_I32_I64_I32_I64_I32.unpack(row))
+        if version >= 9:
+            (
+                partition,
+                current_leader_epoch,
+                fetch_offset,
+                log_start_offset,
+                partition_max_bytes,
+            ) = _I32_I32_I64_I64_I32.unpack(row)
+            return cls(
+                partition,
+                current_leader_epoch,
+                fetch_offset,
+                -1,
+                log_start_offset,
+                partition_max_bytes,
             )
-        ]
+        if version >= 5:
+            (partition, fetch_offset, log_start_offset, partition_max_bytes) = (
+                _I32_I64_I64_I32.unpack(row)
+            )
+            return cls(partition, -1, fetch_offset, -1, log_start_offset, partition_max_bytes)
+        (partition, fetch_offset, partition_max_bytes) = _I32_I64_I32.unpack(row)
+        return cls(partition, -1, fetch_offset, -1, -1, partition_max_bytes)
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class FetchTopic:
     topic: str = ""
     """Up to version 12."""
     topic_id: bytes = bytes(16)
     """From version 13."""
-    partitions: list[FetchPartition] = field(default_factory=list)
+    partitions: list[bytes] = field(default_factory=list)
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.topic = ""
+        self.topic_id = bytes(16)
         flexible = version >= 12
         if version <= 12:
             self.topic = reader.string(flexible)
@@ -98,7 +105,7 @@ class FetchTopic:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ForgottenTopic:
     topic: str = ""
     """From version 7. Up to version 12."""
@@ -109,7 +116,9 @@ class ForgottenTopic:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.topic = ""
+        self.topic_id = bytes(16)
         flexible = version >= 12
         if version <= 12:
             self.topic = reader.string(flexible)
@@ -121,7 +130,7 @@ class ForgottenTopic:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class FetchRequest:
     KEY: ClassVar[int] = 1
     NAME: ClassVar[str] = "Fetch"
@@ -148,7 +157,12 @@ class FetchRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.cluster_id = None
+        self.session_id = 0
+        self.session_epoch = -1
+        self.forgotten_topics_data = []
+        self.rack_id = ""
         flexible = version >= 12
         if version >= 7:
             (
@@ -168,11 +182,13 @@ class FetchRequest:
                 self.max_bytes,
                 self.isolation_level,
             ) = reader.unpack(_I32_I32_I32_I32_I8)
-        self.topics = [FetchTopic.read(reader, version) for _ in reader.array(flexible)]
+        self.topics = []
+        for _ in reader.array(flexible):
+            self.topics.append(FetchTopic.read(reader, version))
         if version >= 7:
-            self.forgotten_topics_data = [
-                ForgottenTopic.read(reader, version) for _ in reader.array(flexible)
-            ]
+            self.forgotten_topics_data = []
+            for _ in reader.array(flexible):
+                self.forgotten_topics_data.append(ForgottenTopic.read(reader, version))
         if version >= 11:
             self.rack_id = reader.string(flexible)
         if version >= 12:
@@ -182,7 +198,7 @@ class FetchRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class EpochEndOffset:
     epoch: int = -1
     """From version 12."""
@@ -194,7 +210,7 @@ class EpochEndOffset:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class LeaderIdAndEpoch:
     leader_id: int = -1
     """From version 12."""
@@ -206,7 +222,7 @@ class LeaderIdAndEpoch:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class SnapshotId:
     end_offset: int = -1
     """From version 12."""
@@ -218,7 +234,7 @@ class SnapshotId:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AbortedTransaction:
     producer_id: int = 0
     first_offset: int = 0
@@ -229,7 +245,7 @@ class AbortedTransaction:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class PartitionData:
     partition_index: int = 0
     error_code: int = 0
@@ -237,11 +253,11 @@ class PartitionData:
     last_stable_offset: int = -1
     log_start_offset: int = -1
     """From version 5."""
-    diverging_epoch: EpochEndOffset = field(default_factory=EpochEndOffset)
+    diverging_epoch: EpochEndOffset | None = None
     """From version 12."""
-    current_leader: LeaderIdAndEpoch = field(default_factory=LeaderIdAndEpoch)
+    current_leader: LeaderIdAndEpoch | None = None
     """From version 12."""
-    snapshot_id: SnapshotId = field(default_factory=SnapshotId)
+    snapshot_id: SnapshotId | None = None
     """From version 12."""
     aborted_transactions: list[AbortedTransaction] | None = field(default_factory=list)
     preferred_read_replica: int = -1
@@ -269,7 +285,11 @@ class PartitionData:
                     self.last_stable_offset,
                 )
             )
-        writer.array(self.aborted_transactions, flexible)
+        writer.add(
+            LENGTHS[flexible][
+                -1 if self.aborted_transactions is None else len(self.aborted_transactions)
+            ]
+        )
         for aborted_transactions_item in self.aborted_transactions or ():
             aborted_transactions_item.write(writer, version)
         if version >= 11:
@@ -277,25 +297,34 @@ class PartitionData:
         writer.parts(self.records, flexible)
         if version >= 12:
             tags: dict[int, Writer] = {}
-            if self.diverging_epoch.epoch != -1 or self.diverging_epoch.end_offset != -1:
+            if self.diverging_epoch is not None and (
+                self.diverging_epoch.epoch != -1 or self.diverging_epoch.end_offset != -1
+            ):
                 tagged = tags[0] = Writer()
                 self.diverging_epoch.write(tagged, version)
-            if self.current_leader.leader_id != -1 or self.current_leader.leader_epoch != -1:
+            if self.current_leader is not None and (
+                self.current_leader.leader_id != -1 or self.current_leader.leader_epoch != -1
+            ):
                 tagged = tags[1] = Writer()
                 self.current_leader.write(tagged, version)
-            if self.snapshot_id.end_offset != -1 or self.snapshot_id.epoch != -1:
+            if self.snapshot_id is not None and (
+                self.snapshot_id.end_offset != -1 or self.snapshot_id.epoch != -1
+            ):
                 tagged = tags[2] = Writer()
                 self.snapshot_id.write(tagged, version)
-            writer.tags(tags)
+            if tags:
+                writer.tags(tags)
+            else:
+                writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class FetchableTopicResponse:
     topic: str = ""
     """Up to version 12."""
     topic_id: bytes = bytes(16)
     """From version 13."""
-    partitions: list[PartitionData] = field(default_factory=list)
+    partitions: list[PartitionData | bytes] = field(default_factory=list)
 
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 12
@@ -303,14 +332,17 @@ class FetchableTopicResponse:
             writer.string(self.topic, flexible)
         if version >= 13:
             writer.add(_UUID.pack(self.topic_id))
-        writer.array(self.partitions, flexible)
+        writer.add(LENGTHS[flexible][len(self.partitions)])
         for partitions_item in self.partitions:
-            partitions_item.write(writer, version)
+            if isinstance(partitions_item, bytes):
+                writer.add(partitions_item)
+            else:
+                partitions_item.write(writer, version)
         if version >= 12:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class FetchResponse:
     throttle_time_ms: int = 0
     error_code: int = 0
@@ -325,7 +357,7 @@ class FetchResponse:
             writer.add(_I32_I16_I32.pack(self.throttle_time_ms, self.error_code, self.session_id))
         else:
             writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.responses, flexible)
+        writer.add(LENGTHS[flexible][len(self.responses)])
         for responses_item in self.responses:
             responses_item.write(writer, version)
         if version >= 12:

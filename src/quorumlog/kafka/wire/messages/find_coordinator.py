@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I8: Final = Struct(">b")
 _I32: Final = Struct(">i")
@@ -14,7 +14,7 @@ _I32_I16: Final = Struct(">ih")
 _I16: Final = Struct(">h")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class FindCoordinatorRequest:
     KEY: ClassVar[int] = 10
     NAME: ClassVar[str] = "FindCoordinator"
@@ -31,20 +31,25 @@ class FindCoordinatorRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.key = ""
+        self.key_type = 0
+        self.coordinator_keys = []
         flexible = version >= 3
         if version <= 3:
             self.key = reader.string(flexible)
         if version >= 1:
             self.key_type = reader.unpack(_I8)[0]
         if version >= 4:
-            self.coordinator_keys = [reader.string(flexible) for _ in reader.array(flexible)]
+            self.coordinator_keys = []
+            for _ in reader.array(flexible):
+                self.coordinator_keys.append(reader.string(flexible))
         if version >= 3:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class Coordinator:
     key: str = ""
     """From version 4."""
@@ -69,7 +74,7 @@ class Coordinator:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class FindCoordinatorResponse:
     throttle_time_ms: int = 0
     """From version 1."""
@@ -103,7 +108,7 @@ class FindCoordinatorResponse:
         if version <= 3:
             writer.add(_I32.pack(self.port))
         if version >= 4:
-            writer.array(self.coordinators, flexible)
+            writer.add(LENGTHS[flexible][len(self.coordinators)])
             for coordinators_item in self.coordinators:
                 coordinators_item.write(writer, version)
         if version >= 3:

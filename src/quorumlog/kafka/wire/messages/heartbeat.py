@@ -13,7 +13,7 @@ _I32_I16: Final = Struct(">ih")
 _I16: Final = Struct(">h")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class HeartbeatRequest:
     KEY: ClassVar[int] = 12
     NAME: ClassVar[str] = "Heartbeat"
@@ -29,7 +29,8 @@ class HeartbeatRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.group_instance_id = None
         flexible = version >= 4
         self.group_id = reader.string(flexible)
         self.generation_id = reader.unpack(_I32)[0]
@@ -41,7 +42,7 @@ class HeartbeatRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class HeartbeatResponse:
     throttle_time_ms: int = 0
     """From version 1."""

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I8: Final = Struct(">b")
 _BOOL: Final = Struct(">?")
@@ -14,7 +14,7 @@ _I16: Final = Struct(">h")
 _I32: Final = Struct(">i")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AlterableConfig:
     name: str = ""
     config_operation: int = 0
@@ -22,7 +22,7 @@ class AlterableConfig:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 1
         self.name = reader.string(flexible)
         self.config_operation = reader.unpack(_I8)[0]
@@ -32,7 +32,7 @@ class AlterableConfig:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AlterConfigsResource:
     resource_type: int = 0
     resource_name: str = ""
@@ -40,17 +40,19 @@ class AlterConfigsResource:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 1
         self.resource_type = reader.unpack(_I8)[0]
         self.resource_name = reader.string(flexible)
-        self.configs = [AlterableConfig.read(reader, version) for _ in reader.array(flexible)]
+        self.configs = []
+        for _ in reader.array(flexible):
+            self.configs.append(AlterableConfig.read(reader, version))
         if version >= 1:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class IncrementalAlterConfigsRequest:
     KEY: ClassVar[int] = 44
     NAME: ClassVar[str] = "IncrementalAlterConfigs"
@@ -63,18 +65,18 @@ class IncrementalAlterConfigsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 1
-        self.resources = [
-            AlterConfigsResource.read(reader, version) for _ in reader.array(flexible)
-        ]
+        self.resources = []
+        for _ in reader.array(flexible):
+            self.resources.append(AlterConfigsResource.read(reader, version))
         self.validate_only = reader.unpack(_BOOL)[0]
         if version >= 1:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class AlterConfigsResourceResponse:
     error_code: int = 0
     error_message: str | None = ""
@@ -91,7 +93,7 @@ class AlterConfigsResourceResponse:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class IncrementalAlterConfigsResponse:
     throttle_time_ms: int = 0
     responses: list[AlterConfigsResourceResponse] = field(default_factory=list)
@@ -99,7 +101,7 @@ class IncrementalAlterConfigsResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 1
         writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.responses, flexible)
+        writer.add(LENGTHS[flexible][len(self.responses)])
         for responses_item in self.responses:
             responses_item.write(writer, version)
         if version >= 1:

@@ -13,7 +13,7 @@ _I32: Final = Struct(">i")
 _I32_I16_I64_I16: Final = Struct(">ihqh")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class InitProducerIdRequest:
     KEY: ClassVar[int] = 22
     NAME: ClassVar[str] = "InitProducerId"
@@ -30,7 +30,9 @@ class InitProducerIdRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.producer_id = -1
+        self.producer_epoch = -1
         flexible = version >= 2
         self.transactional_id = reader.nullable_string(flexible)
         if version >= 3:
@@ -44,7 +46,7 @@ class InitProducerIdRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class InitProducerIdResponse:
     throttle_time_ms: int = 0
     error_code: int = 0

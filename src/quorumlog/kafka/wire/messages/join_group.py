@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I32_I32: Final = Struct(">ii")
 _I32: Final = Struct(">i")
@@ -15,14 +15,14 @@ _I16_I32: Final = Struct(">hi")
 _BOOL: Final = Struct(">?")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class JoinGroupRequestProtocol:
     name: str = ""
     metadata: bytes = b""
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 6
         self.name = reader.string(flexible)
         self.metadata = reader.blob(flexible)
@@ -31,7 +31,7 @@ class JoinGroupRequestProtocol:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class JoinGroupRequest:
     KEY: ClassVar[int] = 11
     NAME: ClassVar[str] = "JoinGroup"
@@ -53,7 +53,10 @@ class JoinGroupRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.rebalance_timeout_ms = -1
+        self.group_instance_id = None
+        self.reason = None
         flexible = version >= 6
         self.group_id = reader.string(flexible)
         if version >= 1:
@@ -64,9 +67,9 @@ class JoinGroupRequest:
         if version >= 5:
             self.group_instance_id = reader.nullable_string(flexible)
         self.protocol_type = reader.string(flexible)
-        self.protocols = [
-            JoinGroupRequestProtocol.read(reader, version) for _ in reader.array(flexible)
-        ]
+        self.protocols = []
+        for _ in reader.array(flexible):
+            self.protocols.append(JoinGroupRequestProtocol.read(reader, version))
         if version >= 8:
             self.reason = reader.nullable_string(flexible)
         if version >= 6:
@@ -74,7 +77,7 @@ class JoinGroupRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class JoinGroupResponseMember:
     member_id: str = ""
     group_instance_id: str | None = None
@@ -91,7 +94,7 @@ class JoinGroupResponseMember:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class JoinGroupResponse:
     throttle_time_ms: int = 0
     """From version 2."""
@@ -121,7 +124,7 @@ class JoinGroupResponse:
         if version >= 9:
             writer.add(_BOOL.pack(self.skip_assignment))
         writer.string(self.member_id, flexible)
-        writer.array(self.members, flexible)
+        writer.add(LENGTHS[flexible][len(self.members)])
         for members_item in self.members:
             members_item.write(writer, version)
         if version >= 6:

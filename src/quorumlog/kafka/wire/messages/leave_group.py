@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I16: Final = Struct(">h")
 _I32_I16: Final = Struct(">ih")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class MemberIdentity:
     member_id: str = ""
     """From version 3."""
@@ -23,7 +23,8 @@ class MemberIdentity:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.reason = None
         flexible = version >= 4
         self.member_id = reader.string(flexible)
         self.group_instance_id = reader.nullable_string(flexible)
@@ -34,7 +35,7 @@ class MemberIdentity:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class LeaveGroupRequest:
     KEY: ClassVar[int] = 13
     NAME: ClassVar[str] = "LeaveGroup"
@@ -50,19 +51,23 @@ class LeaveGroupRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.member_id = ""
+        self.members = []
         flexible = version >= 4
         self.group_id = reader.string(flexible)
         if version <= 2:
             self.member_id = reader.string(flexible)
         if version >= 3:
-            self.members = [MemberIdentity.read(reader, version) for _ in reader.array(flexible)]
+            self.members = []
+            for _ in reader.array(flexible):
+                self.members.append(MemberIdentity.read(reader, version))
         if version >= 4:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class MemberResponse:
     member_id: str = ""
     """From version 3."""
@@ -80,7 +85,7 @@ class MemberResponse:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class LeaveGroupResponse:
     throttle_time_ms: int = 0
     """From version 1."""
@@ -95,7 +100,7 @@ class LeaveGroupResponse:
         else:
             writer.add(_I16.pack(self.error_code))
         if version >= 3:
-            writer.array(self.members, flexible)
+            writer.add(LENGTHS[flexible][len(self.members)])
             for members_item in self.members:
                 members_item.write(writer, version)
         if version >= 4:

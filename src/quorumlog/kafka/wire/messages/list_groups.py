@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I32_I16: Final = Struct(">ih")
 _I16: Final = Struct(">h")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ListGroupsRequest:
     KEY: ClassVar[int] = 16
     NAME: ClassVar[str] = "ListGroups"
@@ -27,18 +27,24 @@ class ListGroupsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.states_filter = []
+        self.types_filter = []
         flexible = version >= 3
         if version >= 4:
-            self.states_filter = [reader.string(flexible) for _ in reader.array(flexible)]
+            self.states_filter = []
+            for _ in reader.array(flexible):
+                self.states_filter.append(reader.string(flexible))
         if version >= 5:
-            self.types_filter = [reader.string(flexible) for _ in reader.array(flexible)]
+            self.types_filter = []
+            for _ in reader.array(flexible):
+                self.types_filter.append(reader.string(flexible))
         if version >= 3:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ListedGroup:
     group_id: str = ""
     protocol_type: str = ""
@@ -59,7 +65,7 @@ class ListedGroup:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ListGroupsResponse:
     throttle_time_ms: int = 0
     """From version 1."""
@@ -72,7 +78,7 @@ class ListGroupsResponse:
             writer.add(_I32_I16.pack(self.throttle_time_ms, self.error_code))
         else:
             writer.add(_I16.pack(self.error_code))
-        writer.array(self.groups, flexible)
+        writer.add(LENGTHS[flexible][len(self.groups)])
         for groups_item in self.groups:
             groups_item.write(writer, version)
         if version >= 3:

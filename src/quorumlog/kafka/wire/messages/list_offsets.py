@@ -7,7 +7,7 @@ from itertools import starmap
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I32_I32_I64: Final = Struct(">iiq")
 _I32_I64: Final = Struct(">iq")
@@ -34,14 +34,14 @@ class ListOffsetsPartition:
         ]
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ListOffsetsTopic:
     name: str = ""
     partitions: list[ListOffsetsPartition] = field(default_factory=list)
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 6
         self.name = reader.string(flexible)
         self.partitions = ListOffsetsPartition.read_rows(reader, version, flexible)
@@ -50,7 +50,7 @@ class ListOffsetsTopic:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ListOffsetsRequest:
     KEY: ClassVar[int] = 2
     NAME: ClassVar[str] = "ListOffsets"
@@ -67,13 +67,17 @@ class ListOffsetsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.isolation_level = 0
+        self.timeout_ms = 0
         flexible = version >= 6
         if version >= 2:
             self.replica_id, self.isolation_level = reader.unpack(_I32_I8)
         else:
             self.replica_id = reader.unpack(_I32)[0]
-        self.topics = [ListOffsetsTopic.read(reader, version) for _ in reader.array(flexible)]
+        self.topics = []
+        for _ in reader.array(flexible):
+            self.topics.append(ListOffsetsTopic.read(reader, version))
         if version >= 10:
             self.timeout_ms = reader.unpack(_I32)[0]
         if version >= 6:
@@ -81,7 +85,7 @@ class ListOffsetsRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ListOffsetsPartitionResponse:
     partition_index: int = 0
     error_code: int = 0
@@ -111,7 +115,7 @@ class ListOffsetsPartitionResponse:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ListOffsetsTopicResponse:
     name: str = ""
     partitions: list[ListOffsetsPartitionResponse] = field(default_factory=list)
@@ -119,14 +123,14 @@ class ListOffsetsTopicResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 6
         writer.string(self.name, flexible)
-        writer.array(self.partitions, flexible)
+        writer.add(LENGTHS[flexible][len(self.partitions)])
         for partitions_item in self.partitions:
             partitions_item.write(writer, version)
         if version >= 6:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ListOffsetsResponse:
     throttle_time_ms: int = 0
     """From version 2."""
@@ -136,7 +140,7 @@ class ListOffsetsResponse:
         flexible = version >= 6
         if version >= 2:
             writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.topics, flexible)
+        writer.add(LENGTHS[flexible][len(self.topics)])
         for topics_item in self.topics:
             topics_item.write(writer, version)
         if version >= 6:

@@ -6,20 +6,20 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I32: Final = Struct(">i")
 _I32_I16: Final = Struct(">ih")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ListPartitionReassignmentsTopics:
     name: str = ""
     partition_indexes: list[int] = field(default_factory=list)
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
         self.name = reader.string(flexible)
         self.partition_indexes = reader.int32s(flexible)
@@ -27,7 +27,7 @@ class ListPartitionReassignmentsTopics:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ListPartitionReassignmentsRequest:
     KEY: ClassVar[int] = 46
     NAME: ClassVar[str] = "ListPartitionReassignments"
@@ -40,7 +40,7 @@ class ListPartitionReassignmentsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
         self.timeout_ms = reader.unpack(_I32)[0]
         elements = reader.nullable_array(flexible)
@@ -53,7 +53,7 @@ class ListPartitionReassignmentsRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OngoingPartitionReassignment:
     partition_index: int = 0
     replicas: list[int] = field(default_factory=list)
@@ -69,7 +69,7 @@ class OngoingPartitionReassignment:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OngoingTopicReassignment:
     name: str = ""
     partitions: list[OngoingPartitionReassignment] = field(default_factory=list)
@@ -77,13 +77,13 @@ class OngoingTopicReassignment:
     def write(self, writer: Writer, version: int) -> None:
         flexible = True
         writer.string(self.name, flexible)
-        writer.array(self.partitions, flexible)
+        writer.add(LENGTHS[flexible][len(self.partitions)])
         for partitions_item in self.partitions:
             partitions_item.write(writer, version)
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ListPartitionReassignmentsResponse:
     throttle_time_ms: int = 0
     error_code: int = 0
@@ -94,7 +94,7 @@ class ListPartitionReassignmentsResponse:
         flexible = True
         writer.add(_I32_I16.pack(self.throttle_time_ms, self.error_code))
         writer.string(self.error_message, flexible)
-        writer.array(self.topics, flexible)
+        writer.add(LENGTHS[flexible][len(self.topics)])
         for topics_item in self.topics:
             topics_item.write(writer, version)
         writer.add(b"\0")

@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I64: Final = Struct(">q")
 _I32_I16: Final = Struct(">ih")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ListTransactionsRequest:
     KEY: ClassVar[int] = 66
     NAME: ClassVar[str] = "ListTransactions"
@@ -27,17 +27,22 @@ class ListTransactionsRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.duration_filter = -1
         flexible = True
-        self.state_filters = [reader.string(flexible) for _ in reader.array(flexible)]
-        self.producer_id_filters = [reader.int64() for _ in reader.array(flexible)]
+        self.state_filters = []
+        for _ in reader.array(flexible):
+            self.state_filters.append(reader.string(flexible))
+        self.producer_id_filters = []
+        for _ in reader.array(flexible):
+            self.producer_id_filters.append(reader.int64())
         if version >= 1:
             self.duration_filter = reader.unpack(_I64)[0]
         reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class TransactionState:
     transactional_id: str = ""
     producer_id: int = 0
@@ -51,7 +56,7 @@ class TransactionState:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ListTransactionsResponse:
     throttle_time_ms: int = 0
     error_code: int = 0
@@ -61,10 +66,10 @@ class ListTransactionsResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = True
         writer.add(_I32_I16.pack(self.throttle_time_ms, self.error_code))
-        writer.array(self.unknown_state_filters, flexible)
+        writer.add(LENGTHS[flexible][len(self.unknown_state_filters)])
         for unknown_state_filters_item in self.unknown_state_filters:
             writer.string(unknown_state_filters_item, flexible)
-        writer.array(self.transaction_states, flexible)
+        writer.add(LENGTHS[flexible][len(self.transaction_states)])
         for transaction_states_item in self.transaction_states:
             transaction_states_item.write(writer, version)
         writer.add(b"\0")

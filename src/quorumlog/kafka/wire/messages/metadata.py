@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _UUID: Final = Struct(">16s")
 _BOOL_BOOL: Final = Struct(">??")
@@ -19,7 +19,7 @@ _I16: Final = Struct(">h")
 _UUID_BOOL: Final = Struct(">16s?")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class MetadataRequestTopic:
     topic_id: bytes = bytes(16)
     """From version 10."""
@@ -27,7 +27,8 @@ class MetadataRequestTopic:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.topic_id = bytes(16)
         flexible = version >= 9
         if version >= 10:
             self.topic_id = reader.unpack(_UUID)[0]
@@ -40,7 +41,7 @@ class MetadataRequestTopic:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class MetadataRequest:
     KEY: ClassVar[int] = 3
     NAME: ClassVar[str] = "Metadata"
@@ -58,7 +59,10 @@ class MetadataRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.allow_auto_topic_creation = True
+        self.include_cluster_authorized_operations = False
+        self.include_topic_authorized_operations = False
         flexible = version >= 9
         if version >= 1:
             elements = reader.nullable_array(flexible)
@@ -68,9 +72,9 @@ class MetadataRequest:
                 else [MetadataRequestTopic.read(reader, version) for _ in elements]
             )
         else:
-            self.topics = [
-                MetadataRequestTopic.read(reader, version) for _ in reader.array(flexible)
-            ]
+            self.topics = []
+            for _ in reader.array(flexible):
+                self.topics.append(MetadataRequestTopic.read(reader, version))
         if version >= 11:
             self.allow_auto_topic_creation, self.include_topic_authorized_operations = (
                 reader.unpack(_BOOL_BOOL)
@@ -88,7 +92,7 @@ class MetadataRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class MetadataResponseBroker:
     node_id: int = 0
     host: str = ""
@@ -107,7 +111,7 @@ class MetadataResponseBroker:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class MetadataResponsePartition:
     error_code: int = 0
     partition_index: int = 0
@@ -137,7 +141,7 @@ class MetadataResponsePartition:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class MetadataResponseTopic:
     error_code: int = 0
     name: str | None = ""
@@ -157,7 +161,7 @@ class MetadataResponseTopic:
             writer.add(_UUID_BOOL.pack(self.topic_id, self.is_internal))
         elif version >= 1:
             writer.add(_BOOL.pack(self.is_internal))
-        writer.array(self.partitions, flexible)
+        writer.add(LENGTHS[flexible][len(self.partitions)])
         for partitions_item in self.partitions:
             partitions_item.write(writer, version)
         if version >= 8:
@@ -166,7 +170,7 @@ class MetadataResponseTopic:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class MetadataResponse:
     throttle_time_ms: int = 0
     """From version 3."""
@@ -183,14 +187,14 @@ class MetadataResponse:
         flexible = version >= 9
         if version >= 3:
             writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.brokers, flexible)
+        writer.add(LENGTHS[flexible][len(self.brokers)])
         for brokers_item in self.brokers:
             brokers_item.write(writer, version)
         if version >= 2:
             writer.string(self.cluster_id, flexible)
         if version >= 1:
             writer.add(_I32.pack(self.controller_id))
-        writer.array(self.topics, flexible)
+        writer.add(LENGTHS[flexible][len(self.topics)])
         for topics_item in self.topics:
             topics_item.write(writer, version)
         if 8 <= version <= 10:

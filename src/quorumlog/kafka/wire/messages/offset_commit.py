@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I32_I64_I32: Final = Struct(">iqi")
 _I32_I64: Final = Struct(">iq")
@@ -15,7 +15,7 @@ _I64: Final = Struct(">q")
 _I32_I16: Final = Struct(">ih")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetCommitRequestPartition:
     partition_index: int = 0
     committed_offset: int = 0
@@ -25,7 +25,8 @@ class OffsetCommitRequestPartition:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.committed_leader_epoch = -1
         flexible = version >= 8
         if version >= 6:
             self.partition_index, self.committed_offset, self.committed_leader_epoch = (
@@ -39,25 +40,25 @@ class OffsetCommitRequestPartition:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetCommitRequestTopic:
     name: str = ""
     partitions: list[OffsetCommitRequestPartition] = field(default_factory=list)
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 8
         self.name = reader.string(flexible)
-        self.partitions = [
-            OffsetCommitRequestPartition.read(reader, version) for _ in reader.array(flexible)
-        ]
+        self.partitions = []
+        for _ in reader.array(flexible):
+            self.partitions.append(OffsetCommitRequestPartition.read(reader, version))
         if version >= 8:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetCommitRequest:
     KEY: ClassVar[int] = 8
     NAME: ClassVar[str] = "OffsetCommit"
@@ -76,7 +77,9 @@ class OffsetCommitRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.group_instance_id = None
+        self.retention_time_ms = -1
         flexible = version >= 8
         self.group_id = reader.string(flexible)
         self.generation_id_or_member_epoch = reader.unpack(_I32)[0]
@@ -85,15 +88,15 @@ class OffsetCommitRequest:
             self.group_instance_id = reader.nullable_string(flexible)
         if version <= 4:
             self.retention_time_ms = reader.unpack(_I64)[0]
-        self.topics = [
-            OffsetCommitRequestTopic.read(reader, version) for _ in reader.array(flexible)
-        ]
+        self.topics = []
+        for _ in reader.array(flexible):
+            self.topics.append(OffsetCommitRequestTopic.read(reader, version))
         if version >= 8:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetCommitResponsePartition:
     partition_index: int = 0
     error_code: int = 0
@@ -104,7 +107,7 @@ class OffsetCommitResponsePartition:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetCommitResponseTopic:
     name: str = ""
     partitions: list[OffsetCommitResponsePartition] = field(default_factory=list)
@@ -112,14 +115,14 @@ class OffsetCommitResponseTopic:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 8
         writer.string(self.name, flexible)
-        writer.array(self.partitions, flexible)
+        writer.add(LENGTHS[flexible][len(self.partitions)])
         for partitions_item in self.partitions:
             partitions_item.write(writer, version)
         if version >= 8:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetCommitResponse:
     throttle_time_ms: int = 0
     """From version 3."""
@@ -129,7 +132,7 @@ class OffsetCommitResponse:
         flexible = version >= 8
         if version >= 3:
             writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.topics, flexible)
+        writer.add(LENGTHS[flexible][len(self.topics)])
         for topics_item in self.topics:
             topics_item.write(writer, version)
         if version >= 8:

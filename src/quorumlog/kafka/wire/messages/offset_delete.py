@@ -7,7 +7,7 @@ from itertools import starmap
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I32: Final = Struct(">i")
 _I32_I16: Final = Struct(">ih")
@@ -23,21 +23,21 @@ class OffsetDeleteRequestPartition:
         return list(starmap(cls, reader.rows(_I32, flexible)))
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetDeleteRequestTopic:
     name: str = ""
     partitions: list[OffsetDeleteRequestPartition] = field(default_factory=list)
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = False
         self.name = reader.string(flexible)
         self.partitions = OffsetDeleteRequestPartition.read_rows(reader, version, flexible)
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetDeleteRequest:
     KEY: ClassVar[int] = 47
     NAME: ClassVar[str] = "OffsetDelete"
@@ -50,16 +50,16 @@ class OffsetDeleteRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = False
         self.group_id = reader.string(flexible)
-        self.topics = [
-            OffsetDeleteRequestTopic.read(reader, version) for _ in reader.array(flexible)
-        ]
+        self.topics = []
+        for _ in reader.array(flexible):
+            self.topics.append(OffsetDeleteRequestTopic.read(reader, version))
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetDeleteResponsePartition:
     partition_index: int = 0
     error_code: int = 0
@@ -68,7 +68,7 @@ class OffsetDeleteResponsePartition:
         writer.add(_I32_I16.pack(self.partition_index, self.error_code))
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetDeleteResponseTopic:
     name: str = ""
     partitions: list[OffsetDeleteResponsePartition] = field(default_factory=list)
@@ -76,12 +76,12 @@ class OffsetDeleteResponseTopic:
     def write(self, writer: Writer, version: int) -> None:
         flexible = False
         writer.string(self.name, flexible)
-        writer.array(self.partitions, flexible)
+        writer.add(LENGTHS[flexible][len(self.partitions)])
         for partitions_item in self.partitions:
             partitions_item.write(writer, version)
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetDeleteResponse:
     error_code: int = 0
     throttle_time_ms: int = 0
@@ -90,6 +90,6 @@ class OffsetDeleteResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = False
         writer.add(_I16_I32.pack(self.error_code, self.throttle_time_ms))
-        writer.array(self.topics, flexible)
+        writer.add(LENGTHS[flexible][len(self.topics)])
         for topics_item in self.topics:
             topics_item.write(writer, version)

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _BOOL: Final = Struct(">?")
 _I32_I64_I32: Final = Struct(">iqi")
@@ -15,7 +15,7 @@ _I16: Final = Struct(">h")
 _I32: Final = Struct(">i")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetFetchRequestTopic:
     name: str = ""
     """Up to version 7."""
@@ -24,7 +24,7 @@ class OffsetFetchRequestTopic:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 6
         self.name = reader.string(flexible)
         self.partition_indexes = reader.int32s(flexible)
@@ -33,7 +33,7 @@ class OffsetFetchRequestTopic:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetFetchRequestTopics:
     name: str = ""
     """From version 8."""
@@ -42,7 +42,7 @@ class OffsetFetchRequestTopics:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
         self.name = reader.string(flexible)
         self.partition_indexes = reader.int32s(flexible)
@@ -50,7 +50,7 @@ class OffsetFetchRequestTopics:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetFetchRequestGroup:
     group_id: str = ""
     """From version 8."""
@@ -59,7 +59,7 @@ class OffsetFetchRequestGroup:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = True
         self.group_id = reader.string(flexible)
         elements = reader.nullable_array(flexible)
@@ -72,7 +72,7 @@ class OffsetFetchRequestGroup:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetFetchRequest:
     KEY: ClassVar[int] = 9
     NAME: ClassVar[str] = "OffsetFetch"
@@ -91,7 +91,11 @@ class OffsetFetchRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.group_id = ""
+        self.topics = []
+        self.groups = []
+        self.require_stable = False
         flexible = version >= 6
         if version <= 7:
             self.group_id = reader.string(flexible)
@@ -104,13 +108,13 @@ class OffsetFetchRequest:
                     else [OffsetFetchRequestTopic.read(reader, version) for _ in elements]
                 )
             else:
-                self.topics = [
-                    OffsetFetchRequestTopic.read(reader, version) for _ in reader.array(flexible)
-                ]
+                self.topics = []
+                for _ in reader.array(flexible):
+                    self.topics.append(OffsetFetchRequestTopic.read(reader, version))
         if version >= 8:
-            self.groups = [
-                OffsetFetchRequestGroup.read(reader, version) for _ in reader.array(flexible)
-            ]
+            self.groups = []
+            for _ in reader.array(flexible):
+                self.groups.append(OffsetFetchRequestGroup.read(reader, version))
         if version >= 7:
             self.require_stable = reader.unpack(_BOOL)[0]
         if version >= 6:
@@ -118,7 +122,7 @@ class OffsetFetchRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetFetchResponsePartition:
     partition_index: int = 0
     """Up to version 7."""
@@ -147,7 +151,7 @@ class OffsetFetchResponsePartition:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetFetchResponseTopic:
     name: str = ""
     """Up to version 7."""
@@ -157,14 +161,14 @@ class OffsetFetchResponseTopic:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 6
         writer.string(self.name, flexible)
-        writer.array(self.partitions, flexible)
+        writer.add(LENGTHS[flexible][len(self.partitions)])
         for partitions_item in self.partitions:
             partitions_item.write(writer, version)
         if version >= 6:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetFetchResponsePartitions:
     partition_index: int = 0
     """From version 8."""
@@ -189,7 +193,7 @@ class OffsetFetchResponsePartitions:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetFetchResponseTopics:
     name: str = ""
     """From version 8."""
@@ -199,13 +203,13 @@ class OffsetFetchResponseTopics:
     def write(self, writer: Writer, version: int) -> None:
         flexible = True
         writer.string(self.name, flexible)
-        writer.array(self.partitions, flexible)
+        writer.add(LENGTHS[flexible][len(self.partitions)])
         for partitions_item in self.partitions:
             partitions_item.write(writer, version)
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetFetchResponseGroup:
     group_id: str = ""
     """From version 8."""
@@ -217,14 +221,14 @@ class OffsetFetchResponseGroup:
     def write(self, writer: Writer, version: int) -> None:
         flexible = True
         writer.string(self.group_id, flexible)
-        writer.array(self.topics, flexible)
+        writer.add(LENGTHS[flexible][len(self.topics)])
         for topics_item in self.topics:
             topics_item.write(writer, version)
         writer.add(_I16.pack(self.error_code))
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetFetchResponse:
     throttle_time_ms: int = 0
     """From version 3."""
@@ -240,13 +244,13 @@ class OffsetFetchResponse:
         if version >= 3:
             writer.add(_I32.pack(self.throttle_time_ms))
         if version <= 7:
-            writer.array(self.topics, flexible)
+            writer.add(LENGTHS[flexible][len(self.topics)])
             for topics_item in self.topics:
                 topics_item.write(writer, version)
         if 2 <= version <= 7:
             writer.add(_I16.pack(self.error_code))
         if version >= 8:
-            writer.array(self.groups, flexible)
+            writer.add(LENGTHS[flexible][len(self.groups)])
             for groups_item in self.groups:
                 groups_item.write(writer, version)
         if version >= 6:

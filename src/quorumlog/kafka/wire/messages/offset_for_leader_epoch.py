@@ -7,7 +7,7 @@ from itertools import starmap
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I32_I32_I32: Final = Struct(">iii")
 _I32: Final = Struct(">i")
@@ -25,14 +25,14 @@ class OffsetForLeaderPartition:
         return list(starmap(cls, reader.rows(_I32_I32_I32, flexible)))
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetForLeaderTopic:
     topic: str = ""
     partitions: list[OffsetForLeaderPartition] = field(default_factory=list)
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 4
         self.topic = reader.string(flexible)
         self.partitions = OffsetForLeaderPartition.read_rows(reader, version, flexible)
@@ -41,7 +41,7 @@ class OffsetForLeaderTopic:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetForLeaderEpochRequest:
     KEY: ClassVar[int] = 23
     NAME: ClassVar[str] = "OffsetForLeaderEpoch"
@@ -55,17 +55,20 @@ class OffsetForLeaderEpochRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.replica_id = -2
         flexible = version >= 4
         if version >= 3:
             self.replica_id = reader.unpack(_I32)[0]
-        self.topics = [OffsetForLeaderTopic.read(reader, version) for _ in reader.array(flexible)]
+        self.topics = []
+        for _ in reader.array(flexible):
+            self.topics.append(OffsetForLeaderTopic.read(reader, version))
         if version >= 4:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class EpochEndOffset:
     error_code: int = 0
     partition: int = 0
@@ -82,7 +85,7 @@ class EpochEndOffset:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetForLeaderTopicResult:
     topic: str = ""
     partitions: list[EpochEndOffset] = field(default_factory=list)
@@ -90,14 +93,14 @@ class OffsetForLeaderTopicResult:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 4
         writer.string(self.topic, flexible)
-        writer.array(self.partitions, flexible)
+        writer.add(LENGTHS[flexible][len(self.partitions)])
         for partitions_item in self.partitions:
             partitions_item.write(writer, version)
         if version >= 4:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class OffsetForLeaderEpochResponse:
     throttle_time_ms: int = 0
     topics: list[OffsetForLeaderTopicResult] = field(default_factory=list)
@@ -105,7 +108,7 @@ class OffsetForLeaderEpochResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 4
         writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.topics, flexible)
+        writer.add(LENGTHS[flexible][len(self.topics)])
         for topics_item in self.topics:
             topics_item.write(writer, version)
         if version >= 4:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I32: Final = Struct(">i")
 _I16_I32: Final = Struct(">hi")
@@ -15,14 +15,14 @@ _I32_I16_I64_I64_I64: Final = Struct(">ihqqq")
 _I32_I16_I64_I64: Final = Struct(">ihqq")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class PartitionProduceData:
     index: int = 0
     records: bytes | None = None
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 9
         self.index = reader.unpack(_I32)[0]
         self.records = reader.nullable_blob(flexible)
@@ -31,25 +31,25 @@ class PartitionProduceData:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class TopicProduceData:
     name: str = ""
     partition_data: list[PartitionProduceData] = field(default_factory=list)
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 9
         self.name = reader.string(flexible)
-        self.partition_data = [
-            PartitionProduceData.read(reader, version) for _ in reader.array(flexible)
-        ]
+        self.partition_data = []
+        for _ in reader.array(flexible):
+            self.partition_data.append(PartitionProduceData.read(reader, version))
         if version >= 9:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ProduceRequest:
     KEY: ClassVar[int] = 0
     NAME: ClassVar[str] = "Produce"
@@ -64,17 +64,19 @@ class ProduceRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 9
         self.transactional_id = reader.nullable_string(flexible)
         self.acks, self.timeout_ms = reader.unpack(_I16_I32)
-        self.topic_data = [TopicProduceData.read(reader, version) for _ in reader.array(flexible)]
+        self.topic_data = []
+        for _ in reader.array(flexible):
+            self.topic_data.append(TopicProduceData.read(reader, version))
         if version >= 9:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class BatchIndexAndErrorMessage:
     batch_index: int = 0
     """From version 8."""
@@ -89,7 +91,7 @@ class BatchIndexAndErrorMessage:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class LeaderIdAndEpoch:
     leader_id: int = -1
     """From version 10."""
@@ -101,7 +103,7 @@ class LeaderIdAndEpoch:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class PartitionProduceResponse:
     index: int = 0
     error_code: int = 0
@@ -113,7 +115,7 @@ class PartitionProduceResponse:
     """From version 8."""
     error_message: str | None = None
     """From version 8."""
-    current_leader: LeaderIdAndEpoch = field(default_factory=LeaderIdAndEpoch)
+    current_leader: LeaderIdAndEpoch | None = None
     """From version 10."""
 
     def write(self, writer: Writer, version: int) -> None:
@@ -135,22 +137,27 @@ class PartitionProduceResponse:
                 )
             )
         if version >= 8:
-            writer.array(self.record_errors, flexible)
+            writer.add(LENGTHS[flexible][len(self.record_errors)])
             for record_errors_item in self.record_errors:
                 record_errors_item.write(writer, version)
         if version >= 8:
             writer.string(self.error_message, flexible)
         if version >= 9:
             tags: dict[int, Writer] = {}
-            if version >= 10 and (
-                self.current_leader.leader_id != -1 or self.current_leader.leader_epoch != -1
+            if (
+                version >= 10
+                and self.current_leader is not None
+                and (self.current_leader.leader_id != -1 or self.current_leader.leader_epoch != -1)
             ):
                 tagged = tags[0] = Writer()
                 self.current_leader.write(tagged, version)
-            writer.tags(tags)
+            if tags:
+                writer.tags(tags)
+            else:
+                writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class TopicProduceResponse:
     name: str = ""
     partition_responses: list[PartitionProduceResponse] = field(default_factory=list)
@@ -158,14 +165,14 @@ class TopicProduceResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 9
         writer.string(self.name, flexible)
-        writer.array(self.partition_responses, flexible)
+        writer.add(LENGTHS[flexible][len(self.partition_responses)])
         for partition_responses_item in self.partition_responses:
             partition_responses_item.write(writer, version)
         if version >= 9:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class NodeEndpoint:
     node_id: int = 0
     """From version 10."""
@@ -185,7 +192,7 @@ class NodeEndpoint:
         writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class ProduceResponse:
     responses: list[TopicProduceResponse] = field(default_factory=list)
     throttle_time_ms: int = 0
@@ -194,7 +201,7 @@ class ProduceResponse:
 
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 9
-        writer.array(self.responses, flexible)
+        writer.add(LENGTHS[flexible][len(self.responses)])
         for responses_item in self.responses:
             responses_item.write(writer, version)
         writer.add(_I32.pack(self.throttle_time_ms))
@@ -202,7 +209,10 @@ class ProduceResponse:
             tags: dict[int, Writer] = {}
             if version >= 10 and self.node_endpoints:
                 tagged = tags[0] = Writer()
-                tagged.array(self.node_endpoints, flexible)
+                tagged.add(LENGTHS[flexible][len(self.node_endpoints)])
                 for node_endpoints_item in self.node_endpoints:
                     node_endpoints_item.write(tagged, version)
-            writer.tags(tags)
+            if tags:
+                writer.tags(tags)
+            else:
+                writer.add(b"\0")

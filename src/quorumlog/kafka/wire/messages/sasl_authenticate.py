@@ -12,7 +12,7 @@ _I16: Final = Struct(">h")
 _I64: Final = Struct(">q")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class SaslAuthenticateRequest:
     KEY: ClassVar[int] = 36
     NAME: ClassVar[str] = "SaslAuthenticate"
@@ -24,7 +24,7 @@ class SaslAuthenticateRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 2
         self.auth_bytes = reader.blob(flexible)
         if version >= 2:
@@ -32,7 +32,7 @@ class SaslAuthenticateRequest:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class SaslAuthenticateResponse:
     error_code: int = 0
     error_message: str | None = ""

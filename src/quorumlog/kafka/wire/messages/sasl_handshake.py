@@ -6,12 +6,12 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I16: Final = Struct(">h")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class SaslHandshakeRequest:
     KEY: ClassVar[int] = 17
     NAME: ClassVar[str] = "SaslHandshake"
@@ -23,13 +23,13 @@ class SaslHandshakeRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = False
         self.mechanism = reader.string(flexible)
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class SaslHandshakeResponse:
     error_code: int = 0
     mechanisms: list[str] = field(default_factory=list)
@@ -37,6 +37,6 @@ class SaslHandshakeResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = False
         writer.add(_I16.pack(self.error_code))
-        writer.array(self.mechanisms, flexible)
+        writer.add(LENGTHS[flexible][len(self.mechanisms)])
         for mechanisms_item in self.mechanisms:
             writer.string(mechanisms_item, flexible)

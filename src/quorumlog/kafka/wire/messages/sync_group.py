@@ -13,14 +13,14 @@ _I32_I16: Final = Struct(">ih")
 _I16: Final = Struct(">h")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class SyncGroupRequestAssignment:
     member_id: str = ""
     assignment: bytes = b""
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 4
         self.member_id = reader.string(flexible)
         self.assignment = reader.blob(flexible)
@@ -29,7 +29,7 @@ class SyncGroupRequestAssignment:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class SyncGroupRequest:
     KEY: ClassVar[int] = 14
     NAME: ClassVar[str] = "SyncGroup"
@@ -50,7 +50,10 @@ class SyncGroupRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.group_instance_id = None
+        self.protocol_type = None
+        self.protocol_name = None
         flexible = version >= 4
         self.group_id = reader.string(flexible)
         self.generation_id = reader.unpack(_I32)[0]
@@ -61,15 +64,15 @@ class SyncGroupRequest:
             self.protocol_type = reader.nullable_string(flexible)
         if version >= 5:
             self.protocol_name = reader.nullable_string(flexible)
-        self.assignments = [
-            SyncGroupRequestAssignment.read(reader, version) for _ in reader.array(flexible)
-        ]
+        self.assignments = []
+        for _ in reader.array(flexible):
+            self.assignments.append(SyncGroupRequestAssignment.read(reader, version))
         if version >= 4:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class SyncGroupResponse:
     throttle_time_ms: int = 0
     """From version 1."""

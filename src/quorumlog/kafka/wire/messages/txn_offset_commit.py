@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 from typing import ClassVar, Final, Self
 
-from quorumlog.kafka.wire.primitives import Reader, Writer
+from quorumlog.kafka.wire.primitives import LENGTHS, Reader, Writer
 
 _I32_I64_I32: Final = Struct(">iqi")
 _I32_I64: Final = Struct(">iq")
@@ -16,7 +16,7 @@ _I32_I16: Final = Struct(">ih")
 _I32: Final = Struct(">i")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class TxnOffsetCommitRequestPartition:
     partition_index: int = 0
     committed_offset: int = 0
@@ -26,7 +26,8 @@ class TxnOffsetCommitRequestPartition:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.committed_leader_epoch = -1
         flexible = version >= 3
         if version >= 2:
             self.partition_index, self.committed_offset, self.committed_leader_epoch = (
@@ -40,25 +41,25 @@ class TxnOffsetCommitRequestPartition:
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class TxnOffsetCommitRequestTopic:
     name: str = ""
     partitions: list[TxnOffsetCommitRequestPartition] = field(default_factory=list)
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
         flexible = version >= 3
         self.name = reader.string(flexible)
-        self.partitions = [
-            TxnOffsetCommitRequestPartition.read(reader, version) for _ in reader.array(flexible)
-        ]
+        self.partitions = []
+        for _ in reader.array(flexible):
+            self.partitions.append(TxnOffsetCommitRequestPartition.read(reader, version))
         if version >= 3:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class TxnOffsetCommitRequest:
     KEY: ClassVar[int] = 28
     NAME: ClassVar[str] = "TxnOffsetCommit"
@@ -80,7 +81,10 @@ class TxnOffsetCommitRequest:
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
-        self = cls()
+        self = object.__new__(cls)
+        self.generation_id_or_member_epoch = -1
+        self.member_id = ""
+        self.group_instance_id = None
         flexible = version >= 3
         self.transactional_id = reader.string(flexible)
         self.group_id = reader.string(flexible)
@@ -94,15 +98,15 @@ class TxnOffsetCommitRequest:
             self.member_id = reader.string(flexible)
         if version >= 3:
             self.group_instance_id = reader.nullable_string(flexible)
-        self.topics = [
-            TxnOffsetCommitRequestTopic.read(reader, version) for _ in reader.array(flexible)
-        ]
+        self.topics = []
+        for _ in reader.array(flexible):
+            self.topics.append(TxnOffsetCommitRequestTopic.read(reader, version))
         if version >= 3:
             reader.skip_tags()
         return self
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class TxnOffsetCommitResponsePartition:
     partition_index: int = 0
     error_code: int = 0
@@ -113,7 +117,7 @@ class TxnOffsetCommitResponsePartition:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class TxnOffsetCommitResponseTopic:
     name: str = ""
     partitions: list[TxnOffsetCommitResponsePartition] = field(default_factory=list)
@@ -121,14 +125,14 @@ class TxnOffsetCommitResponseTopic:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 3
         writer.string(self.name, flexible)
-        writer.array(self.partitions, flexible)
+        writer.add(LENGTHS[flexible][len(self.partitions)])
         for partitions_item in self.partitions:
             partitions_item.write(writer, version)
         if version >= 3:
             writer.add(b"\0")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class TxnOffsetCommitResponse:
     throttle_time_ms: int = 0
     topics: list[TxnOffsetCommitResponseTopic] = field(default_factory=list)
@@ -136,7 +140,7 @@ class TxnOffsetCommitResponse:
     def write(self, writer: Writer, version: int) -> None:
         flexible = version >= 3
         writer.add(_I32.pack(self.throttle_time_ms))
-        writer.array(self.topics, flexible)
+        writer.add(LENGTHS[flexible][len(self.topics)])
         for topics_item in self.topics:
             topics_item.write(writer, version)
         if version >= 3:
