@@ -262,3 +262,17 @@ async def test_full_requests_for_many_partitions_collect_the_records_of_a_pause(
             await writer.produce("t", batch_of(b"x"), partition=at)
         async with asyncio.timeout(0.01):
             assert await fetching == {0: [1], 1: [0]}
+
+
+@simulated
+async def test_a_pause_without_records_starts_no_timer(monkeypatch):
+    monkeypatch.setattr("quorumlog.kafka.requests.fetch._PAUSE_PER_PARTITION_S", 0.005)
+    async with reading(2, has_session=False) as (_, reader, writer):
+        await writer.produce("t", batch_of(b"x"))
+        await reader.fetch(0, 0, wait_s=20)
+        waits, wait = [], fetch_session.FetchSession.wait
+        monkeypatch.setattr(
+            fetch_session.FetchSession, "wait", lambda *it: waits.append(it[1]) or wait(*it)
+        )
+        assert await reader.fetch(1, 0, wait_s=1) == {0: [], 1: []}
+        assert waits[0] == pytest.approx(1, abs=0.001)

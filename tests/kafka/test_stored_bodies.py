@@ -416,3 +416,14 @@ async def test_a_restore_keeps_the_bodies_if_the_cluster_may_store_them(
     for log in site.logs("copy"):
         codecs = [each.header.codec for each in log.batches(log.start_index)]
         assert any(codec & CODEC_KAFKA for codec in codecs) == has_the_level
+
+
+@simulated
+async def test_the_form_of_a_batch_follows_a_change_of_its_topic():
+    async with leading(key_index=True) as (brokers, wire):
+        await wire.produce("t", built(RECORDS, "lz4"))
+        assert not stored(brokers)[-1].header.codec & CODEC_KAFKA
+        await brokers.delete("t")
+        await brokers.create("t", leader="a")
+        await wire.produce("t", built(RECORDS, "lz4"))
+        assert stored(brokers)[-1].header.codec & CODEC_KAFKA
