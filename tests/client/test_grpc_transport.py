@@ -13,7 +13,7 @@ from grpc._cython import cygrpc
 
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.grpc_transport import GrpcConnector
-from quorumlog.client.transport import LOG_SERVICE, Connection
+from quorumlog.client.transport import LOG_SERVICE, Connection, deliver_responses
 from quorumlog.errors import Closed, NotLeader, OutcomeUnknown, ProtocolError, Unavailable
 from quorumlog.net import pending_operations
 from quorumlog.net.rpc_status import status_of
@@ -106,6 +106,16 @@ async def test_a_duplex_stream_ends_when_the_server_closes_it(
     assert await stream.receive() is None
     with pytest.raises(Unavailable):
         await stream.send(pb.ProduceRequest(request_id=14))
+
+
+async def test_a_handler_gets_all_responses_of_a_duplex_stream(connection: Connection) -> None:
+    stream = connection.stream(LOG_SERVICE + "ProduceStream", pb.ProduceResponse)
+    responses: list[pb.ProduceResponse] = []
+    delivering = asyncio.ensure_future(deliver_responses(stream, responses.append))
+    for number in range(1, 14):
+        await stream.send(pb.ProduceRequest(request_id=number))
+    await delivering
+    assert [each.request_id for each in responses] == [*range(1, 14)]
 
 
 async def test_a_server_stream_is_read_to_its_end(connection: Connection) -> None:

@@ -58,6 +58,10 @@ _FAILURES: Final = (
     asyncio.CancelledError,
 )
 
+_UNDECODABLE: Final = (
+    "a response in the stream cannot be decoded: check that a quorumlog node runs at this address"
+)
+
 _OWN_LIMIT_S: Final = 1.0
 """A call ends this time after its limit, even if gRPC does not end it. A process that lost the
 threads of gRPC in a fork needs this."""
@@ -250,10 +254,7 @@ class GrpcStream(Generic[MessageT]):
         except _FAILURES as error:
             await self._raise_for(error)
         except (DecodeError, ProtocolError) as error:
-            raise self._damaged(
-                "a response in the stream cannot be decoded: check that a quorumlog node runs at "
-                "this address"
-            ) from error
+            raise self._damaged(_UNDECODABLE) from error
 
     def cancel(self) -> None:
         self._cancelled = True
@@ -304,8 +305,11 @@ class DuplexStream(GrpcStream[MessageT]):
         call.add_done_callback(lambda _: messages.close())
 
     async def send(self, request: Message) -> None:
+        encoded = request.SerializeToString()
+        if self.messages.send_now(encoded):
+            return
         try:
-            await self.messages.send(request.SerializeToString())
+            await self.messages.send(encoded)
         except _FAILURES as error:
             await self._raise_for(error)
 
@@ -319,6 +323,20 @@ class DuplexStream(GrpcStream[MessageT]):
                 offer, partial(other_port, self._address), _log_no_tcp, self._certificates
             )
         return response
+
+    async def deliver_responses(self, handler: Callable[[MessageT], None]) -> None:
+        """On TCP, ``handler`` runs as soon as a response is read from the socket."""
+        while self._responses < SWITCH_AFTER_RESPONSES:
+            if (response := await self.receive()) is None:
+                return
+            handler(response)
+        decode = self._decode
+        try:
+            await self.messages.deliver(lambda encoded: handler(decode(encoded)))
+        except _FAILURES as error:
+            await self._raise_for(error)
+        except (DecodeError, ProtocolError) as error:
+            raise self._damaged(_UNDECODABLE) from error
 
 
 def _error_of(error: grpc.aio.AioRpcError, address: str, method: str) -> QuorumlogError:

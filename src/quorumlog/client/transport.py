@@ -32,7 +32,8 @@ BACKUPS_SERVICE: Final = "/quorumlog.backup.v1.Backups/"
 class Stream(Protocol[ResponseT_co]):
     """A streaming call. One task can send while another one receives.
 
-    After the call has failed, both methods raise its error.
+    After the call has failed, both methods raise its error. A stream that can pass responses on
+    without waking a task also has a method for :func:`deliver_responses`.
     """
 
     @property
@@ -51,6 +52,16 @@ class Stream(Protocol[ResponseT_co]):
     def cancel(self) -> None:
         """Cancel the call without waiting. A pending ``receive`` raises an error."""
         ...
+
+
+async def deliver_responses(stream: Stream[MessageT], handler: Callable[[MessageT], None]) -> None:
+    """Call ``handler`` with each response of a new stream, until its end. Raises as ``receive``,
+    and what ``handler`` raises."""
+    if hasattr(stream, "deliver_responses"):
+        await stream.deliver_responses(handler)
+    else:
+        while (response := await stream.receive()) is not None:
+            handler(response)
 
 
 class Connection(Protocol):
