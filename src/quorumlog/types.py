@@ -72,8 +72,8 @@ MAX_PACKED_REQUESTS = 128
 compression in one turn of its event loop, which takes some milliseconds."""
 
 MAX_PACKED_BYTES = 64 * 1024
-"""Maximum size of the batches that a client packs into one message. A larger one is sent alone. A
-node adds no further response to a message of Tail that has this size."""
+"""Maximum size of the full batches that a client packs into one message. A larger one is sent
+alone. A node adds no further response to a message of Tail that has this size."""
 
 MAX_LISTED_PARTITIONS = 256
 """Maximum number of partitions in one request of ListOffsets or GetNotes."""

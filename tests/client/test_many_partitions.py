@@ -10,7 +10,7 @@ from quorumlog.api.table_service import TableService
 from quorumlog.client.consuming import tail
 from quorumlog.client.consuming.rotation import FillFactor, Rotation
 from quorumlog.client.producing.identities import SHARED_S
-from quorumlog.client.producing.link import MAX_HOLD_S, MAX_ROUND_BATCHES
+from quorumlog.client.producing.link import HOLD_S
 from quorumlog.client.producing.partition_sender import STALL_CHECK_S
 from quorumlog.errors import InvalidArgument, OffsetOutOfRange, Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
@@ -52,8 +52,8 @@ async def test_records_for_many_partitions_share_the_message_after_an_answer():
 
 
 @simulated
-async def test_the_batches_beyond_a_round_wait_in_the_client_and_take_further_records():
-    count = MAX_ROUND_BATCHES + 3
+async def test_a_round_takes_all_held_batches_with_the_records_that_they_got_meanwhile():
+    count = 40
     cluster = HookedCluster(nodes=1)
     partitions = cluster.add_topic("t", count)
     async with client_of(cluster) as client, client.producer("t") as producer:
@@ -62,25 +62,9 @@ async def test_the_batches_beyond_a_round_wait_in_the_client_and_take_further_re
         for partition in range(count):
             await producer.submit(b"b", partition=partition)
             await asyncio.sleep(cluster.delay_s / 100)
-        await asyncio.sleep(cluster.delay_s)
-        await producer.submit(b"c", partition=count - 1)
-    assert cluster.packed == [1, MAX_ROUND_BATCHES, 2]
+        await producer.send(b"c", partition=count - 1)
+    assert cluster.packed == [1, count - 1]
     assert partitions[-1].values() == [b"a", b"b", b"c"]
-
-
-@simulated
-async def test_full_batches_do_not_count_for_the_limit_of_a_round():
-    count = MAX_ROUND_BATCHES + 2
-    cluster = HookedCluster(nodes=1)
-    cluster.add_topic("t", count)
-    async with client_of(cluster) as client, client.producer("t", batch_bytes=10) as producer:
-        await asyncio.gather(*(producer.send(b"a", partition=each) for each in range(count)))
-        await producer.submit(b"b", partition=0)
-        await asyncio.sleep(cluster.delay_s / 100)  # the link is busy now
-        cluster.packed.clear()
-        for partition in 2 * [*range(count)]:
-            await producer.submit(b"longer than a batch", partition=partition)
-    assert max(cluster.packed) >= count
 
 
 @simulated
@@ -111,7 +95,7 @@ async def test_a_partition_that_does_not_answer_holds_the_others_once():
         broker.produce = lambda topic, number, *rest: (
             produce(topic, number, *rest) if number else cluster.loop.create_future()
         )
-        for held_s in (MAX_HOLD_S, 0):
+        for held_s in (HOLD_S, 0):
             stuck = await producer.submit(b"b", partition=0)
             await asyncio.sleep(cluster.delay_s)
             began_s = now_s()
@@ -146,7 +130,7 @@ async def test_a_batch_that_waits_for_a_blocked_link_follows_its_partition_to_a_
         stream.send = lambda message: asyncio.Future()  # the node hangs, and its buffers are full
         for number in (0, 1):
             await producer.submit(b"b", partition=number)
-            await asyncio.sleep(2 * MAX_HOLD_S)
+            await asyncio.sleep(2 * HOLD_S)
         for partition in partitions:
             cluster.elect(partition, new)
         async with asyncio.timeout(2 * STALL_CHECK_S):

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from quorumlog.client.models import RunMetadata
-from quorumlog.client.producing.accumulator import OpenBatch, ProducerIdentity, SealedBatch
+from quorumlog.client.producing.accumulator import ProducerBatch, ProducerIdentity
 from quorumlog.client.producing.batch_queue import MAX_IN_FLIGHT, BatchQueue
 from quorumlog.errors import InvalidBatch, OutcomeUnknown, QuorumlogError, Unavailable
 
@@ -24,21 +24,22 @@ def queue_of(loop: asyncio.AbstractEventLoop, counts: list[int]) -> BatchQueue:
     queue = BatchQueue()
     queue.adopt(ProducerIdentity(7, 0))
     for count in counts:
-        queue.open = OpenBatch(deadline_s=10.0, limit_bytes=100, number=1)
+        queue.open = ProducerBatch(deadline_s=10.0, limit_bytes=100, number=1)
         future: asyncio.Future[RunMetadata] = loop.create_future()
         queue.open.add_chunk(b"x" * count, count, future)
         queue.seal()
     return queue
 
 
-def take_all(queue: BatchQueue) -> list[SealedBatch]:
+def take_all(queue: BatchQueue) -> list[ProducerBatch]:
     batches = []
-    while queue.may_send():
-        batches.append(queue.take())
+    while (batch := queue.next_batch()) is not None:
+        queue.take(batch)
+        batches.append(batch)
     return batches
 
 
-def kinds(lost: list[tuple[SealedBatch, QuorumlogError]]) -> list[tuple[int, type]]:
+def kinds(lost: list[tuple[ProducerBatch, QuorumlogError]]) -> list[tuple[int, type]]:
     return [(batch.record_count, type(error)) for batch, error in lost]
 
 

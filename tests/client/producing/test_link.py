@@ -2,7 +2,9 @@
 
 import asyncio
 
+from quorumlog.api.writing.produce_request import UNCOUNTED_BYTES
 from quorumlog.client.client import AsyncClient
+from quorumlog.client.producing.link import ROUND_MESSAGE_BYTES
 from quorumlog.client.producing.producer import Producer
 from quorumlog.errors import Overloaded
 from quorumlog.types import MAX_PACKED_BYTES, MAX_PACKED_REQUESTS
@@ -55,11 +57,49 @@ async def test_a_large_batch_is_sent_alone_and_in_order() -> None:
     async with client_of(cluster) as client:
         producers = await producers_of(client, 5)
         cluster.packed.clear()
-        values = [b"a", b"b", bytes(MAX_PACKED_BYTES), b"c", b"d"]
+        values = [b"a", b"b", bytes(ROUND_MESSAGE_BYTES), b"c", b"d"]
         sends = [each.send(value) for each, value in zip(producers, values, strict=True)]
         await asyncio.gather(*sends)
     assert cluster.packed == [2, 1, 2]
     assert partition.values()[5:] == values
+
+
+@simulated
+async def test_full_batches_share_only_small_messages() -> None:
+    cluster = HookedCluster(nodes=1)
+    cluster.add_topic("t")
+    async with client_of(cluster) as client, client.producer("t", batch_bytes=1) as producer:
+        await producer.send(b"first")
+        cluster.packed.clear()
+        for _ in range(5):
+            await producer.submit(bytes(MAX_PACKED_BYTES // 3))
+    assert cluster.packed == [2, 2, 1]
+
+
+@simulated
+async def test_a_node_need_not_count_the_requests_of_the_largest_round_message() -> None:
+    cluster = HookedCluster(nodes=1)
+    cluster.add_topic(topic := "t" * 200)
+    messages = cluster.record("ProduceStream")
+    async with client_of(cluster) as client:
+        producers = [client.producer(topic) for _ in range(MAX_PACKED_REQUESTS)]
+        await send_together(producers, b"first")
+        await send_together(producers, bytes(ROUND_MESSAGE_BYTES // MAX_PACKED_REQUESTS - 10))
+    assert ROUND_MESSAGE_BYTES < messages[-1].ByteSize() < UNCOUNTED_BYTES
+
+
+@simulated
+async def test_a_batch_that_fails_while_it_is_held_is_not_sent() -> None:
+    cluster = HookedCluster(nodes=1)
+    [partition] = cluster.add_topic("t")
+    async with client_of(cluster) as client:
+        kept, aborted = await producers_of(client, 2)
+        await kept.produce(b"sent")
+        await asyncio.sleep(cluster.delay_s / 100)
+        await aborted.produce(b"held")
+        aborted.abort()
+        await kept.send(b"last")
+    assert partition.values()[2:] == [b"sent", b"last"]
 
 
 @simulated

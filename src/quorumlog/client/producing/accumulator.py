@@ -1,9 +1,8 @@
-"""Batches of a producer: an open one collects records, a sealed one waits for its
-acknowledgement."""
+"""A batch of a producer. It is *open* while it collects records. Then it is *sealed*, and waits for
+its acknowledgement."""
 
 import asyncio
-from collections.abc import Iterable, Iterator
-from dataclasses import field
+from collections.abc import Iterator
 from typing import Any, TypeAlias, TypeVar
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -13,7 +12,7 @@ from quorumlog.client.models import RecordMetadata, RunMetadata
 from quorumlog.client.producing.callbacks import Calls, OnDelivery
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.format.batch import CODEC_NONE, MAX_RECORDS_PER_BATCH
-from quorumlog.log.format.compression import decompress, shrink
+from quorumlog.log.format.compression import DEFAULT_LEVEL, decompress, shrink
 from quorumlog.log.format.records import byte_position_of_record
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 
@@ -32,18 +31,30 @@ class ProducerIdentity:
     epoch: int
 
 
-class OpenBatch:
-    """The batch of a partition that accepts further records. Anything fits into an empty one."""
+class ProducerBatch:
+    """Records of one partition, from the first one to their outcome.
+
+    ``size_bytes`` is the uncompressed size, which counts for the producer's buffer. ``identity``
+    and ``sequence`` are assigned at the first attempt, and retries keep them. ``in_doubt`` is True
+    after an attempt whose outcome is unknown: the log may have the batch, or may still receive it.
+    """
 
     __slots__ = (
+        "_chunk_futures",
         "_limit_bytes",
+        "_parts",
+        "_record_futures",
+        "answer",
+        "body",
+        "body_crc",
         "callbacks",
-        "chunk_futures",
+        "codec",
         "deadline_s",
+        "identity",
+        "in_doubt",
         "number",
-        "parts",
         "record_count",
-        "record_futures",
+        "sequence",
         "size_bytes",
     )
 
@@ -52,19 +63,24 @@ class OpenBatch:
         """Ascends with the batches of a sender. The halves of a split batch share it."""
         self._limit_bytes = limit_bytes
         self.deadline_s = deadline_s
-        self.parts: list[bytes] = []
-        self.size_bytes = 0
-        self.record_count = 0
-        self.record_futures: dict[int, asyncio.Future[RecordMetadata]] = {}
+        self._parts: list[bytes] = []
+        self._record_futures: dict[int, asyncio.Future[RecordMetadata]] = {}
         """By the number of the record in the batch."""
         self.callbacks: dict[int, OnDelivery] = {}
         """The same, for the records without a future."""
-        self.chunk_futures: list[tuple[asyncio.Future[RunMetadata], int, int]] = []
-        """For records that were submitted together: their future, the number of the first one, and
-        how many they are."""
+        self._chunk_futures: dict[int, tuple[asyncio.Future[RunMetadata], int]] = {}
+        """The same, for the first of records that were submitted together, with their number."""
+        self.size_bytes = self.record_count = 0
+        self.body = b""
+        """Empty until the batch is sealed."""
+        self.body_crc = self.sequence = 0
+        self.codec = CODEC_NONE
+        self.identity: ProducerIdentity | None = None
+        self.in_doubt = False
+        self.answer: pb.ProduceResponse | QuorumlogError | None = None
 
     def add_record(self, encoded: bytes, receiver: Receiver) -> bool:
-        """Add a record if it fits. Returns whether it did."""
+        """Add a record if it fits. Returns whether it did. Anything fits into an empty batch."""
         size_bytes = self.size_bytes + len(encoded)
         number = self.record_count
         if number and (size_bytes > self._limit_bytes or number >= MAX_RECORDS_PER_BATCH):
@@ -72,8 +88,8 @@ class OpenBatch:
         if callable(receiver):
             self.callbacks[number] = receiver
         else:
-            self.record_futures[number] = receiver
-        self.parts.append(encoded)
+            self._record_futures[number] = receiver
+        self._parts.append(encoded)
         self.size_bytes = size_bytes
         self.record_count = number + 1
         return True
@@ -87,143 +103,77 @@ class OpenBatch:
         end = number + record_count
         if number and (size_bytes > self._limit_bytes or end > MAX_RECORDS_PER_BATCH):
             return False
-        self.chunk_futures.append((future, number, record_count))
-        self.parts.append(encoded)
+        self._chunk_futures[number] = future, record_count
+        self._parts.append(encoded)
         self.size_bytes = size_bytes
         self.record_count = end
         return True
 
-    def seal(self, compression_level: int | None = None) -> "SealedBatch":
-        """Return the batch as it will be sent. It is compressed if there is a level and the result
-        is smaller."""
-        body = self.parts[0] if len(self.parts) == 1 else b"".join(self.parts)
-        codec = CODEC_NONE
+    def seal(self, compression_level: int | None) -> None:
+        """Make the body. It is compressed if there is a level and the result is smaller."""
+        body = b"".join(self._parts)
+        self._parts.clear()
         if compression_level is not None:
-            body, codec = shrink(body, compression_level)
-        return SealedBatch(
-            self.number,
-            body,
-            crc32c(body),
-            codec,
-            self.size_bytes,
-            self.record_count,
-            self.deadline_s,
-            self.record_futures,
-            self.callbacks,
-            self.chunk_futures,
-        )
+            body, self.codec = shrink(body, compression_level)
+        self.body = body
+        self.body_crc = crc32c(body)
 
-
-@dataclass(slots=True, eq=False)
-class SealedBatch:
-    """A batch that accepts no further records and is not acknowledged yet.
-
-    ``size_bytes`` is the uncompressed size, which counts for the producer's buffer. ``identity``
-    and ``sequence`` are assigned at the first attempt, and retries keep them. ``in_doubt`` is True
-    after an attempt whose outcome is unknown: the log may have the batch, or may still receive it.
-    """
-
-    number: int
-    body: bytes
-    body_crc: int
-    codec: int
-    size_bytes: int
-    record_count: int
-    deadline_s: float
-    record_futures: dict[int, "asyncio.Future[RecordMetadata]"]
-    callbacks: dict[int, OnDelivery]
-    chunk_futures: list[tuple["asyncio.Future[RunMetadata]", int, int]]
-    identity: ProducerIdentity | None = None
-    sequence: int = 0
-    in_doubt: bool = False
-    answer: "pb.ProduceResponse | QuorumlogError | None" = field(default=None, repr=False)
-
-    def write_to(self, message: pb.Batch) -> None:
-        message.body = self.body
-        message.record_count = self.record_count
-        message.body_crc = self.body_crc
-        if self.codec:
-            message.codec = self.codec
-        if self.identity is not None:
-            message.producer_id = self.identity.producer_id
-            message.producer_epoch = self.identity.epoch
-            message.sequence = self.sequence
-
-    def split(self) -> "list[SealedBatch]":
+    def split(self) -> "list[ProducerBatch]":
         """Return two batches with the same records, or this one if all were submitted together.
 
         After ``RecordTooLarge``, the sender halves a batch until only the record at fault fails.
         """
-        starts = [
-            *self.record_futures,
-            *self.callbacks,
-            *(number for _, number, _ in self.chunk_futures),
-        ]
-        later = [number for number in sorted(starts) if number > 0]
+        later = sorted({*self._record_futures, *self.callbacks, *self._chunk_futures} - {0})
         if not later:
             return [self]
         cut = later[len(later) // 2]
         body = bytes(decompress(self.body, self.codec))
         byte_position = byte_position_of_record(body, cut)
-        halves = []
-        for part, first, count in (
-            (body[:byte_position], 0, cut),
-            (body[byte_position:], cut, self.record_count - cut),
-        ):
-            stored, codec = shrink(part) if self.codec != CODEC_NONE else (part, CODEC_NONE)
-            end = first + count
-            halves.append(
-                SealedBatch(
-                    self.number,
-                    stored,
-                    crc32c(stored),
-                    codec,
-                    len(part),
-                    count,
-                    self.deadline_s,
-                    _part_of(self.record_futures, first, end),
-                    _part_of(self.callbacks, first, end),
-                    [
-                        (each, number - first, records)
-                        for each, number, records in self.chunk_futures
-                        if first <= number < end
-                    ],
-                )
-            )
-        return halves
+        return [
+            self._half(body[:byte_position], 0, cut),
+            self._half(body[byte_position:], cut, self.record_count),
+        ]
+
+    def _half(self, encoded: bytes, first: int, end: int) -> "ProducerBatch":
+        half = ProducerBatch(self.deadline_s, self._limit_bytes, self.number)
+        half._parts = [encoded]
+        half._record_futures = _part_of(self._record_futures, first, end)
+        half.callbacks = _part_of(self.callbacks, first, end)
+        half._chunk_futures = _part_of(self._chunk_futures, first, end)
+        half.size_bytes, half.record_count = len(encoded), end - first
+        half.seal(None if self.codec == CODEC_NONE else DEFAULT_LEVEL)
+        return half
 
     def acknowledge(
         self, topic: str, partition: int, base_offset: int | None, timestamp_ms: int
     ) -> Calls | None:
         """Complete all futures, and return the callbacks that are due. ``base_offset`` is None if
         the log has the batch at an unknown offset."""
-        if futures := self.record_futures:
-            positions = _positions(futures, topic, partition, base_offset, timestamp_ms)
-            for record_future, position in zip(futures.values(), positions, strict=True):
-                if not record_future.done():
-                    record_future.set_result(position)
-        for chunk_future, number, count in self.chunk_futures:
-            if not chunk_future.done():
-                offset = None if base_offset is None else base_offset + number
-                chunk_future.set_result(RunMetadata(topic, partition, offset, count, timestamp_ms))
+        if futures := self._record_futures:
+            for future, position in _placed(futures, topic, partition, base_offset, timestamp_ms):
+                if not future.done():
+                    future.set_result(position)
+        if self._chunk_futures:
+            for number, (chunk, count) in self._chunk_futures.items():
+                if not chunk.done():
+                    offset = None if base_offset is None else base_offset + number
+                    chunk.set_result(RunMetadata(topic, partition, offset, count, timestamp_ms))
         if not self.callbacks:
             return None
-        positions = _positions(self.callbacks, topic, partition, base_offset, timestamp_ms)
-        return zip(self.callbacks.values(), positions, strict=True)
+        return _placed(self.callbacks, topic, partition, base_offset, timestamp_ms)
 
     def fail(self, error: QuorumlogError) -> Calls | None:
         """Fail all futures, and return the callbacks that are due."""
-        for future in futures_of(self):
+        for future in self.futures():
             if not future.done():
                 future.set_exception(error)
         return ((each, error) for each in self.callbacks.values()) if self.callbacks else None
 
-
-def futures_of(batch: OpenBatch | SealedBatch) -> "dict[asyncio.Future[Any], int]":
-    """Return all futures of a batch, each with the number of its records."""
-    futures: dict[asyncio.Future[Any], int] = dict.fromkeys(batch.record_futures.values(), 1)
-    futures.update((future, count) for future, _, count in batch.chunk_futures)
-    return futures
+    def futures(self) -> "dict[asyncio.Future[Any], int]":
+        """Return all futures, each with the number of its records."""
+        futures: dict[asyncio.Future[Any], int] = dict.fromkeys(self._record_futures.values(), 1)
+        futures.update(self._chunk_futures.values())
+        return futures
 
 
 class _Unfrozen:
@@ -232,22 +182,22 @@ class _Unfrozen:
     __slots__ = RecordMetadata.__slots__
 
 
-def _positions(
-    numbers: Iterable[int], topic: str, partition: int, base_offset: int | None, timestamp_ms: int
-) -> Iterator[RecordMetadata]:
-    """Yield the ``RecordMetadata`` of the records with these numbers in their batch.
+def _placed(
+    receivers: dict[int, T], topic: str, partition: int, base_offset: int | None, timestamp_ms: int
+) -> Iterator[tuple[T, RecordMetadata]]:
+    """Yield each receiver with the position of its record.
 
     The constructor of a frozen class would take five times as long for each record. So each result
     is filled as an ``_Unfrozen``, which has the same slots, and then gets its real class.
     """
-    for number in numbers:
+    for number, receiver in receivers.items():
         position: Any = _Unfrozen()
         position.topic = topic
         position.partition = partition
         position.offset = None if base_offset is None else base_offset + number
         position.timestamp_ms = timestamp_ms
         position.__class__ = RecordMetadata
-        yield position
+        yield receiver, position
 
 
 def _part_of(by_number: dict[int, T], first: int, end: int) -> dict[int, T]:

@@ -16,7 +16,7 @@ were sent after it is unknown as well, and all of them fail with ``OutcomeUnknow
 from collections import deque
 from typing import Final
 
-from quorumlog.client.producing.accumulator import OpenBatch, ProducerIdentity, SealedBatch
+from quorumlog.client.producing.accumulator import ProducerBatch, ProducerIdentity
 from quorumlog.errors import InvariantViolation, OutcomeUnknown, QuorumlogError
 
 MAX_IN_FLIGHT: Final = 5
@@ -30,9 +30,9 @@ class BatchQueue:
     def __init__(self, compression_level: int | None = None) -> None:
         """``compression_level`` is that of zstd. None: batches are not compressed."""
         self.identity: ProducerIdentity | None = None
-        self.open: OpenBatch | None = None
-        self.waiting: deque[SealedBatch] = deque()
-        self.in_flight: deque[SealedBatch] = deque()
+        self.open: ProducerBatch | None = None
+        self.waiting: deque[ProducerBatch] = deque()
+        self.in_flight: deque[ProducerBatch] = deque()
         self.attempt = 0
         self._compression_level = compression_level
         self._next_sequence = 0
@@ -42,11 +42,11 @@ class BatchQueue:
         return self.open is None and not self.waiting and not self.in_flight
 
     @property
-    def batches(self) -> tuple[SealedBatch | OpenBatch, ...]:
+    def batches(self) -> tuple[ProducerBatch, ...]:
         return (*self.in_flight, *self.waiting, *((self.open,) if self.open else ()))
 
     @property
-    def first(self) -> SealedBatch | OpenBatch | None:
+    def first(self) -> ProducerBatch | None:
         """The oldest batch that is not acknowledged."""
         if self.in_flight:
             return self.in_flight[0]
@@ -54,35 +54,38 @@ class BatchQueue:
 
     def seal(self) -> None:
         if self.open is not None:
-            self.waiting.append(self.open.seal(self._compression_level))
+            self.open.seal(self._compression_level)
+            self.waiting.append(self.open)
             self.open = None
 
     def adopt(self, identity: ProducerIdentity) -> None:
         self.identity = identity
         self._next_sequence = 0
 
-    def may_send(self) -> bool:
+    def next_batch(self) -> ProducerBatch | None:
+        """Return the batch that may be sent now, if there is one."""
         if self.waiting:
-            return len(self.in_flight) < MAX_IN_FLIGHT
-        return self.open is not None and not self.in_flight
+            return self.waiting[0] if len(self.in_flight) < MAX_IN_FLIGHT else None
+        return None if self.in_flight else self.open
 
-    def take(self) -> SealedBatch:
-        """Return the next batch to send, with its sequence number.
-
-        Call this only if :meth:`may_send` returns True and there is an identity.
-        """
+    def take(self, batch: ProducerBatch) -> ProducerIdentity:
+        """Seal and number ``batch``, the :meth:`next_batch`, which is in flight from now on.
+        Returns its producer id."""
         if self.identity is None:
             raise InvariantViolation("a batch without a producer id would not be deduplicated")
-        self.seal_if_nothing_waits()
-        batch = self.waiting.popleft()
+        if batch is self.open:
+            batch.seal(self._compression_level)
+            self.open = None
+        else:
+            self.waiting.popleft()
         if batch.identity is None:
             batch.identity = self.identity
             batch.sequence = self._next_sequence
             self._next_sequence += batch.record_count
         self.in_flight.append(batch)
-        return batch
+        return batch.identity
 
-    def seal_if_nothing_waits(self) -> None:
+    def _seal_if_nothing_waits(self) -> None:
         if not self.waiting:
             self.seal()
 
@@ -114,14 +117,16 @@ class BatchQueue:
             batch.identity = None
             batch.in_doubt = False
 
-    def move_to_new_topic(self, error: QuorumlogError) -> list[tuple[SealedBatch, QuorumlogError]]:
+    def move_to_new_topic(
+        self, error: QuorumlogError
+    ) -> list[tuple[ProducerBatch, QuorumlogError]]:
         """Prepare the batches for another topic of the same name, with a new producer id.
 
         Removes the batches that the deleted topic may have received, and returns them with their
         errors.
         """
         self.rewind()
-        lost: list[tuple[SealedBatch, QuorumlogError]] = [
+        lost: list[tuple[ProducerBatch, QuorumlogError]] = [
             (batch, _doubt(batch, error)) for batch in self.waiting if batch.in_doubt
         ]
         self.waiting = deque(batch for batch in self.waiting if not batch.in_doubt)
@@ -133,7 +138,7 @@ class BatchQueue:
 
         Call :meth:`rewind` first: no batch may be in flight.
         """
-        self.seal_if_nothing_waits()
+        self._seal_if_nothing_waits()
         first = self.waiting[0]
         if first.in_doubt or len(parts := first.split()) == 1:
             return False
@@ -142,13 +147,13 @@ class BatchQueue:
         self.waiting.extendleft(reversed(parts))
         return True
 
-    def give_up_first(self, error: QuorumlogError) -> list[tuple[SealedBatch, QuorumlogError]]:
+    def give_up_first(self, error: QuorumlogError) -> list[tuple[ProducerBatch, QuorumlogError]]:
         """Remove the first batch, and those whose outcome depends on it. Returns each with its
         error.
 
         Call :meth:`rewind` first: no batch may be in flight.
         """
-        self.seal_if_nothing_waits()
+        self._seal_if_nothing_waits()
         first = self.waiting.popleft()
         if not first.in_doubt:
             if first.identity is not None:
@@ -160,7 +165,7 @@ class BatchQueue:
         self.reset_producer_id()
         return [(batch, _doubt(batch, error)) for batch in lost]
 
-    def give_up_all(self, error: QuorumlogError) -> list[tuple[SealedBatch, QuorumlogError]]:
+    def give_up_all(self, error: QuorumlogError) -> list[tuple[ProducerBatch, QuorumlogError]]:
         """Remove all batches. Returns each with its error: OutcomeUnknown for those that may be in
         the log, and ``error`` for the others."""
         self.rewind()
@@ -171,7 +176,7 @@ class BatchQueue:
         return [(batch, _doubt(batch, error) if batch.in_doubt else error) for batch in lost]
 
 
-def _doubt(batch: SealedBatch, error: QuorumlogError) -> OutcomeUnknown:
+def _doubt(batch: ProducerBatch, error: QuorumlogError) -> OutcomeUnknown:
     doubt = OutcomeUnknown(
         f"{batch.record_count} records were sent but not acknowledged; they may or may not be in "
         f"the log: {error}"

@@ -69,9 +69,9 @@ class Buffer:
             with self.place() as place, suppress(Closed):
                 await self.admit(place, 0, lambda: None)
 
-    def release(self, size_bytes: int) -> None:
-        self.size_bytes -= size_bytes
-        first = next(iter(self.line.values())) if self.line else None
+    def note_space(self) -> None:
+        """Call this after ``size_bytes`` has fallen, if there is a line."""
+        first = next(iter(self.line.values()))
         if first is not None:
             # Not now: the caller is a sender, in the middle of a change of its batches.
             first.admitted.get_loop().call_soon(self._advance)

@@ -1,38 +1,43 @@
 """One ``ProduceStream`` per node, shared by all producers and partitions of a client.
 
 Each message wakes the leader and its followers, and makes each of them flush. That costs far more
-than a record. So a link sends in *rounds*: it takes a batch from the senders that have waited
-longest, and then *holds* further ones until the node has begun to answer. Meanwhile records collect
-in the open batches. This is group commit across partitions:
+than a record. So a link sends in *rounds*: it takes a batch from every sender that has one, and
+then *holds* further batches until the node has answered half of the round. Meanwhile records
+collect in the open batches. This is group commit across partitions:
 
     records   a     b  c  d       e
     link      [a]---------->[b c d]---------->[e]
-                     answer to a      first answer to b, c or d
+                     answer to a      answers to two of b, c and d
 
-Records on an idle link are sent at once. A hold ends when a batch is full, and after
-``MAX_HOLD_S``, so a partition that does not answer cannot stop the others.
+Records on an idle link are sent at once. The longer a node takes to answer, the larger the rounds
+and their batches become, and the fewer. Waiting for all answers would let the slowest partition set
+the pace. A hold also ends when a batch is full, and at a timeout, so partitions that do not answer
+cannot stop the others.
 """
 
 import asyncio
 from collections import OrderedDict
-from math import inf
+from time import perf_counter
 from typing import Final, Protocol
 
-from quorumlog._dataclasses import dataclass
-from quorumlog.client.producing.accumulator import SealedBatch
+from quorumlog.client.producing.accumulator import ProducerBatch
 from quorumlog.client.routing.nodes import Nodes
-from quorumlog.client.transport import LOG_SERVICE, Stream
+from quorumlog.client.transport import LOG_SERVICE, Stream, deliver_responses
 from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.tasks import Tasks, Wakeup, after_cancellation
 from quorumlog.types import MAX_PACKED_BYTES, MAX_PACKED_REQUESTS
 
-MAX_ROUND_BATCHES: Final = 16
-"""On a busy link, a round takes at most this many batches that are not full. If the nodes cannot
-keep up, the others then wait here, where they still take records, and not in the nodes."""
+ROUND_MESSAGE_BYTES: Final = 192 * 1024
+"""Open batches share a message up to this size. With their other fields, it stays below 256 KiB,
+above which a node has to count the requests before it parses them."""
 
-MAX_HOLD_S: Final = 0.05
-"""A batch waits at most this long for the answer to the round before it."""
+HOLD_S: Final = 0.05
+HOLD_PER_REQUEST_S: Final = 0.005
+MAX_HOLD_S: Final = 0.5
+"""A hold times out after ``HOLD_PER_REQUEST_S`` for each request that follows the newest answered
+one, but within these bounds. If there are many, the node is slow and not only a partition, so
+another round would only wait there."""
 
 Answer = pb.ProduceResponse | QuorumlogError
 """The response to a request, or the error that ended the stream before it."""
@@ -41,35 +46,22 @@ Answer = pb.ProduceResponse | QuorumlogError
 class Sender(Protocol):
     """The sender of one partition, as its link sees it."""
 
-    def next_size_bytes(self, link: "ProduceLink") -> int | None:
-        """The size of the batch that ``link`` may take now. None: there is none."""
+    def take(self, batch: ProducerBatch, request: pb.ProduceRequest) -> int:
+        """Write the offered batch into ``request``. From now on it is in flight. Returns the number
+        of the attempt."""
         ...
 
-    def take(self, request: pb.ProduceRequest) -> "SentBatch":
-        """Write that batch into ``request``. From now on it is in flight."""
-        ...
-
-    def answered(self, sent: "SentBatch", answer: Answer) -> None:
-        """Called once for each batch that the link has taken."""
+    def answered(self, batch: ProducerBatch, attempt: int, sent_s: float, answer: Answer) -> None:
+        """Called once for each :meth:`take`. ``sent_s`` is a time of ``perf_counter``."""
         ...
 
     def throttled(self, delay_s: float) -> None:
         """A quota has held the requests that have no response for this time."""
         ...
 
-    def not_taken(self, link: "ProduceLink", error: QuorumlogError) -> None:
-        """``link`` has broken before it took the batch that the sender had offered."""
+    def not_taken(self, error: QuorumlogError) -> None:
+        """The link has broken before it took the batch that the sender had offered."""
         ...
-
-
-@dataclass(slots=True, eq=False)
-class SentBatch:
-    """One attempt to send a batch. ``sent_s`` is a time of ``perf_counter``."""
-
-    sender: Sender
-    batch: SealedBatch
-    attempt: int
-    sent_s: float
 
 
 class ProduceLink:
@@ -86,15 +78,20 @@ class ProduceLink:
         self.broken: QuorumlogError | None = None
         self._stream = stream
         self._loop = asyncio.get_running_loop()
-        self._offers: OrderedDict[Sender, bool] = OrderedDict()
-        """The senders that have a batch, in the order of their turns, and whether it is full."""
-        self._unanswered: dict[int, SentBatch] = {}
+        self._offers: OrderedDict[Sender, ProducerBatch] = OrderedDict()
+        """The batches for the next round, in the order of their turns."""
+        self._unanswered: dict[int, tuple[Sender, ProducerBatch, int, float]] = {}
+        """By request id: the sender, and the arguments of its ``answered``."""
         self._next_request_id = 1
-        self._round_room: float = inf
-        """How many more batches that are not full the present round may take."""
-        self._awaited_id = 0
-        """The answer to this request, or to a later one, ends the hold. 0: there is no hold."""
+        self._newest_answered_id = 0
+        self._round_first_id = 1
+        self._is_round_complete = True
+        """False between the messages of a round."""
+        self._awaited_answers = 0.0
+        """Half of the requests of the newest round, minus the answers to it."""
+        self._is_holding = False
         self._hold_timer: asyncio.TimerHandle | None = None
+        self._message_bytes = ROUND_MESSAGE_BYTES
         self._node_takes_packed = False
         self._wakeup = Wakeup()
         self._reader = tasks.start(self._receive(), f"produce-receive-{address}")
@@ -102,20 +99,28 @@ class ProduceLink:
         for task in (self._reader, self._writer):
             after_cancellation(task, lambda: self.broken is None, self._on_cancelled)
 
-    def offer(self, sender: Sender, is_full: bool) -> None:
-        """Take a batch from ``sender`` in the next round. The link must not be broken.
+    def offer(self, sender: Sender, batch: ProducerBatch) -> None:
+        """Take ``batch`` in the next round. The link must not be broken.
 
         A round begins in a later turn of the event loop, so the records of this turn share it. A
-        batch that ``is_full`` gains nothing by waiting, and ends the hold. It keeps its turn, so
-        that busy partitions cannot starve the others.
+        sealed batch gains nothing by waiting, and ends the hold. It keeps its turn, so that busy
+        partitions cannot starve the others.
         """
-        if not self._offers and not self._unanswered:
-            self._round_room = inf  # a burst on an idle link takes one round trip
-        self._offers[sender] = is_full
-        if is_full or not self._awaited_id:
+        is_first = not self._offers
+        self._offers[sender] = batch
+        if not self._is_holding:
+            if is_first:
+                self._wakeup.notify()
+        elif batch.body:
             self._end_hold()
         elif self._hold_timer is None:
-            self._hold_timer = self._loop.call_later(MAX_HOLD_S, self._end_hold)
+            backlog = self._next_request_id - 1 - self._newest_answered_id
+            timeout_s = min(max(HOLD_S, backlog * HOLD_PER_REQUEST_S), MAX_HOLD_S)
+            self._hold_timer = self._loop.call_later(timeout_s, self._end_hold)
+
+    def withdraw(self, sender: Sender) -> None:
+        """Forget the offer of ``sender``, if there is one."""
+        self._offers.pop(sender, None)
 
     def break_off(self, error: QuorumlogError) -> None:
         """End the stream. All requests without a response get ``error``, in their order."""
@@ -129,22 +134,17 @@ class ProduceLink:
             if task is not current:
                 task.cancel()
         unanswered, self._unanswered = self._unanswered, {}
-        for sent in unanswered.values():
-            sent.sender.answered(sent, error)
-        offers, self._offers = self._offers, OrderedDict()
-        for sender in offers:
-            sender.not_taken(self, error)
+        for sender, batch, attempt, sent_s in unanswered.values():
+            sender.answered(batch, attempt, sent_s, error)
+        while self._offers:
+            sender, _ = self._offers.popitem(last=False)
+            sender.not_taken(error)
 
     def _on_cancelled(self) -> None:
         self.break_off(OutcomeUnknown("the program has cancelled the tasks of the produce stream"))
 
-    def _begin_hold(self, awaited_id: int) -> None:
-        self._awaited_id, self._round_room = awaited_id, MAX_ROUND_BATCHES
-        if self._offers:
-            self._hold_timer = self._loop.call_later(MAX_HOLD_S, self._end_hold)
-
     def _end_hold(self) -> None:
-        self._awaited_id = 0
+        self._is_holding = False
         if self._hold_timer is not None:
             self._hold_timer.cancel()
             self._hold_timer = None
@@ -154,71 +154,79 @@ class ProduceLink:
     async def _send(self) -> None:
         try:
             while self.broken is None:
-                while self._offers and not self._awaited_id:
-                    if (message := self._next_message()) is not None:
-                        await self._stream.send(message)
+                while self._offers and not self._is_holding:
+                    await self._stream.send(self._next_message())
                 await self._wakeup.wait()
         except QuorumlogError as error:
             self.break_off(error)
 
-    def _next_message(self) -> pb.ProduceRequest | None:
+    def _next_message(self) -> pb.ProduceRequest:
         """Take as many batches as fit into a message. The last one of a round begins the hold."""
         message = pb.ProduceRequest()
         most = MAX_PACKED_REQUESTS
         if not self._node_takes_packed:
             message.takes_packed = message.takes_throttle = True
             most = 1
-        offers, first_id = self._offers, self._next_request_id
+        offers, first_id, sent_s = self._offers, self._next_request_id, perf_counter()
         count = size_bytes = 0
-        while offers and count < most and self._round_room > 0:
-            sender = next(iter(offers))
-            batch_bytes = sender.next_size_bytes(self)
-            if batch_bytes is None:
-                del offers[sender]
-                continue
-            size_bytes += batch_bytes
-            if count and size_bytes > MAX_PACKED_BYTES:
+        while offers and count < most:
+            sender, batch = offers.popitem(last=False)  # in `take`, the sender may offer again
+            if batch.body:
+                # Bulk loads flow best if the node works on one message while the next one travels.
+                size_bytes += len(batch.body)
+                limit_bytes = MAX_PACKED_BYTES
+            else:
+                size_bytes += batch.size_bytes
+                limit_bytes = self._message_bytes
+            if count and size_bytes > limit_bytes:
+                offers[sender] = batch
+                offers.move_to_end(sender, last=False)
                 break
-            is_full = offers.pop(sender)  # before `take`, in which the sender may offer again
-            if not is_full:
-                self._round_room -= 1
             request = message.more.add() if count else message
             request.request_id = request_id = first_id + count
-            self._unanswered[request_id] = sender.take(request)
+            self._unanswered[request_id] = sender, batch, sender.take(batch, request), sent_s
             count += 1
-        if not count:
-            return None
         self._next_request_id += count
-        if not offers or self._round_room == 0:
-            self._begin_hold(first_id)
+        if self._is_round_complete:
+            self._round_first_id, self._awaited_answers = first_id, 0.0
+        self._awaited_answers += count / 2
+        self._is_round_complete = not offers
+        self._is_holding = self._is_round_complete and self._awaited_answers > 0
         return message
 
     async def _receive(self) -> None:
         try:
-            while (message := await self._stream.receive()) is not None:
-                self._dispatch(message)
+            await deliver_responses(self._stream, self._dispatch)
             self.break_off(Unavailable(f"{self.address} ended the produce stream"))
         except QuorumlogError as error:
             self.break_off(error)
 
     def _dispatch(self, message: pb.ProduceResponse) -> None:
-        if message.takes_packed:
-            self._node_takes_packed = True
+        if not self._node_takes_packed:
+            self._node_takes_packed = message.takes_packed
         if message.throttled_ms:
-            # Each sender is told once, however many of its batches wait.
-            waiting = [*(sent.sender for sent in self._unanswered.values()), *self._offers]
-            for sender in dict.fromkeys(waiting):
-                sender.throttled(message.throttled_ms / 1000)
-        newest_id = 0
+            self._throttle(message.throttled_ms / 1000)
         for response in (message, *message.more):
             request_id = response.request_id
             sent = self._unanswered.pop(request_id, None)
             if sent is not None:
-                sent.sender.answered(sent, response)
-                newest_id = max(newest_id, request_id)
+                sender, batch, attempt, sent_s = sent
+                sender.answered(batch, attempt, sent_s, response)
+                if request_id > self._newest_answered_id:
+                    self._newest_answered_id = request_id
+                if request_id >= self._round_first_id:
+                    self._awaited_answers -= 1
         # Last, so that the tasks which these answers wake add their next records to the round.
-        if newest_id >= self._awaited_id:
+        if self._is_holding and self._awaited_answers <= 0:
             self._end_hold()
+
+    def _throttle(self, delay_s: float) -> None:
+        # A quota admits whole messages, and a large one would delay the other clients of the quota.
+        self._message_bytes = MAX_PACKED_BYTES
+        # Each sender is told once, however many of its batches wait.
+        waiting = [*(sender for sender, *_ in self._unanswered.values()), *self._offers]
+        for sender in dict.fromkeys(waiting):
+            sender.throttled(delay_s)
 
 
 class ProduceLinks:

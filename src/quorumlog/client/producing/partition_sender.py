@@ -14,11 +14,11 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.models import RunMetadata
 from quorumlog.client.output_barrier import OutputBarrier
-from quorumlog.client.producing.accumulator import OpenBatch, ProducerIdentity, SealedBatch
+from quorumlog.client.producing.accumulator import ProducerBatch, ProducerIdentity
 from quorumlog.client.producing.batch_queue import BatchQueue
 from quorumlog.client.producing.callbacks import DueCallbacks
 from quorumlog.client.producing.identities import Identities
-from quorumlog.client.producing.link import Answer, ProduceLink, ProduceLinks, SentBatch
+from quorumlog.client.producing.link import Answer, ProduceLink, ProduceLinks
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.retry import BACKOFF_S, can_retry
 from quorumlog.client.routing.routes import Routes, TopicLayout
@@ -111,7 +111,7 @@ class SenderOwner(Protocol):
         """A batch of ``partition`` was closed for further records."""
         ...
 
-    def _batch_failed(self, batch: SealedBatch, error: QuorumlogError) -> None:
+    def _batch_failed(self, batch: ProducerBatch, error: QuorumlogError) -> None:
         """A batch has failed, and its futures have the error."""
         ...
 
@@ -183,6 +183,7 @@ class PartitionSender:
     def abort(self) -> None:
         """Fail all batches immediately."""
         closed = Closed("the producer was closed before it was acknowledged")
+        self._leave_link()
         self._fail_batches(self.queue.give_up_all(closed))
         for task in (self._connecting, self._stall_check):
             if task is not None:
@@ -190,7 +191,7 @@ class PartitionSender:
         if self._timer is not None:
             self._timer.cancel()
 
-    def begin_batch(self) -> OpenBatch:
+    def begin_batch(self) -> ProducerBatch:
         """Seal the open batch, if there is one, and return a new one. The caller must add records
         to it at once. Further ones can be added to ``queue.open`` without a call of the sender."""
         queue = self.queue
@@ -201,7 +202,7 @@ class PartitionSender:
         elif not queue.in_flight and not queue.waiting:
             self._progress_s = now_s
         self._batch_number += 1
-        queue.open = OpenBatch(
+        queue.open = ProducerBatch(
             now_s + self._delivery_timeout_s, self._owner._batch_bytes, self._batch_number
         )
         self._advance()
@@ -210,31 +211,23 @@ class PartitionSender:
     def _advance(self) -> None:
         """Offer the link a batch, if one may be sent. Without a link, find the leader first."""
         queue = self.queue
-        if queue.empty:
+        batch = queue.next_batch()
+        if batch is None and not queue.in_flight:
             return
         if self._timer is None:
             self._set_timer()
         link = self._link
         if link is None or link.broken is not None:
             self._connect(delay_s=0.0)
-        elif queue.may_send():
-            link.offer(self, is_full=bool(queue.waiting))
+        elif batch is not None:
+            link.offer(self, batch)
 
-    def next_size_bytes(self, link: ProduceLink) -> int | None:
-        queue = self.queue
-        # The batch may have failed since the offer, or the partition may have another leader.
-        if link is not self._link or not queue.may_send():
-            return None
-        if queue.open is not None and not queue.waiting:
-            return queue.open.size_bytes
-        return len(queue.waiting[0].body)
-
-    def take(self, request: pb.ProduceRequest) -> SentBatch:
+    def take(self, batch: ProducerBatch, request: pb.ProduceRequest) -> int:
         queue = self.queue
         if not queue.in_flight:
             self._progress_s = self._loop.time()
-        is_sealing = not queue.waiting
-        batch = queue.take()
+        is_sealing = batch is queue.open
+        identity = queue.take(batch)
         if is_sealing:
             self._owner._sealed(self._partition)
         elif queue.waiting:
@@ -242,20 +235,54 @@ class PartitionSender:
         request.topic = self._topic
         request.partition = self._partition
         request.topic_id = self._topic_id
-        batch.write_to(request.batch)
+        message = request.batch
+        message.body = batch.body
+        message.record_count = batch.record_count
+        message.body_crc = batch.body_crc
+        message.producer_id = identity.producer_id
+        message.sequence = batch.sequence
+        # Setting a field takes much longer than finding that it has its default.
+        if identity.epoch:
+            message.producer_epoch = identity.epoch
         if self._fencing_token:
-            request.batch.fencing_token = self._fencing_token
-        return SentBatch(self, batch, queue.attempt, perf_counter())
+            message.fencing_token = self._fencing_token
+        if batch.codec:
+            message.codec = batch.codec
+        return queue.attempt
 
-    def answered(self, sent: SentBatch, answer: Answer) -> None:
+    def answered(self, batch: ProducerBatch, attempt: int, sent_s: float, answer: Answer) -> None:
+        """Note the answer for ``batch``, and act on the answers in the order of the batches."""
         if (metrics := self._services.metrics) is not None:
-            metrics.request_ended(_METHOD, perf_counter() - sent.sent_s, _reason_of(answer))
-        if sent.attempt == self.queue.attempt:  # otherwise the queue was rewound since
-            self._on_response(sent.batch, answer)
+            metrics.request_ended(_METHOD, perf_counter() - sent_s, _reason_of(answer))
+        queue = self.queue
+        if attempt != queue.attempt:
+            return  # the queue was rewound since
+        if isinstance(answer, QuorumlogError):
+            batch.in_doubt = True
+        elif answer.HasField("error"):
+            failed = answer.error
+            error = error_from(failed.reason, failed.message, failed.metadata, failed.retryable)
+            answer = error = self._services.worded(error)
+            # The response is valid for this attempt. An earlier one may have succeeded.
+            batch.in_doubt = batch.in_doubt or not had_no_effect(error)
+        batch.answer = answer
+        in_flight = queue.in_flight
+        while in_flight and (first_answer := in_flight[0].answer) is not None:
+            if isinstance(first_answer, pb.ProduceResponse):
+                if partitions := first_answer.topic_partitions:
+                    self._owner._update_layout(self._topic_id, partitions)
+                self._acknowledge(first_answer.base_offset, first_answer.timestamp_ms)
+            elif isinstance(first_answer, DuplicateSequence):
+                # The log has the batch from an earlier attempt, at an offset that is not known.
+                self._acknowledge(None, 0)
+            else:
+                self._handle_failure(first_answer)
+                return
+        if queue.open is not None or queue.waiting:
+            self._advance()
 
-    def not_taken(self, link: ProduceLink, error: QuorumlogError) -> None:
-        if link is self._link and not self.queue.empty:
-            self._handle_failure(error)
+    def not_taken(self, error: QuorumlogError) -> None:
+        self._handle_failure(error)
 
     def throttled(self, delay_s: float) -> None:
         self._owner._throttled()
@@ -265,6 +292,12 @@ class PartitionSender:
         """Do not count this time against the leader, or against the deadlines of the batches."""
         self._progress_s += delay_s
         self.queue.postpone(delay_s)
+
+    def _leave_link(self) -> None:
+        """Call this whenever batches fail or are rewound, because that outdates an offer."""
+        if self._link is not None:
+            self._link.withdraw(self)
+            self._link = None
 
     def _connect(
         self, delay_s: float, avoid: str | None = None, missing: tuple[str, NotFound] | None = None
@@ -276,7 +309,7 @@ class PartitionSender:
             missing: the address of a node that does not know the topic or partition, and its error.
                 The cluster's metadata is checked first.
         """
-        self._link = None
+        self._leave_link()
         if self._connecting is None or self._connecting.done():
             self._connecting = self._services.tasks.start(
                 self._find_link(delay_s, avoid, missing), f"send-{self._topic}-{self._partition}"
@@ -331,36 +364,12 @@ class PartitionSender:
             error = self._services.routes.changed_id(self._topic, before, self._topic_id)
             self._fail_batches(self.queue.move_to_new_topic(error))
 
-    def _on_response(self, batch: SealedBatch, answer: Answer) -> None:
-        """Note the answer for ``batch``, and act on the answers in the order of the batches."""
-        if isinstance(answer, QuorumlogError):
-            batch.in_doubt = True
-        elif answer.HasField("error"):
-            failed = answer.error
-            error = error_from(failed.reason, failed.message, failed.metadata, failed.retryable)
-            answer = error = self._services.worded(error)
-            # The response is valid for this attempt. An earlier one may have succeeded.
-            batch.in_doubt = batch.in_doubt or not had_no_effect(error)
-        batch.answer = answer
-        in_flight = self.queue.in_flight
-        while in_flight and (first_answer := in_flight[0].answer) is not None:
-            if isinstance(first_answer, pb.ProduceResponse):
-                if first_answer.topic_partitions:
-                    self._owner._update_layout(self._topic_id, first_answer.topic_partitions)
-                self._acknowledge(first_answer.base_offset, first_answer.timestamp_ms)
-            elif isinstance(first_answer, DuplicateSequence):
-                # The log has the batch from an earlier attempt, at an offset that is not known.
-                self._acknowledge(None, 0)
-            else:
-                self._handle_failure(first_answer)
-                return
-        self._advance()
-
     def _acknowledge(self, base_offset: int | None, timestamp_ms: int) -> None:
         batch = self.queue.in_flight.popleft()
         self._progress_s = self._loop.time()
-        self._backoff.reset()
-        self._last_error = None
+        if self._last_error is not None:
+            self._backoff.reset()
+            self._last_error = None
         if not self._is_acknowledged:
             self._is_acknowledged = True
             self._services.routes.was_used(self._topic, self._topic_id)
@@ -417,7 +426,7 @@ class PartitionSender:
             unreachable = type(error) is Unavailable or isinstance(error, NotLeader)
             self._connect(self._backoff.next_s(), avoid=address if unreachable else None)
 
-    def _fail_batches(self, lost: list[tuple[SealedBatch, QuorumlogError]]) -> None:
+    def _fail_batches(self, lost: list[tuple[ProducerBatch, QuorumlogError]]) -> None:
         for batch, error in lost:
             self._owner._released(batch.size_bytes)
             if (metrics := self._services.metrics) is not None:
@@ -439,6 +448,8 @@ class PartitionSender:
 
     def _on_timer(self) -> None:
         self._timer = None
+        if self.queue.empty:
+            return
         now_s = self._loop.time()
         late_s = now_s - self._due_s
         if late_s > BLOCKED_S:
@@ -450,7 +461,7 @@ class PartitionSender:
             if self._last_error is not None:
                 reason = f"{reason}; last: {self._last_error}"
             self._fail_batches(self.queue.give_up_first(Unavailable(reason)))
-            self._link = None
+            self._leave_link()
         stalled = self._waits_for_leader and now_s - self._progress_s >= STALL_CHECK_S
         if stalled and (self._stall_check is None or self._stall_check.done()):
             self._stall_check = self._services.tasks.start(

@@ -50,15 +50,16 @@ class StickyPartitioner:
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
-        self._current: int | None = None
+        self.partition: int | None = None
+        """None until a record without a key needs it."""
 
     def current(self, partition_count: int) -> int:
         """Return the present partition for records without a key."""
-        if self._current is None or self._current >= partition_count:
-            self._current = self._rng.randrange(partition_count)
-        return self._current
+        if self.partition is None or self.partition >= partition_count:
+            self.partition = self._rng.randrange(partition_count)
+        return self.partition
 
-    def batch_complete(self, partition: int, partition_count: int) -> None:
-        """Switch to the next partition if a batch of the current one was closed."""
-        if partition == self._current:
-            self._current = (partition + 1) % partition_count
+    def move_on(self, partition_count: int) -> None:
+        """Switch to the next partition, because a batch of the current one was sealed."""
+        if self.partition is not None:
+            self.partition = (self.partition + 1) % partition_count

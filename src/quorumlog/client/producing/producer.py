@@ -34,7 +34,7 @@ from quorumlog.client.defaults import (
 )
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
 from quorumlog.client.output_barrier import Failure, Losses
-from quorumlog.client.producing.accumulator import Receiver, SealedBatch, futures_of
+from quorumlog.client.producing.accumulator import ProducerBatch, Receiver
 from quorumlog.client.producing.buffer import Buffer
 from quorumlog.client.producing.callbacks import (
     DueCallbacks,
@@ -223,7 +223,8 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._on_closed = on_closed
         self._services = services
         self._options = options
-        self._throttled_until_s = 0.0
+        self._batch_bytes = options.batch_bytes
+        self._throttle_timer: asyncio.TimerHandle | None = None
         self._layout: TopicLayout | None = None
         self._is_confirmed = False
         """Whether a node has confirmed the number of partitions since the timer was set."""
@@ -490,8 +491,9 @@ class Producer(KeepsFormerNames, Generic[V]):
             # Its timers and futures belong to another process, or to a closed event loop.
             return
         self._refuse()
-        if self._layout_timer is not None:
-            self._layout_timer.cancel()
+        for timer in (self._layout_timer, self._throttle_timer):
+            if timer is not None:
+                timer.cancel()
         for sender in self._senders.values():
             sender.abort()
         self._senders.clear()
@@ -584,21 +586,21 @@ class Producer(KeepsFormerNames, Generic[V]):
         for sender in list(self._senders.values()):
             for batch in sender.queue.batches:
                 count += batch.record_count
-                for future, record_count in futures_of(batch).items():
+                for future, record_count in batch.futures().items():
                     if self._is_watched(future):
                         count -= record_count
         return count
 
     # ------------------------------------------------------------------------------ SenderOwner
 
-    @property
-    def _batch_bytes(self) -> int:
-        if self._throttled_until_s and asyncio.get_running_loop().time() < self._throttled_until_s:
-            return min(self._options.batch_bytes, _THROTTLED_BATCH_BYTES)
-        return self._options.batch_bytes
-
     def _throttled(self) -> None:
-        self._throttled_until_s = asyncio.get_running_loop().time() + _THROTTLED_S
+        self._batch_bytes = min(self._options.batch_bytes, _THROTTLED_BATCH_BYTES)
+        if self._throttle_timer is not None:
+            self._throttle_timer.cancel()
+        self._throttle_timer = self._loop.call_later(_THROTTLED_S, self._end_throttle)
+
+    def _end_throttle(self) -> None:
+        self._batch_bytes = self._options.batch_bytes
 
     def _update_layout(self, topic_id: TopicId, partitions: int) -> None:
         self._is_confirmed = True
@@ -615,24 +617,28 @@ class Producer(KeepsFormerNames, Generic[V]):
             self._bound_to = topic_id
 
     def _released(self, size_bytes: int) -> None:
-        self._buffer.release(size_bytes)
-        if self._closed and not self._buffer.size_bytes:
+        buffer = self._buffer
+        buffer.size_bytes -= size_bytes
+        if buffer.line:
+            buffer.note_space()
+        if self._closed and not buffer.size_bytes:
             self._loop.call_soon(self._end_if_finished)
 
     def _sealed(self, partition: int) -> None:
-        self._sticky.batch_complete(partition, self._partitions())
+        if partition == self._sticky.partition:
+            self._sticky.move_on(self._partitions())
 
     def _failed(self, error: QuorumlogError) -> None:
         if self._unreported is None:
             self._unreported = error
 
-    def _batch_failed(self, batch: SealedBatch, error: QuorumlogError) -> None:
+    def _batch_failed(self, batch: ProducerBatch, error: QuorumlogError) -> None:
         self._failed(error)
         outputs = self._services.outputs
         if without_callback := sum(map(is_unwatched, batch.callbacks.values())):
             self._losses.note_lost(without_callback, error)
             outputs.note_lost(without_callback, error)
-        for future, record_count in futures_of(batch).items():
+        for future, record_count in batch.futures().items():
             if not self._is_watched(future):
                 failure = Failure(future, record_count, error, self._shares_futures)
                 self._losses.note_failed(failure)
