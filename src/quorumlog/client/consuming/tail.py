@@ -2,7 +2,7 @@
 
 Such readers get many small responses. A ``Consume`` call costs both sides a message of gRPC for
 each. On the shared stream several responses travel together, and on plain TCP. The link passes each
-to its reader with a plain call, so a message wakes no task but the link's.
+to its reader with a plain call, so on TCP a message wakes only the consumer's task.
 
 The stream only saves CPU time. Whatever ends a subscription, its reader continues with ``Consume``,
 which has flow control for each partition and reports the errors.
@@ -17,7 +17,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from quorumlog.client.routing.nodes import Nodes
-from quorumlog.client.transport import LOG_SERVICE, Stream
+from quorumlog.client.transport import LOG_SERVICE, Stream, deliver_responses
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.backoff import Backoff
@@ -140,12 +140,16 @@ class TailLink:
         now_s = asyncio.get_running_loop().time
         intervals = Backoff(*_EMPTY_REQUESTS_S)
         empty_at_s = now_s() + intervals.next_s()
+
+        def received(message: pb.TailResponse) -> None:
+            nonlocal empty_at_s
+            self._deliver(message)
+            if now_s() >= empty_at_s:
+                empty_at_s = now_s() + intervals.next_s()
+                self._queue(pb.TailRequest())
+
         with self._noting_failure():
-            while (message := await self._stream.receive()) is not None:
-                self._deliver(message)
-                if now_s() >= empty_at_s:
-                    empty_at_s = now_s() + intervals.next_s()
-                    self._queue(pb.TailRequest())
+            await deliver_responses(self._stream, received)
 
     def _deliver(self, message: pb.TailResponse) -> None:
         parse = pb.FetchResponse.FromString
