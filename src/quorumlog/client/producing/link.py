@@ -155,7 +155,10 @@ class ProduceLink:
         try:
             while self.broken is None:
                 while self._offers and not self._is_holding:
-                    await self._stream.send(self._next_message())
+                    # Kept until the next one is built. If both copies of a large message were freed
+                    # together, malloc would return their pages to the kernel each time.
+                    message = self._next_message()
+                    await self._stream.send(message)
                 await self._wakeup.wait()
         except QuorumlogError as error:
             self.break_off(error)
