@@ -69,6 +69,7 @@ class Log(ReadableLog):
         """
         super().__init__(state, files)
         self.recovery = recovery
+        self.config = state.config
         self._writer = writer
         self._flusher = flusher
         self.deferral = deferral
@@ -179,10 +180,10 @@ class Log(ReadableLog):
             or (due_s is not None and self._state.clock.monotonic_s() >= due_s)
         )
 
-    @property
-    def is_space_short(self) -> bool:
-        """Whether the last write could not reserve as much disk space as it wanted."""
-        return self._writer.is_space_short
+    def watch_space(self, on_short: Callable[[], None]) -> None:
+        """Call ``on_short`` when the log cannot reserve as much disk space as it wants. The thread
+        that writes calls it."""
+        self._writer.on_space_short = on_short
 
     @property
     def is_partly_flushed(self) -> bool:

@@ -6,7 +6,7 @@ start, a *run* of consecutive RECORDS batches takes these steps together.
 """
 
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby
 from operator import attrgetter
 from typing import Final
@@ -105,7 +105,7 @@ class Applier:
         self.pending_state = pending_state
         self.serving_term = -1
 
-    def advance(self) -> None:
+    def apply(self) -> None:
         """Install the pending state if the log has passed it, and apply committed batches.
 
         Raises:
@@ -113,50 +113,55 @@ class Applier:
 
         Also raises what the log, the state machine and the trimmer raise.
         """
-        if self.pending_state is not None:
-            self._install_pending(self.pending_state)
-        if self._core.commit_index > self.applied_index:
-            self.apply()
-
-    def apply(self) -> None:
-        """Apply committed batches, unless a state is pending. Raises as :meth:`advance`."""
         commit_index = self._core.commit_index
-        chunk_bytes = self._chunk_bytes
         self._log.advance_commit_floor(commit_index)
         if self.pending_state is not None:
-            return
-        applied_bytes = 0
+            self._install_pending(self.pending_state)
+            if self.pending_state is not None:
+                return
+        saver, watermark, proposals = self._saver, self.high_watermark, self._proposals
+        room_bytes = self._chunk_bytes
         while self.applied_index < commit_index:
-            first = self.applied_index + 1
-            batches = self._log.slice(first, self._read_bytes)
-            machine = self._applies_runs
-            if len(batches) >= _MIN_RUN and machine is not None and self._proposals.is_empty:
-                room = 1 + (chunk_bytes - applied_bytes) // BATCH_COST_BYTES
-                committed = batches[
-                    : min(room, bisect_right(batches, commit_index, key=_LAST_INDEX))
-                ]
-                self._apply_in_runs(machine, committed)
-                applied_bytes += size_of(committed) + len(committed) * BATCH_COST_BYTES
-            else:
-                for batch in batches:
-                    header = batch.header
-                    last_index = header.index + header.index_count - 1
-                    if last_index > commit_index or applied_bytes >= chunk_bytes:
-                        break
-                    self._apply_batch(batch, Index(last_index))
-                    applied_bytes += HEADER_SIZE + header.body_length + BATCH_COST_BYTES
-            if applied_bytes >= chunk_bytes:
+            if room_bytes <= 0:
                 self._wake()
                 break
+            first = self.applied_index + 1
+            batches = self._log.slice(first, self._read_bytes)
+            steps: Iterable[Batch] = batches
+            if len(batches) >= _MIN_RUN:
+                count = bisect_right(batches, commit_index, key=_LAST_INDEX)
+                steps = batches = batches[: min(count, 1 + room_bytes // BATCH_COST_BYTES)]
+                if self._applies_runs is not None and not proposals.waiting:
+                    steps = self._ends_of_runs(self._applies_runs, batches)
+            for batch in steps:
+                header = batch.header
+                last_index = header.index + header.index_count - 1
+                if last_index > commit_index:
+                    break
+                result = self._state_machine.apply(batch)
+                self.applied_index, saver.last = Index(last_index), header
+                if (next_offset := header.base_offset + header.record_count) > watermark.value:
+                    watermark.value = Offset(next_offset)
+                    if watermark.waiting:
+                        watermark.wake()
+                if proposals.waiting:
+                    proposals.committed(header, result)
+                if header.kind:  # RECORDS is 0
+                    self._applied_other(batch)
+                saver.unsaved_bytes += HEADER_SIZE + header.body_length + saver.batch_bytes
+                if saver.unsaved_bytes >= saver.due_bytes:
+                    saver.save_soon(self._failed)
             if self.applied_index < first:
                 break  # the commit index is within a GAP
-        self._barriers.applied(self.applied_index)
+            if self.applied_index < commit_index:
+                room_bytes -= size_of(batches) + len(batches) * BATCH_COST_BYTES
+        if self._barriers.confirmed_reads:
+            self._barriers.applied(self.applied_index)
 
     def _install_pending(self, state: StateSnapshot) -> None:
         """Continue from ``state`` if all batches in it are committed here."""
         if self._core.commit_index < state.index:
             return
-        self._log.advance_commit_floor(self._core.commit_index)
         term = self._log.term_at(state.index)
         if term != state.term:
             # The state is of another log. The next start builds the state from the beginning of
@@ -173,31 +178,30 @@ class Applier:
         self._trimmer.apply_log_start()
         _log.info("state_installed", group=self._group, index=state.index)
 
-    def _apply_in_runs(self, machine: AppliesRuns, batches: Sequence[Batch]) -> None:
+    def _ends_of_runs(self, machine: AppliesRuns, batches: Sequence[Batch]) -> Iterator[Batch]:
+        """The batches to apply one by one. Of consecutive RECORDS batches that is only the last
+        one: the others are applied together just before it is returned."""
         for kind, group in groupby(batches, _KIND):
-            if kind is not Kind.RECORDS:
-                for batch in group:
-                    self._apply_batch(batch, batch.header.last_index)
-                continue
             run = list(group)
-            machine.apply_records(run)
-            last = run[-1].header
-            self.applied_index = last.index
-            self.high_watermark.advance(last.next_offset)
-            self._saver.applied_records(run, self._failed)
+            if kind is Kind.RECORDS and len(run) > 1:
+                earlier, run = run[:-1], run[-1:]
+                machine.apply_records(earlier)
+                saver = self._saver
+                saver.unsaved_bytes += size_of(earlier) + len(earlier) * saver.batch_bytes
+            yield from run
 
-    def _apply_batch(self, batch: Batch, last_index: Index) -> None:
+    def _applied_other(self, batch: Batch) -> None:
+        """``batch`` is not one of records."""
         header = batch.header
-        result = self._state_machine.apply(batch)
-        self.applied_index = last_index
-        own_noop = header.kind is Kind.NOOP and header.term == self._core.term
-        if own_noop and self._core.role is Role.LEADER:
+        if header.kind is Kind.COMMAND:
+            # It may find corruption, so the applied index has to be correct by now.
+            self._trimmer.apply_log_start()
+        elif header.kind is Kind.CONFIG:
+            self._saver.configured(batch)
+        elif (
+            header.kind is Kind.NOOP
+            and header.term == self._core.term
+            and self._core.role is Role.LEADER
+        ):
             self.serving_term = header.term
             _log.info("leadership_won", group=self._group, term=header.term)
-        self.high_watermark.advance(Offset(header.base_offset + header.record_count))
-        self._proposals.committed(header, result)
-        self._saver.applied(batch, self._failed)
-        if header.kind is Kind.COMMAND:
-            # This is last because it may find corruption, and the applied index must be correct
-            # then.
-            self._trimmer.apply_log_start()

@@ -6,6 +6,7 @@ and usually without a sync. So an idle node writes nothing, and no acknowledgeme
 """
 
 import asyncio
+from collections.abc import Iterable
 from contextlib import closing
 from functools import partial
 from typing import Final
@@ -19,8 +20,8 @@ from quorumlog.types import RaftGroupId, Term
 
 _DELAY_S: Final = 0.05
 """From a commit to the write."""
-_DELAY_PER_GROUP_S: Final = 0.0005
-"""With many busy groups the delay is longer, so that their entries take less than a hundredth of
+_DELAY_PER_GROUP_S: Final = 0.002
+"""With many busy groups the delay is longer, so that their entries take about a thousandth of
 the event loop's time."""
 _SLOW_DELAY_S: Final = 1.0
 """The delay after an error, and if readers already know that the group has no other member."""
@@ -53,18 +54,21 @@ class CommitPublisher:
         """Publish from now on. For a node whose files other processes can read."""
         self._is_started = True
 
-    def committed(self, replica: Replica) -> None:
-        """The commit index of ``replica`` has advanced."""
+    def committed(self, replicas: Iterable[Replica]) -> None:
+        """The commit indexes of ``replicas`` have advanced."""
         if not self._is_started:
             return
-        self._changed[replica.group] = replica
-        if not _is_alone(replica):
-            self._schedule(self._delay_s)
-        elif self._alone_terms.get(replica.group) == replica.core.term:
-            self._schedule(_SLOW_DELAY_S)
-        else:
-            # At once, so that readers see even the first record as soon as it is acknowledged.
-            self._schedule(0.0)
+        delay_s = _SLOW_DELAY_S
+        for replica in replicas:
+            core = replica.core
+            self._changed[replica.group] = replica
+            if core.leadership is None or core.leadership.has_peers or not _is_alone(replica):
+                delay_s = min(delay_s, self._delay_s)
+            elif self._alone_terms.get(replica.group) != core.term:
+                # At once, so that readers see even the first record as soon as it is acknowledged.
+                delay_s = 0.0
+        if self._timer_delay_s is None or delay_s < self._timer_delay_s:
+            self._schedule(delay_s)
 
     def forget(self, group: RaftGroupId) -> None:
         """``group`` was deleted. The next write drops its entry."""
@@ -81,8 +85,6 @@ class CommitPublisher:
             await asyncio.wait([self._write])
 
     def _schedule(self, delay_s: float) -> None:
-        if self._timer_delay_s is not None and self._timer_delay_s <= delay_s:
-            return
         self._timer_delay_s = delay_s
         if self._timer is not None:
             self._timer.cancel()
@@ -95,7 +97,8 @@ class CommitPublisher:
         self._delay_s = max(_DELAY_S, len(changed) * _DELAY_PER_GROUP_S)
         needs_sync = self._has_failed
         for group, replica in changed.items():
-            core, term, is_alone = replica.core, replica.log.last_term, _is_alone(replica)
+            core, term = replica.core, replica.log.end.last_term
+            is_alone = core.leadership is not None and _is_alone(replica)
             self._entries[group] = KnownCommit(group, core.commit_index, term, is_alone).encode()
             if not is_alone:
                 self._alone_terms.pop(group, None)

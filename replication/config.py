@@ -48,8 +48,8 @@ class ReplicationConfig:
     that are still in memory are not counted.
     """
     loop_flush_s: float = 0.001
-    """The event loop flushes a small batch itself while such flushes take less than this on
-    average.
+    """The event loop flushes a small batch itself while the fastest such flushes take less than
+    this, and all of them less than four times this on average.
 
     That saves two switches between threads. More lets a slower disk block all groups of the node.
     0: every flush runs on the executor.

@@ -119,7 +119,7 @@ class DiskLatency:
         """A flush that took ``took_s`` has ended."""
         self.durations.observe(took_s)
         self._ended_at = now
-        if took_s >= self._decayed_s(now):
+        if took_s > self._normal_s and took_s >= self._decayed_s(now):
             self._worst_s, self._worst_at = took_s, now
         if took_s >= SLOW_S:
             self._slow_count += 1

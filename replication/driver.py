@@ -1,31 +1,30 @@
-"""Runs one Raft core in the event loop: its outputs, its disk, its timer.
+"""Handles what the pipeline leaves to a single Raft group: the outputs of its core, and its timer.
 
-Inputs go to the core at once. Its outputs are taken once per turn of the event loop (``_drain``),
-so that all inputs of a turn share one message per follower and one flush. There is one flush at a
-time. A message that depends on durable data is sent after the flush of that data.
+Inputs go to the core at once. Its outputs are taken once per round (``drain``). A message that
+depends on durable data is sent after the save or the flush of that data.
 """
 
 import asyncio
 from collections.abc import Callable, Sequence
 from math import ceil, inf
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import DiskFull
 from quorumlog.log.hard_state import HardStateFile
-from quorumlog.log.log import Log
-from quorumlog.log.writing.flusher import Flushed
 from quorumlog.ports import Clock, Executor
 from quorumlog.replication.config import ReplicationConfig
-from quorumlog.replication.core.raft import RaftCore, Role
-from quorumlog.replication.core.ready import Event
+from quorumlog.replication.core.raft import Role
 from quorumlog.replication.disk_latency import MAX_SLACK_S, SLOW_S, DiskLatencyMonitor
-from quorumlog.replication.flush_place import FlushPlace
-from quorumlog.replication.journal.journal import Journal
-from quorumlog.replication.persister import Outgoing, Persister
+from quorumlog.replication.flush_place import FlushRunner
+from quorumlog.replication.persister import TIMER_STEP_S, Persister, SharedJournal
 from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.wire import encode
+from quorumlog.replication.worklists import Outgoing, Worklists
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import Index, NodeId, RaftGroupId
+from quorumlog.types import Index, NodeId
+
+if TYPE_CHECKING:
+    from quorumlog.replication.replica import Replica
 
 _MIN_SPEEDUP: Final = 8
 """Leadership moves from one slow disk to another only if the other is faster by this factor.
@@ -37,52 +36,7 @@ _TRANSFER_INTERVAL_S: Final = 10.0
 this interval. The other disks are probably full too, and during each attempt the leader refuses
 even the commands that free space."""
 
-_TIMER_STEP_S: Final = 0.001
-"""uvloop rounds delays to milliseconds. A shorter timer would fire at once, again and again, until
-its time has come."""
-
 _log = get_logger(__name__)
-
-
-class DrivenReplica(Protocol):
-    """What a driver needs from the :class:`~quorumlog.replication.replica.Replica` that owns it."""
-
-    group: RaftGroupId
-    core: RaftCore
-    log: Log
-    takes_part: bool
-    failure: Exception | None
-
-    @property
-    def serving(self) -> bool: ...
-
-    @property
-    def transferring(self) -> bool: ...
-
-    def handle(self, event: Event) -> None: ...
-
-    def outputs_handled(self) -> None: ...
-
-    def fail(self, error: Exception) -> None: ...
-
-
-class Drains:
-    """The drivers of one node that have outputs to handle. One callback per turn of the event loop
-    serves all of them."""
-
-    def __init__(self) -> None:
-        self._waiting: list[Callable[[], None]] = []
-
-    def add(self, drain: Callable[[], None]) -> None:
-        """Call ``drain`` in the next turn of the event loop."""
-        if not self._waiting:
-            asyncio.get_running_loop().call_soon(self._run)
-        self._waiting.append(drain)
-
-    def _run(self) -> None:
-        waiting, self._waiting = self._waiting, []
-        for drain in waiting:
-            drain()
 
 
 class CoreDriver:
@@ -94,19 +48,18 @@ class CoreDriver:
 
     def __init__(
         self,
-        replica: DrivenReplica,
+        replica: "Replica",
         *,
         hard_state_file: HardStateFile,
         config: ReplicationConfig,
         clock: Clock,
         executor: Executor,
-        place: FlushPlace,
-        journal: Journal | None,
+        flushes: FlushRunner,
+        journal: SharedJournal | None,
         disk: DiskLatencyMonitor,
         space: SpaceMonitor,
-        send: Callable[[NodeId, RaftGroupId, bytes], None],
         timeout_slack_s: Callable[[], float],
-        drains: Drains,
+        work: Worklists,
         hard_state_executor: Executor | None = None,
     ) -> None:
         """``replica`` already has its group, core and log.
@@ -119,7 +72,7 @@ class CoreDriver:
         self._core = replica.core
         self._config = config
         self._clock = clock
-        self._send = send
+        self._work = work
         self._timeout_slack_s = timeout_slack_s
         self._disk = disk
         self._loop = asyncio.get_running_loop()
@@ -127,20 +80,18 @@ class CoreDriver:
             log=replica.log,
             hard_state_file=hard_state_file,
             executor=executor,
-            place=place,
+            flushes=flushes,
             journal=journal,
             group=replica.group,
-            latency=disk.latency,
             reserve=space.reserve,
             config=config,
             clock=clock,
             driver=self,
+            work=work,
+            replica=replica,
             hard_state_executor=hard_state_executor,
         )
         self._space = space
-        self._full_in_a_row = 0
-        self._drains = drains
-        self._drain_scheduled = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         """When the timer fires, on the monotonic clock."""
@@ -148,23 +99,9 @@ class CoreDriver:
         """A deadline of a follower that this process met too late. It was postponed once."""
 
     def schedule_drain(self) -> None:
-        """Handle the outputs of the core at the end of this turn of the event loop."""
-        if not self._drain_scheduled:
-            self._drain_scheduled = True
-            self._drains.add(self._drain)
-
-    def drain_after_response(self) -> None:
-        """As :meth:`schedule_drain`, after a response or a commit notice. It drains at once if no
-        request is due. Then no later input can share anything with this one, and producers and
-        readers wait for the commit."""
-        leadership = self._core.leadership
-        if self._drain_scheduled or (leadership is not None and leadership.due):
-            self.schedule_drain()
-        elif self._core.quiesced and not self._core.has_outputs:
-            # There is nothing to send or write, and no timer to set.
-            self.guarded(self._replica.outputs_handled)
-        else:
-            self._drain()
+        """Handle the outputs of the core in the next round."""
+        self._work.to_drive[self._replica] = None
+        self._work.wake()
 
     def guarded(self, function: Callable[..., object], *arguments: object) -> None:
         """Call the core, the log or the state machine. An exception fences the replica."""
@@ -207,8 +144,9 @@ class CoreDriver:
 
     # -- outputs -------------------------------------------------------------------------------
 
-    def _drain(self) -> None:
-        self._drain_scheduled = False
+    def drain(self) -> None:
+        """Handle the outputs of the core, start writes, apply what is committed, and set the
+        timer."""
         replica, core = self._replica, self._core
         if not replica.takes_part:
             return
@@ -217,15 +155,12 @@ class CoreDriver:
                 self._take_ready()
             leadership = core.leadership
             self.persister.is_only_member = leadership is not None and not leadership.has_peers
-            # The leader waits for the response of a follower, and not until it has applied
-            # anything. The only member of a group commits by this flush.
-            if replica.takes_part and self.persister.flush_at_once() and core.has_outputs:
-                self._take_ready()
             if replica.takes_part:
                 replica.outputs_handled()
-            if replica.takes_part:
-                self.persister.start()
-            if not core.quiesced or replica.log.sync_due_s is not None:
+            if replica.takes_part and self.persister.start():
+                self._work.to_sync[replica] = None
+                self._work.wake()
+            if not core.quiesced:
                 self._arm_timer()
         except Exception as error:
             replica.fail(error)
@@ -253,54 +188,38 @@ class CoreDriver:
             payload = encoded.get(id(message))
             if payload is None:
                 payload = encoded[id(message)] = encode(message)
-            self._send(peer, self._replica.group, payload)
+            self._work.frames[peer].append((self._replica.group, payload))
+        self._work.wake()
 
     # -- the disk ------------------------------------------------------------------------------
 
+    def send(self, messages: Sequence[Outgoing]) -> None:
+        """``messages`` wait for no write any more."""
+        if self._replica.failure is None:
+            self.guarded(self._send_all, messages)
+
     def hard_state_saved(self, messages: Sequence[Outgoing]) -> None:
         """A save of term and vote ended. ``messages`` waited for it and can be sent."""
-        if self._replica.failure is not None:
-            return
-        self.guarded(self._send_all, messages)
+        self.send(messages)
         if self._replica.takes_part:
             self.guarded(self._core.hard_state_saved, self._clock.monotonic_s())
-
-    def durable(self, messages: Sequence[Outgoing], flushed: Flushed | None) -> None:
-        """``messages`` can be sent. ``flushed`` is what the flush that just ended made durable;
-        None: nothing had to be flushed for them."""
-        replica = self._replica
-        if replica.failure is not None:
-            return
-        try:
-            if messages:
-                self._send_all(messages)
-            if flushed is not None:
-                self._full_in_a_row = 0
-                if replica.takes_part:
-                    now = self._clock.monotonic_s()
-                    self._core.persisted(flushed.last_index, flushed.last_term, now)
-        except Exception as error:
-            replica.fail(error)
 
     def disk_full(self, error: DiskFull) -> None:
         """The disk is full. Nothing is lost, and nothing is written until the next attempt.
 
         A leader transfers its leadership to a node that can write.
         """
-        if not self._full_in_a_row:
+        failures = self.persister.full_in_a_row
+        if failures == 1:
             _log.error("disk_full", group=self._replica.group, error=str(error))
-        self._full_in_a_row += 1
-        failures = self._full_in_a_row
         failures_per_interval = ceil(_TRANSFER_INTERVAL_S / self._config.disk_full_retry_s)
         if failures <= _QUICK_TRANSFERS or failures % failures_per_interval == 0:
             self._transfer_if_better(beyond=Index(0))
         self._space.handle_full_disk(self._replica.group, failures)
 
     def disk_idle(self) -> None:
-        """A flush ended, or it is time to try a full disk again. More can be written."""
-        # Not in a later turn of the event loop, because acknowledgements wait for the end of a
-        # flush.
-        self._drain()
+        """A save ended, a flush is due, or it is time to try a full disk again."""
+        self.drain()
 
     def disk_failed(self, error: Exception) -> None:
         """The state of the files on disk is unknown."""
@@ -350,9 +269,6 @@ class CoreDriver:
         if self._replica.failure is not None:
             return
         due_s = self._core.deadline
-        sync_due_s = self.persister.sync_due_s
-        if sync_due_s is not None and sync_due_s < due_s:
-            due_s = sync_due_s
         is_set = self._timer is not None and self._timer_at <= due_s
         if due_s == inf or (is_set and not self._core.timeout_slack_s):
             return
@@ -365,7 +281,7 @@ class CoreDriver:
             if self._timer_at <= fires_at:
                 return
             self._timer.cancel()
-        delay_s = max(fires_at - now, _TIMER_STEP_S) if fires_at > now else 0.0
+        delay_s = max(fires_at - now, TIMER_STEP_S) if fires_at > now else 0.0
         self._timer = self._loop.call_later(delay_s, self._timer_fired)
         self._timer_at = fires_at
 
@@ -376,8 +292,7 @@ class CoreDriver:
         if not self._replica.takes_part:
             return
         now = self._clock.monotonic_s()
-        is_early = now < self._core.deadline and self.persister.sync_due_s is None
-        if is_early and self._core.role is Role.LEADER:
+        if now < self._core.deadline and self._core.role is Role.LEADER:
             # The deadline of a leader does not depend on the delays.
             self._arm_timer()
             return
@@ -409,4 +324,4 @@ class CoreDriver:
         # leader.
         if self._core.role is Role.LEADER:
             self.check_disk()
-        self._drain()
+        self.drain()

@@ -1,20 +1,31 @@
-"""Decides whether a flush runs in the event loop or on the executor.
+"""Runs the flushes of a node, each in the event loop or on the executor.
 
 The executor costs two switches between threads. On a busy machine, that is several times what a
 small write takes on a fast disk. But a flush in the event loop blocks all Raft groups of the node.
 
-The persister of each replica (``persister.py``) asks :meth:`FlushPlace.allows_loop` before a
-*small* flush, and reports every flush here. A flush is small if it has at most 32 KiB to write and
-nothing else to do. That must be a single batch, unless the Raft group has no other member. Small
-flushes on the executor count in the average too, so they return to the event loop when the disk is
-fast again. The journal does the same for its rounds, which are small up to 256 KiB.
+Only a *small* flush may run in the event loop: it has at most 32 KiB to write and nothing else to
+do. That must be a single batch, unless the Raft group has no other member. Every round of the
+journal is small. Small flushes on the executor are measured too, so they return to the event loop
+when the disk is fast again.
 """
 
+import asyncio
+from collections.abc import Callable
+from math import inf
 from typing import Final
+
+from quorumlog.log.writing.flusher import Flushed
+from quorumlog.ports import Clock, Executor
+from quorumlog.replication.disk_latency import DiskLatency
 
 _WEIGHT: Final = 0.125
 """The weight of the newest flush in the average."""
-_OUTLIER_FACTOR: Final = 8
+_FASTEST_WEIGHT: Final = 1 / 64
+"""The weight of a slower flush in the time of the fastest ones."""
+_BUSY_FACTOR: Final = 4
+"""On a busy machine a flush also waits for a CPU, and on the executor for the interpreter. The
+executor would only add to that, so the average may be this many times the limit."""
+_OUTLIER_FACTOR: Final = 8 * _BUSY_FACTOR
 """A flush counts in the average as at most this many times the limit. So a slow one sends only
 the next few to the executor, not the next hundred. On a busy machine even the fastest disks have
 such flushes."""
@@ -29,18 +40,20 @@ _MAX_PAUSE_S: Final = 60.0
 
 
 class FlushPlace:
-    """The judge of where small flushes run, by the average time that they have taken. There is one
+    """The judge of where small flushes run, by the time that they have taken. There is one
     per node, because its Raft groups share the event loop and usually the disk.
 
     The first flush runs on the executor, because the speed of the disk is not known yet.
     """
 
     def __init__(self, limit_s: float, *, is_alone: bool = False) -> None:
-        """``limit_s``: small flushes run in the event loop while they take less than this on
-        average. ``is_alone``: the node has no network."""
+        """``limit_s``: small flushes run in the event loop while the fastest of the last few take
+        less than this. ``is_alone``: the node has no network."""
         self._limit_s = limit_s
         self._pause_factor = _PAUSE_FACTOR_ALONE if is_alone else _PAUSE_FACTOR
         self._mean_s: float | None = None
+        self._fastest_s = inf
+        """Follows a faster flush at once, and slower ones gradually."""
         self._on_executor = 0
         """The number of flushes that are running on the executor."""
         self._paused_until_s = 0.0
@@ -61,18 +74,14 @@ class FlushPlace:
                 may follow its own flush at once. All requests that arrived meanwhile share the next
                 one, so no work waits for more than one flush.
         """
-        if self._mean_s is None or self._mean_s >= self._limit_s:
+        if self._mean_s is None or self._mean_s >= _BUSY_FACTOR * self._limit_s:
+            return False
+        if self._fastest_s >= self._limit_s:
             return False
         if self._on_executor or now_s < self._paused_until_s:
             return False
         follows_itself = unreplicated_log is not None and id(unreplicated_log) == self._last_log_id
         return follows_itself or now_s >= self._free_at_s
-
-    def done_in_loop(self, began_s: float, ended_s: float, log: object = None) -> None:
-        """A flush of ``log`` ran in the event loop between these times of the monotonic clock."""
-        self._free_at_s = 2 * ended_s - began_s  # the end, plus the duration
-        self._last_log_id = id(log)
-        self._note(ended_s - began_s, ended_s)
 
     def given_to_executor(self) -> None:
         """A flush starts on the executor. :meth:`done_on_executor` follows."""
@@ -83,11 +92,93 @@ class FlushPlace:
         for a thread."""
         self._on_executor -= 1
         if took_s is not None:
-            self._note(took_s, ended_s)
+            self.note(took_s, ended_s)
 
-    def _note(self, took_s: float, ended_s: float) -> None:
+    def note(self, took_s: float, ended_s: float, log_in_loop: object = None) -> None:
+        """A small flush has ended at this time of the monotonic clock. ``log_in_loop`` is its log
+        if it ran in the event loop."""
+        if log_in_loop is not None:
+            self._free_at_s, self._last_log_id = ended_s + took_s, id(log_in_loop)
         if took_s > _HUNG_S:
             self._paused_until_s = ended_s + min(self._pause_factor * took_s, _MAX_PAUSE_S)
         counted_s = min(took_s, _OUTLIER_FACTOR * self._limit_s)
         mean_s = counted_s if self._mean_s is None else self._mean_s
         self._mean_s = mean_s + _WEIGHT * (counted_s - mean_s)
+        if counted_s < self._fastest_s:
+            self._fastest_s = counted_s
+        else:
+            self._fastest_s += _FASTEST_WEIGHT * (counted_s - self._fastest_s)
+
+
+class FlushRunner:
+    """Runs and measures every flush of a node: those of its journal, and those of single logs."""
+
+    def __init__(self, place: FlushPlace, latency: DiskLatency, clock: Clock) -> None:
+        self.latency = latency
+        self._place = place
+        self._clock = clock
+
+    def run(
+        self,
+        flush: Callable[[], Flushed],
+        ended: Callable[[Flushed | Exception], None],
+        executor: Executor,
+        *,
+        is_small: bool,
+        log: object,
+        follows_itself: bool,
+    ) -> "asyncio.Future[Flushed] | None":
+        """Call ``flush``, and then ``ended`` with its result or error in the event loop.
+
+        Args:
+            log: what is flushed.
+            follows_itself: see ``unreplicated_log`` of :meth:`FlushPlace.allows_loop`.
+
+        Returns:
+            The flush on ``executor``. None: it ran in the event loop, and has ended.
+        """
+        began_s = self._clock.monotonic_s()
+        if not (is_small and self._place.allows_loop(began_s, log if follows_itself else None)):
+            return self._run_on(executor, flush, ended, is_small)
+        outcome: Flushed | Exception
+        try:
+            outcome = flush()
+        except Exception as error:
+            outcome = error
+        ended_s = self._clock.monotonic_s()
+        self._place.note(ended_s - began_s, ended_s, log)
+        self.latency.record(ended_s - began_s, ended_s)
+        ended(outcome)
+        return None
+
+    def _run_on(
+        self,
+        executor: Executor,
+        flush: Callable[[], Flushed],
+        ended: Callable[[Flushed | Exception], None],
+        is_small: bool,
+    ) -> "asyncio.Future[Flushed]":
+        clock = self._clock
+        took_s: float | None = None
+
+        def timed() -> Flushed:
+            nonlocal took_s
+            began_s = clock.monotonic_s()
+            flushed = flush()
+            took_s = clock.monotonic_s() - began_s
+            return flushed
+
+        def done(running: "asyncio.Future[Flushed]") -> None:
+            now = clock.monotonic_s()
+            self.latency.ended(began, now)
+            self._place.done_on_executor(took_s if is_small else None, now)
+            if running.cancelled():
+                return
+            error = running.exception()
+            ended(error if isinstance(error, Exception) else running.result())
+
+        began = self.latency.began(clock.monotonic_s())
+        self._place.given_to_executor()
+        running = asyncio.ensure_future(executor.run(timed))
+        running.add_done_callback(done)
+        return running

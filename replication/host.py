@@ -15,8 +15,8 @@ from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.ports import Clock, ClockReading, Disk, Executor, PeerTransport, Space
 from quorumlog.replication.catch_up.clean_points import FIRST_CLEAN_TYPE, CleanPoints
 from quorumlog.replication.catch_up.generations import Generation, is_left_behind
-from quorumlog.replication.catch_up.messages import FIRST_TYPE, is_repair_message
-from quorumlog.replication.catch_up.pacing import CatchUpPacer
+from quorumlog.replication.catch_up.messages import is_repair_message
+from quorumlog.replication.catch_up.pacing import CatchUpPacer, CommitTimer
 from quorumlog.replication.catch_up.resync import ONLY_COPY, only_copy_advice
 from quorumlog.replication.catch_up.state_receiver import is_needed
 from quorumlog.replication.clock_exchange import ClockExchange
@@ -32,10 +32,11 @@ from quorumlog.replication.disk_latency import (
     write_something,
 )
 from quorumlog.replication.file_watch import FileWatch
-from quorumlog.replication.flush_place import FlushPlace
+from quorumlog.replication.flush_place import FlushPlace, FlushRunner
 from quorumlog.replication.group_files import GroupFiles
 from quorumlog.replication.journal.journal import Journal
 from quorumlog.replication.opening import GroupSpec, Opener
+from quorumlog.replication.pipeline import Pipeline
 from quorumlog.replication.quiescence.heartbeat import HEARTBEAT_GROUP, NOTICE_GROUP
 from quorumlog.replication.quiescence.quiescer import Quiescer
 from quorumlog.replication.reopening import Reopener
@@ -43,6 +44,7 @@ from quorumlog.replication.replica import Replica
 from quorumlog.replication.saved_state import MachineState
 from quorumlog.replication.space_monitor import SPACE_GROUP, SpaceMonitor
 from quorumlog.replication.state_machine import Compacting, StateMachine
+from quorumlog.replication.worklists import Worklists
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
@@ -128,6 +130,7 @@ class GroupHost:
         """Differs between two runs of a node, and between nodes."""
         self.idleness = Idleness()
         """It ends when a quiesced group gets work."""
+        work = Worklists()
         self._quiescer = Quiescer(
             node_id=node_id,
             incarnation=self.incarnation,
@@ -136,6 +139,7 @@ class GroupHost:
             clock=clock,
             send=transport.send,
             idleness=self.idleness,
+            work=work,
         )
         self._clocks = ClockExchange(
             node_id=node_id,
@@ -174,13 +178,15 @@ class GroupHost:
         )
         """Handles a full disk."""
         place = FlushPlace(self._config.loop_flush_s, is_alone=self._config.is_alone)
+        flushes = FlushRunner(place, self.disk_monitor.latency, clock)
         self.journal = Journal(
             files=self._files.journal,
             clock=clock,
             executor=executor,
             round_executor=hard_state_executor or executor,
-            place=place,
-            latency=self.disk_monitor.latency,
+            flushes=flushes,
+            work=work,
+            slow_s=self._config.slow_disk_s,
             reserve=self.space.reserve,
             write_back=self.complete_files,
         )
@@ -215,7 +221,8 @@ class GroupHost:
             rng=rng,
             config=self._config,
             pacer=pacer,
-            place=place,
+            flushes=flushes,
+            work=work,
             journal=self.journal,
             timers=self._quiescer,
             disk_monitor=self.disk_monitor,
@@ -224,7 +231,6 @@ class GroupHost:
             space=self.space,
             on_event=self._report,
             on_damage=self._damaged,
-            on_commit=self.commits.committed,
             install=self._install,
         )
         self.file_watch = FileWatch(
@@ -237,7 +243,17 @@ class GroupHost:
             on_healed=self._count_corruption,
         )
         """Finds deleted files that no read or write has missed yet, once the owner starts it."""
-        transport.on_message(self._receive)
+        self._pipeline = Pipeline(
+            work=work,
+            replicas=self.replicas,
+            transport=transport,
+            clock=clock,
+            journal=self.journal,
+            notices=self._quiescer.notices,
+            publisher=self.commits,
+            commit_timer=CommitTimer(pacer),
+            receive_other=self._receive,
+        )
 
     @property
     def election_timeout_s(self) -> float:
@@ -773,11 +789,10 @@ class GroupHost:
         await self.space.close()
 
     def _receive(self, sender: NodeId, group: RaftGroupId, payload: memoryview) -> None:
+        """Handle a message that is not for a Raft core."""
         replica = self.replicas.get(group)
         if replica is not None:
-            if not payload or payload[0] < FIRST_TYPE:
-                replica.receive(sender, payload)
-            elif is_repair_message(payload):
+            if is_repair_message(payload):
                 if self._repairer is not None:
                     self._repairer.receive(sender, group, payload)
             elif payload[0] >= FIRST_CLEAN_TYPE:

@@ -30,14 +30,14 @@ from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.core.ready import Event
 from quorumlog.replication.disk_latency import DiskLatencyMonitor
-from quorumlog.replication.driver import Drains
-from quorumlog.replication.flush_place import FlushPlace
+from quorumlog.replication.flush_place import FlushRunner
 from quorumlog.replication.group_files import ConfigEntries, GroupFiles, OpenedFiles
 from quorumlog.replication.journal.journal import Journal
 from quorumlog.replication.replica import NodeTimers, Replica
 from quorumlog.replication.saved_state import FoundStates, MachineState, StateSaver, find_states
 from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.state_machine import StateMachine
+from quorumlog.replication.worklists import Worklists
 from quorumlog.runtime.cancellation import finish
 from quorumlog.types import Index, NodeId, RaftGroupId
 
@@ -67,7 +67,8 @@ class Opener:
         rng: random.Random,
         config: ReplicationConfig,
         pacer: CatchUpPacer,
-        place: FlushPlace,
+        flushes: FlushRunner,
+        work: Worklists,
         journal: Journal,
         timers: NodeTimers,
         disk_monitor: DiskLatencyMonitor,
@@ -76,7 +77,6 @@ class Opener:
         space: SpaceMonitor,
         on_event: Callable[[Replica, Event], None],
         on_damage: Callable[[Replica, Corrupt], None],
-        on_commit: Callable[[Replica], None],
         install: Callable[[Replica, StateSnapshot], None],
     ) -> None:
         """Nothing is opened any more if ``is_closing()`` is True.
@@ -93,17 +93,16 @@ class Opener:
         self._rng = rng
         self._config = config
         self._pacer = pacer
-        self._place = place
+        self._flushes = flushes
         self._journal = journal
         self._timers = timers
-        self._drains = Drains()
+        self._work = work
         self._disk_monitor = disk_monitor
         self._hard_state_executor = hard_state_executor
         self._is_closing = is_closing
         self._space = space
         self._on_event = on_event
         self._on_damage = on_damage
-        self._on_commit = on_commit
         self._install = install
 
     async def open(
@@ -212,6 +211,7 @@ class Opener:
         # its state begins where the log does.
         if opened.log.start_index > 1 and not has_state and not state_machine.needs_saved_state:
             saver.start_at(opened.log.origin, members)
+        opened.log.watch_space(self._space.reserve.note_low)
         # Other processes read the files of a node without a network.
         has_journal = not self._config.is_alone and self._journal.serves(group, spec.log_config)
         return Replica(
@@ -226,17 +226,16 @@ class Opener:
             config=self._config,
             clock=self._clock,
             executor=self._executor,
-            place=self._place,
+            flushes=self._flushes,
             journal=self._journal if has_journal else None,
             disk=self._disk_monitor,
             space=self._space,
             send=self._send,
             on_event=self._on_event,
             timers=self._timers,
-            drains=self._drains,
+            work=self._work,
             catch_up=partial(self._catch_up_of, spec, opened.removed_at),
             on_damage=self._on_damage,
-            on_commit=self._on_commit,
             hard_state_executor=self._hard_state_executor,
         )
 

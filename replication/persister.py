@@ -4,34 +4,43 @@ Raft lets a node promise only what it will still know after a crash. So a vote w
 which syncs term and vote (the *hard state*), and an acknowledgement waits for a *flush*, which
 syncs the new batches of the log.
 
-The driver of a replica hands over both with ``enqueue``, and then calls ``start``. When a write
-ends, the persister gives the messages that waited for it back to the driver, which sends them.
-
-While several groups of a node write, a round of the journal takes the place of a small flush
-(:mod:`quorumlog.replication.journal`). The driver sees no difference.
+The driver of a replica hands over both with ``enqueue``, and then calls ``start``, which saves. The
+pipeline flushes: with the journal while several groups of the node write, and otherwise by calling
+``flush``.
 """
 
 import asyncio
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from quorumlog.errors import DiskFull
+from quorumlog.log.config import FSYNC_INTERVAL
 from quorumlog.log.format.batch import Batch, Kind
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log
 from quorumlog.log.writing.flusher import Flushed
 from quorumlog.ports import Clock, Executor
 from quorumlog.replication.config import ReplicationConfig
-from quorumlog.replication.core.messages import Message
-from quorumlog.replication.disk_latency import DiskLatency
-from quorumlog.replication.flush_place import FlushPlace
-from quorumlog.replication.journal.journal import Journal
+from quorumlog.replication.flush_place import FlushRunner
 from quorumlog.replication.space_reserve import Purpose, SpaceReserve
-from quorumlog.types import METADATA_GROUP, NodeId, RaftGroupId
+from quorumlog.replication.worklists import Outgoing, Worklists
+from quorumlog.types import METADATA_GROUP, RaftGroupId
 
-Outgoing = tuple[NodeId, Message]
-"""A message with the node that is to receive it."""
+if TYPE_CHECKING:
+    from quorumlog.replication.replica import Replica
+
+TIMER_STEP_S: Final = 0.001
+"""uvloop rounds delays to milliseconds. A shorter timer would fire at once, again and again, until
+its time has come."""
+
+
+class SharedJournal(Protocol):
+    """What a persister tells the :class:`~quorumlog.replication.journal.journal.Journal`."""
+
+    def release(self, group: RaftGroupId, deferred: Sequence[Batch] = ()) -> None: ...
+
+    async def leave(self, group: RaftGroupId) -> None: ...
 
 
 class WriteListener(Protocol):
@@ -40,7 +49,7 @@ class WriteListener(Protocol):
 
     def hard_state_saved(self, messages: Sequence[Outgoing]) -> None: ...
 
-    def durable(self, messages: Sequence[Outgoing], flushed: Flushed | None) -> None: ...
+    def send(self, messages: Sequence[Outgoing]) -> None: ...
 
     def disk_full(self, error: DiskFull) -> None: ...
 
@@ -54,15 +63,61 @@ class Persister:
     one flush of the log or one round of the journal.
 
     A save does not wait for a flush, because a slow disk would delay votes by seconds. A flush
-    waits for a save, so that no batch is on disk before its term. Both run on an executor. A small
-    flush runs in the event loop if ``place`` allows it.
+    waits for a save, so that no batch is on disk before its term.
 
     Attributes:
+        messages: they wait for the next flush. A running one has taken its own with it.
+        is_saving: term and vote are not on disk yet. Until then this node cannot take part in an
+            election.
+        is_flushing: the log is being flushed, or belongs to a round of the journal.
+        needs_next_flush: there is more to flush when that has ended.
+        is_checkpoint_due: the next flush has to be one of the log itself, even if all batches are
+            durable.
+        slow_from_s: from when the running flush counts as slow, on the monotonic clock.
+        journal: None: every flush is one of the log itself.
+        is_in_journal: the journal keeps rounds for this log.
         full: the error of a full disk until the next attempt to write; otherwise None.
+        full_in_a_row: the number of such errors since the last flush that has succeeded.
         has_waiting_leader: the leader has a command for this replica that follows batches which are
             not written yet.
         is_only_member: this node leads the group, and has no other member to send batches to.
     """
+
+    # With 30 attributes or more, each object would get a large dictionary of its own.
+    __slots__ = (
+        "_clock",
+        "_config",
+        "_driver",
+        "_executor",
+        "_flush",
+        "_flush_messages",
+        "_flushes",
+        "_group",
+        "_hard_state",
+        "_hard_state_executor",
+        "_hard_state_file",
+        "_hard_state_messages",
+        "_is_save_refused",
+        "_log",
+        "_loop",
+        "_replica",
+        "_reserve",
+        "_saving",
+        "_sync_timer",
+        "_work",
+        "full",
+        "full_in_a_row",
+        "has_waiting_leader",
+        "is_checkpoint_due",
+        "is_flushing",
+        "is_in_journal",
+        "is_only_member",
+        "is_saving",
+        "journal",
+        "messages",
+        "needs_next_flush",
+        "slow_from_s",
+    )
 
     def __init__(
         self,
@@ -70,87 +125,64 @@ class Persister:
         log: Log,
         hard_state_file: HardStateFile,
         executor: Executor,
-        place: FlushPlace,
-        latency: DiskLatency,
+        flushes: FlushRunner,
         reserve: SpaceReserve,
         config: ReplicationConfig,
         clock: Clock,
         driver: WriteListener,
+        work: Worklists,
+        replica: "Replica",
         hard_state_executor: Executor | None = None,
-        journal: Journal | None = None,
+        journal: SharedJournal | None = None,
         group: RaftGroupId = METADATA_GROUP,
     ) -> None:
         """``hard_state_executor`` saves term and vote; None: ``executor`` does. ``journal`` knows
-        the log as ``group``; None: every flush is one of the log itself."""
-        self.group = group
+        the log as ``group``. Each flush that succeeds is added to ``work`` for ``replica``."""
+        self.messages: list[Outgoing] = []
+        self.is_saving = False
+        self.is_flushing = False
+        self.needs_next_flush = False
+        self.is_checkpoint_due = False
+        self.slow_from_s = 0.0
+        self.journal = journal
+        self.is_in_journal = False
         self.full: DiskFull | None = None
+        self.full_in_a_row = 0
         self.has_waiting_leader = False
         self.is_only_member = False
+        self._group = group
         self._log = log
         self._hard_state_file = hard_state_file
         self._executor = executor
         self._hard_state_executor = hard_state_executor or executor
-        self._place = place
-        self._latency = latency
+        self._flushes = flushes
         self._reserve = reserve
         self._config = config
         self._clock = clock
         self._driver = driver
+        self._work = work
+        self._replica = replica
+        self._loop = asyncio.get_running_loop()
         self._hard_state: HardState | None = None
         """Term and vote that wait for the next save."""
         self._hard_state_messages: list[Outgoing] = []
         """They wait for the next save."""
-        self._messages: list[Outgoing] = []
-        """They wait for the next flush. A running write has taken its own messages with it."""
         self._saving: asyncio.Future[Any] | None = None
         self._is_save_refused = False
         """There was no space for term and vote. That is rare, because the file already exists."""
-        self._loop = asyncio.get_running_loop()
         self._flush: asyncio.Future[Any] | None = None
-        self._scheduled_flush: asyncio.Handle | None = None
-        self._slow_from_s = 0.0
-        """From when the running flush counts as slow, on the monotonic clock."""
-        self._journal = journal
-        self._is_in_round = False
-        """It has joined a round of the journal, which has not ended."""
-        self._round_messages: list[Outgoing] = []
-        """They wait for that round, which has taken their batches."""
-        self._is_checkpoint_due = False
-        """The next flush has to be one of the log itself, even if all batches are durable."""
-        self._is_fenced = False
-
-    @property
-    def sync_due_s(self) -> float | None:
-        """When, on the monotonic clock, :meth:`start` has to be called for a flush that is due by
-        time."""
-        due_s = self._log.sync_due_s
-        return due_s if due_s is not None and self._may_flush() else None
-
-    @property
-    def is_saving(self) -> bool:
-        """Whether term and vote are not on disk yet. Until then this node cannot take part in an
-        election."""
-        return self._hard_state is not None or self._saving is not None
-
-    def _may_flush(self) -> bool:
-        """No flush starts during another flush, a round or a save, or before the next attempt on a
-        full disk."""
-        return (
-            not self._is_in_round
-            and self._flush is None
-            and self._scheduled_flush is None
-            and self._hard_state is None
-            and self._saving is None
-            and self.full is None
-        )
+        """The flush of the log itself, while it runs on the executor."""
+        self._flush_messages: list[Outgoing] = []
+        """They wait for the running flush of the log itself."""
+        self._sync_timer: asyncio.TimerHandle | None = None
 
     def take_slow_flush(self) -> bool:
         """Whether a flush has been in progress for ``slow_disk_s``. True again after each further
         period."""
         now = self._clock.monotonic_s()
-        if (self._flush is None and not self._is_in_round) or now < self._slow_from_s:
+        if not self.is_flushing or now < self.slow_from_s:
             return False
-        self._slow_from_s = now + self._config.slow_disk_s
+        self.slow_from_s = now + self._config.slow_disk_s
         return True
 
     def enqueue(
@@ -165,115 +197,86 @@ class Persister:
         or hanging disk holds back too many messages, the oldest ones are dropped.
         """
         if hard_state is not None:
-            self._hard_state = hard_state
-        self._messages += messages
+            self._hard_state, self.is_saving = hard_state, True
+        self.messages += messages
         self._hard_state_messages += hard_state_messages
         limit = self._config.max_waiting_messages
-        if len(self._messages) > limit or len(self._hard_state_messages) > limit:
-            del self._messages[:-limit], self._hard_state_messages[:-limit]
+        del self.messages[:-limit], self._hard_state_messages[:-limit]
 
-    def start(self) -> None:
-        """Start a save and a flush if there is anything to write. Send messages that wait for
-        neither."""
+    def start(self) -> bool:
+        """Start a save or a checkpoint if one is due, and release the messages that wait for
+        nothing. Returns whether the log has to be flushed."""
         if self._hard_state is not None:
             if self._saving is None and not self._is_save_refused:
                 self._save()
         elif self._saving is None and self._hard_state_messages:
             messages, self._hard_state_messages = self._hard_state_messages, []
-            self._driver.durable(messages, None)
-        if not self._may_flush():
-            return
-        if self._is_checkpoint_due:
-            self._flush_on_executor()
-        elif not self._log.dirty:
-            if not self._messages:
-                return
-            messages, self._messages = self._messages, []
-            self._driver.durable(messages, None)
-        elif self._join_round():
-            return
-        elif self._can_flush_in_loop():
-            # In the next turn of the event loop, so that the messages of this one are sent first.
-            self._scheduled_flush = self._loop.call_soon(self._run_scheduled_flush)
+            self._driver.send(messages)
+        if self.is_saving or self.full is not None:
+            return False
+        if self.is_flushing:
+            return bool(self.messages) or self.is_checkpoint_due or self._log.dirty
+        if self.is_checkpoint_due:
+            self.flush()
+        elif self._log.dirty:
+            return True
         else:
-            self._flush_on_executor()
+            self._release()
+        return False
 
-    def flush_at_once(self) -> bool:
-        """Flush now if the event loop may do it, and no message should be sent first: on a follower
-        whose response waits for the flush, and on the only member of a group.
-
-        Returns whether it has flushed. The driver is not told that the disk is idle.
-        """
-        return (
-            (self.is_only_member or bool(self._messages))
-            and not self._hard_state_messages
-            and self._may_flush()
-            and not self._is_checkpoint_due
-            and self._log.dirty  # not for batches that the journal has
-            and not self._join_round()
-            and self._can_flush_in_loop()
-            and self._flush_in_loop()
+    def flush(self) -> None:
+        """Flush the log itself, if it needs that. No save or flush is in progress, and the disk is
+        not known to be full."""
+        log = self._log
+        batches = log.small_flush_batches
+        if not (batches or self.is_checkpoint_due or log.dirty):
+            self._release()
+            return
+        messages, self.messages = self.messages, []
+        self.is_flushing, self._flush_messages = True, messages
+        self.slow_from_s = self._clock.monotonic_s() + self._config.slow_disk_s
+        self._flush = self._flushes.run(
+            partial(self._reserve.covering, log.flush, self._purpose),
+            self._flush_ended,
+            self._executor,
+            # With other members, the event loop has their messages to handle meanwhile.
+            is_small=not self.is_checkpoint_due
+            and (batches == 1 or (batches > 1 and self.is_only_member)),
+            log=log,
+            follows_itself=self.is_only_member,
         )
 
+    def _release(self) -> None:
+        """The log needs no flush now."""
+        self._await_interval()
+        if self.messages:
+            messages, self.messages = self.messages, []
+            self._driver.send(messages)
+
     # -- the journal ---------------------------------------------------------------------------
-
-    def _join_round(self) -> bool:
-        """Leave the new batches to the journal, if it takes them."""
-        if self._journal is None or not self._may_defer():
-            return False
-        now = self._clock.monotonic_s()
-        self._slow_from_s = now + self._config.slow_disk_s
-        self._is_in_round = self._journal.join(self, now)
-        return self._is_in_round
-
-    def _may_defer(self) -> bool:
-        limits = self._config.journal
-        return self._log.deferral.is_possible(limits.max_append_bytes, limits.max_deferred_bytes)
-
-    def batches_for_round(self) -> Sequence[Batch]:
-        """The round begins. Returns the batches that are not durable, or none if they have to wait
-        for a save or need a flush of the log by now."""
-        if self._hard_state is not None or self._saving is not None or not self._may_defer():
-            return ()
-        deferral = self._log.deferral
-        if self._journal is not None and deferral.needs_space:
-            self._journal.preallocator.request(deferral)
-        self._round_messages, self._messages = self._messages, []
-        return deferral.begin()
-
-    def round_ended(self, *, is_durable: bool) -> None:
-        """The round has made the batches durable. Or it has failed, or gone without them."""
-        self._is_in_round = False
-        messages, self._round_messages = self._round_messages, []
-        if is_durable:
-            self.has_waiting_leader = False
-            self._driver.durable(messages, self._log.deferral.confirm())
-        else:
-            self._messages[:0] = messages
-        if self._is_fenced:
-            self._leave_journal()
-        self._driver.disk_idle()
 
     async def checkpoint(self) -> None:
         """Flush the log as soon as possible, so that it does not need the journal any more. Waits
         for that flush if it can start now."""
-        self._is_checkpoint_due = True
+        self.is_checkpoint_due = True
         self._driver.disk_idle()
         if self._flush is not None:
             await asyncio.wait([self._flush])
 
     def fence(self) -> None:
-        """The replica is fenced, so it makes no checkpoint any more."""
-        self._is_fenced = True
-        if not self._is_in_round:
+        """The replica is fenced, so it flushes nothing any more. Called again at the end of a round
+        of the journal that has its batches."""
+        if self._sync_timer is not None:
+            self._sync_timer.cancel()
+        if self._flush is not None or not self.is_flushing:
             self._leave_journal()
 
     def _leave_journal(self) -> None:
         """Let the journal keep the batches that the segments lack. Only once, because the group may
         have another replica later."""
-        journal, self._journal = self._journal, None
+        journal, self.journal = self.journal, None
         if journal is not None:
-            journal.release(self.group, self._log.deferral.deferred())
+            journal.release(self._group, self._log.deferral.deferred())
 
     # -- saves and flushes ---------------------------------------------------------------------
 
@@ -286,7 +289,7 @@ class Persister:
 
         def ended(done: "asyncio.Future[Any]") -> None:
             self._saving = None
-            self._latency.ended(began, self._clock.monotonic_s())
+            self._flushes.latency.ended(began, self._clock.monotonic_s())
             if done.cancelled():
                 return
             error = done.exception()
@@ -302,10 +305,11 @@ class Persister:
             elif error is not None:
                 raise error
             else:
+                self.is_saving = self._hard_state is not None
                 self._driver.hard_state_saved(messages)
                 self._driver.disk_idle()
 
-        began = self._latency.began(self._clock.monotonic_s())
+        began = self._flushes.latency.began(self._clock.monotonic_s())
         self._saving = asyncio.ensure_future(
             self._hard_state_executor.run(
                 partial(self._reserve.covering, partial(self._hard_state_file.save, hard_state))
@@ -321,82 +325,41 @@ class Persister:
         is_before_commands = self.has_waiting_leader or len(kinds) > 1
         return Purpose.RECORDS_BEFORE_COMMANDS if is_before_commands else Purpose.RECORDS
 
-    def _flush_log(self) -> Flushed:
-        flushed = self._reserve.covering(self._log.flush, self._purpose)
-        if self._log.is_space_short:
-            self._reserve.note_low()
-        return flushed
+    def _flush_ended(self, outcome: Flushed | Exception) -> None:
+        was_on_executor = self._flush is not None
+        self._flush, self.is_flushing = None, False
+        messages, self._flush_messages = self._flush_messages, []
+        if isinstance(outcome, DiskFull):
+            # No message was sent that relies on these batches. The next flush writes them.
+            self.messages[:0] = messages
+            self._wait_for_space(outcome)
+        elif isinstance(outcome, Exception):
+            self._driver.disk_failed(outcome)
+        else:
+            self.has_waiting_leader = self.is_checkpoint_due = False
+            self.full_in_a_row = 0
+            if self.is_in_journal and self.journal is not None:
+                self.journal.release(self._group)
+                self.is_in_journal = False
+            # The log may have been truncated after the flush had ended. Another batch with the same
+            # index and term may have replaced the one that was written, and is not flushed yet.
+            is_stale = was_on_executor and outcome.last_index > self._log.durable_index
+            if self._log.config.fsync == FSYNC_INTERVAL:
+                self._await_interval()
+            self._work.durable.append((self._replica, None if is_stale else outcome, messages))
+            if not self._work.is_running:
+                self._work.finish()
 
-    def _is_flush_small(self) -> bool:
-        """With other members, several batches go to the executor, because the event loop has their
-        messages to handle meanwhile."""
-        batches = self._log.small_flush_batches
-        return batches == 1 or (batches > 1 and self.is_only_member)
+    def _await_interval(self) -> None:
+        """With ``fsync=interval``, set a timer for the sync of what was written."""
+        due_s = self._log.sync_due_s
+        if due_s is not None and self._sync_timer is None:
+            delay_s = max(due_s - self._clock.monotonic_s(), TIMER_STEP_S)
+            self._sync_timer = self._loop.call_later(delay_s, self._interval_ended)
 
-    def _can_flush_in_loop(self) -> bool:
-        unreplicated_log = self._log if self.is_only_member else None
-        return self._is_flush_small() and self._place.allows_loop(
-            self._clock.monotonic_s(), unreplicated_log
-        )
-
-    def _run_scheduled_flush(self) -> None:
-        self._scheduled_flush = None
-        if self.is_saving:
-            # A new term has arrived. The flush has to wait for it.
-            return
-        if not self._can_flush_in_loop():
-            # More batches have arrived, or another group has started a flush.
-            self._flush_on_executor()
-        elif self._flush_in_loop():
-            self._driver.disk_idle()
-
-    def _flush_in_loop(self) -> bool:
-        """Returns whether the flush has succeeded."""
-        messages, self._messages = self._messages, []
-        began_s = self._clock.monotonic_s()
-        flushed: Flushed | None = None
-        error: Exception | None = None
-        try:
-            flushed = self._flush_log()
-        except Exception as caught:
-            error = caught
-        ended_s = self._clock.monotonic_s()
-        # First, because the leader waits for the messages.
-        self._flush_ended(flushed, error, messages)
-        self._place.done_in_loop(began_s, ended_s, self._log)
-        self._latency.record(ended_s - began_s, ended_s)
-        return error is None
-
-    def _flush_on_executor(self) -> None:
-        messages, self._messages = self._messages, []
-        is_small = self._is_flush_small()
-        took_s: float | None = None
-
-        def flush() -> Flushed:
-            nonlocal took_s
-            began_s = self._clock.monotonic_s()
-            flushed = self._flush_log()
-            took_s = self._clock.monotonic_s() - began_s
-            return flushed
-
-        def ended(done: "asyncio.Future[Any]") -> None:
-            self._flush = None
-            now = self._clock.monotonic_s()
-            self._latency.ended(began, now)
-            self._place.done_on_executor(took_s if is_small else None, now)
-            if not done.cancelled():
-                error = done.exception()
-                flushed = done.result() if error is None else None
-                self._flush_ended(flushed, error, messages)
-                if error is None:
-                    self._driver.disk_idle()
-
-        now = self._clock.monotonic_s()
-        self._slow_from_s = now + self._config.slow_disk_s
-        began = self._latency.began(now)
-        self._place.given_to_executor()
-        self._flush = asyncio.ensure_future(self._executor.run(flush))
-        self._flush.add_done_callback(ended)
+    def _interval_ended(self) -> None:
+        self._sync_timer = None
+        self._driver.disk_idle()
 
     async def close(self, *, usable: bool) -> None:
         """Wait for writes in progress, write pending data if ``usable``, and close the files.
@@ -404,14 +367,13 @@ class Persister:
         Raises:
             DiskFull, LogFenced: the files are closed all the same.
         """
-        if self._scheduled_flush is not None:
-            self._scheduled_flush.cancel()
-            self._scheduled_flush = None
-        if self._journal is not None and self._is_in_round:
-            await self._journal.leave(self)
+        if self.journal is not None and self.is_flushing and self._flush is None:
+            await self.journal.leave(self._group)
         under_way = [write for write in (self._saving, self._flush) if write is not None]
         if under_way:
             await asyncio.wait(under_way)
+        if self._sync_timer is not None:
+            self._sync_timer.cancel()
         try:
             await self._executor.run(lambda: self._close_files(usable))
         finally:
@@ -428,35 +390,11 @@ class Persister:
             # No batch may be on disk before its term. Otherwise the hard state would look lost.
             self._log.abandon()
 
-    def _flush_ended(
-        self,
-        flushed: Flushed | None,
-        error: BaseException | None,
-        messages: list[Outgoing],
-    ) -> None:
-        """A flush ended. ``messages`` waited for it."""
-        if error is None:
-            self.has_waiting_leader = self._is_checkpoint_due = False
-            if self._journal is not None:
-                self._journal.release(self.group)
-            if flushed is not None and flushed.last_index > self._log.durable_index:
-                # The log was truncated after the flush had ended. Another batch with the same index
-                # and term may have replaced the one that was written, and is not flushed yet.
-                flushed = None
-            self._driver.durable(messages, flushed)
-        elif isinstance(error, DiskFull):
-            # No message was sent that relies on these batches. The next flush writes them.
-            self._messages[:0] = messages
-            self._wait_for_space(error)
-        elif isinstance(error, Exception):
-            self._driver.disk_failed(error)
-        else:
-            raise error
-
     def _wait_for_space(self, error: DiskFull) -> None:
         is_known = self.full is not None
         self.full = error
         if not is_known:
+            self.full_in_a_row += 1
             self._loop.call_later(self._config.disk_full_retry_s, self._retry)
             self._driver.disk_full(error)
 

@@ -29,23 +29,20 @@ class Proposals:
     because another leader may replace it.
 
     Attributes:
+        waiting: the proposals, read-only.
         pending_bytes: the size of their batches. The replica refuses proposals above a limit.
     """
 
     def __init__(self) -> None:
         self.pending_bytes = 0
-        self._waiting: deque[_Proposal] = deque()
-
-    @property
-    def is_empty(self) -> bool:
-        return not self._waiting
+        self.waiting: deque[_Proposal] = deque()
 
     def add(self, batch: Batch) -> "asyncio.Future[Any]":
         """Add the proposal ``batch``. The future may be ignored, even if it fails."""
         outcome: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         header = batch.header
         size_bytes = HEADER_SIZE + header.body_length
-        self._waiting.append((header.index, header.term, size_bytes, outcome))
+        self.waiting.append((header.index, header.term, size_bytes, outcome))
         self.pending_bytes += size_bytes
         return outcome
 
@@ -56,7 +53,7 @@ class Proposals:
         For example, a producer's retry of a batch that is appended but not committed waits here for
         the original. None means that all proposals through ``index`` have ended.
         """
-        waiting = self._waiting
+        waiting = self.waiting
         after = bisect_right(waiting, index, key=itemgetter(0))
         if after == 0:
             return None
@@ -72,7 +69,7 @@ class Proposals:
 
     def committed(self, header: BatchHeader, result: object) -> None:
         """The batch with ``header`` was committed and applied, with ``result``."""
-        waiting = self._waiting
+        waiting = self.waiting
         while waiting and waiting[0][0] <= header.index:
             index, term, size_bytes, outcome = waiting.popleft()
             self.pending_bytes -= size_bytes
@@ -86,7 +83,7 @@ class Proposals:
 
     def fail(self, error: Exception) -> None:
         """Fail all proposals, because their outcome will not be known here."""
-        waiting, self._waiting = self._waiting, deque()
+        waiting, self.waiting = self.waiting, deque()
         self.pending_bytes = 0
         for *_, outcome in waiting:
             if not outcome.done():

@@ -1,8 +1,9 @@
 """One Raft group on this node: the interface that the rest of the node uses.
 
 Everything here runs in the event loop, as plain calls. Inputs (a message, a proposal) go to the
-:class:`RaftCore` at once. :class:`CoreDriver` handles its outputs, and :class:`Applier` the
-committed batches. Every failure in any of them ends in :meth:`Replica._fence`.
+:class:`RaftCore` at once. The node's pipeline (``pipeline.py``) does the rest, with the replica's
+``driver``, ``persister`` and ``applier``. Every failure in any of them ends in
+:meth:`Replica._fence`.
 """
 
 import asyncio
@@ -19,7 +20,6 @@ from quorumlog.errors import (
     NotLeader,
     OutcomeUnknown,
     Overloaded,
-    ProtocolError,
     Unavailable,
 )
 from quorumlog.log.format.batch import HEADER_SIZE, Batch, Draft
@@ -33,11 +33,9 @@ from quorumlog.replication.catch_up.catch_up import CatchUp
 from quorumlog.replication.catch_up.generations import Admission, admission_of, first_index_in
 from quorumlog.replication.catch_up.outdated import OutdatedReplica, is_from_outdated, is_outdated
 from quorumlog.replication.config import ReplicationConfig
-from quorumlog.replication.core.leadership import Responses
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import (
     AppendRequest,
-    AppendResponse,
     Message,
     TimeoutNow,
     VoteRequest,
@@ -51,15 +49,16 @@ from quorumlog.replication.core.ready import (
     Unquiesced,
 )
 from quorumlog.replication.disk_latency import DiskLatencyMonitor
-from quorumlog.replication.driver import CoreDriver, Drains
-from quorumlog.replication.flush_place import FlushPlace
-from quorumlog.replication.journal.journal import Journal
+from quorumlog.replication.driver import CoreDriver
+from quorumlog.replication.flush_place import FlushRunner
+from quorumlog.replication.persister import SharedJournal
 from quorumlog.replication.proposals import Proposals
 from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.state_machine import StateMachine
 from quorumlog.replication.trimmer import Trimmer
-from quorumlog.replication.wire import decode, encode
+from quorumlog.replication.wire import encode
+from quorumlog.replication.worklists import Worklists
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import Index, NodeId, RaftGroupId, Term
@@ -77,8 +76,6 @@ class NodeTimers(Protocol):
 
     def watch(self, replica: "Replica") -> None: ...
 
-    def committed(self, replica: "Replica") -> None: ...
-
 
 class Replica:
     """This node's copy of one Raft group: its log, its Raft core and its state machine.
@@ -87,6 +84,43 @@ class Replica:
     that leaves its state unknown, such as a failed fsync. It then takes no further part in its
     group.
     """
+
+    # With 30 attributes or more, each object would get a large dictionary of its own.
+    __slots__ = (
+        "__dict__",
+        "__weakref__",
+        "_barriers",
+        "_catch_up",
+        "_clock",
+        "_closed",
+        "_closing",
+        "_config",
+        "_on_damage",
+        "_on_event",
+        "_outdated_peer",
+        "_proposals",
+        "_saver",
+        "_send",
+        "_space",
+        "_timers",
+        "_urgent_index",
+        "_work",
+        "applier",
+        "core",
+        "declines_leadership",
+        "driver",
+        "failure",
+        "group",
+        "hard_state_file",
+        "high_watermark",
+        "log",
+        "persister",
+        "set_aside",
+        "start_empty",
+        "state_machine",
+        "takes_part",
+        "trimmer",
+    )
 
     def __init__(
         self,
@@ -102,17 +136,16 @@ class Replica:
         config: ReplicationConfig,
         clock: Clock,
         executor: Executor,
-        place: FlushPlace,
-        journal: Journal | None,
+        flushes: FlushRunner,
+        journal: SharedJournal | None,
         disk: DiskLatencyMonitor,
         space: SpaceMonitor,
         send: Callable[[NodeId, RaftGroupId, bytes], None],
         on_event: Callable[["Replica", Event], None],
         timers: NodeTimers,
-        drains: Drains,
+        work: Worklists,
         catch_up: Callable[["Replica"], CatchUp],
         on_damage: Callable[["Replica", Corrupt], None],
-        on_commit: Callable[["Replica"], None],
         hard_state_executor: Executor | None = None,
     ) -> None:
         """``state_machine`` has the state of ``restored``, or none yet.
@@ -121,7 +154,6 @@ class Replica:
             pending_state: a state of a later batch. Nothing is applied before the log has passed
                 it.
             on_damage: called if this replica is fenced because its log is corrupt.
-            on_commit: called when the commit index has advanced.
         """
         self.group = group
         self.core = core
@@ -147,7 +179,7 @@ class Replica:
         self._on_event = on_event
         self._timers = timers
         self._on_damage = on_damage
-        self._on_commit = on_commit
+        self._work = work
         self._space = space
         self._urgent_index = Index(0)
         """The index of the newest proposal that may use the reserve."""
@@ -155,31 +187,31 @@ class Replica:
         self._closing: asyncio.Task[None] | None = None
         self._proposals = Proposals()
         self._barriers = Barriers()
-        self._driver = CoreDriver(
+        self.driver = CoreDriver(
             self,
             hard_state_file=hard_state_file,
             config=config,
             clock=clock,
             executor=executor,
-            place=place,
+            flushes=flushes,
             journal=journal,
             disk=disk,
             space=space,
-            send=send,
             timeout_slack_s=timers.timeout_slack_s,
-            drains=drains,
+            work=work,
             hard_state_executor=hard_state_executor,
         )
+        self.persister = self.driver.persister
         self.trimmer = Trimmer(
             log=log,
             core=core,
             state_machine=state_machine,
             saver=saver,
             executor=executor,
-            wake=self._driver.schedule_drain,
+            wake=self.driver.schedule_drain,
             failed=self._fence,
         )
-        self._applier = Applier(
+        self.applier = Applier(
             group=group,
             core=core,
             log=log,
@@ -191,21 +223,21 @@ class Replica:
             proposals=self._proposals,
             barriers=self._barriers,
             chunk_bytes=config.apply_chunk_bytes,
-            wake=self._driver.schedule_drain,
+            wake=self.driver.schedule_drain,
             failed=self._fence,
         )
-        self.high_watermark = self._applier.high_watermark
+        self.high_watermark = self.applier.high_watermark
         self._catch_up = catch_up(self)
         if pending_state is None:
-            self._driver.guarded(self.trimmer.apply_log_start)
-        self._driver.schedule_drain()
+            self.driver.guarded(self.trimmer.apply_log_start)
+        self.driver.schedule_drain()
 
     # -- what is known here --------------------------------------------------------------------
 
     @property
     def applied_index(self) -> Index:
         """The state machine has applied everything through here."""
-        return self._applier.applied_index
+        return self.applier.applied_index
 
     @property
     def pending_state(self) -> StateSnapshot | None:
@@ -213,21 +245,20 @@ class Replica:
 
         Until then this replica has no state, and no records that can be read.
         """
-        return self._applier.pending_state
+        return self.applier.pending_state
 
     @property
     def restored_index(self) -> Index:
         """The index of the saved state that it started with. Configurations up to it have no
         index."""
-        return self._applier.restored_index
+        return self.applier.restored_index
 
     @property
     def serving(self) -> bool:
         """This node leads, and has applied everything that was committed before its term."""
         core = self.core
-        return (
-            core.role is Role.LEADER and self._applier.serving_term == core.term and self.takes_part
-        )
+        is_leader = core.leadership is not None
+        return is_leader and self.applier.serving_term == core.term and self.takes_part
 
     @property
     def transferring(self) -> bool:
@@ -304,7 +335,7 @@ class Replica:
     def expect_command(self) -> None:
         """The leader has a command for this replica that follows batches which are not on disk
         yet."""
-        self._driver.persister.has_waiting_leader = True
+        self.persister.has_waiting_leader = True
 
     def propose(self, draft: Draft, *, uses_reserve: bool = False) -> "asyncio.Future[Any]":
         """Append ``draft`` to the group's log. The future returns the result of the state machine.
@@ -377,40 +408,33 @@ class Replica:
         if core.has_unfinished_work and not was_watched:
             self._timers.watch(self)
         if core.has_outputs or not barrier.done():
-            self._driver.schedule_drain()
+            self.driver.schedule_drain()
         return barrier
 
     def campaign(self) -> None:
         """Start an election, unless a vote is being saved: that election has only begun."""
-        if self.takes_part and not self._driver.persister.is_saving:
-            self._driver.update_delays()
+        if self.takes_part and not self.persister.is_saving:
+            self.driver.update_delays()
             campaign = self.core.campaign_alone if self._config.is_alone else self.core.campaign
             campaign(self._clock.monotonic_s())
-            self._driver.schedule_drain()
+            self.driver.schedule_drain()
 
     def expect_campaign(self, late_s: float = 0.0) -> None:
         """Delay the first election of this replica by ``late_s``, and more if the disk is slow."""
-        self._driver.update_delays()
+        self.driver.update_delays()
         self.core.expect_campaign(late_s)
 
     def transfer_leadership(self, target: NodeId) -> None:
         self._check_accepts(uses_reserve=True)
-        self._driver.transfer_leadership(target)
+        self.driver.transfer_leadership(target)
 
     def give_up_leadership(self) -> None:
         """Transfer leadership, if this node leads and another voter can take over."""
         if self.takes_part:
-            self._driver.give_up_leadership()
+            self.driver.give_up_leadership()
 
-    def receive(self, sender: NodeId, payload: memoryview) -> None:
-        """Handle a message of Raft."""
-        if not self.takes_part:
-            return
-        try:
-            message = decode(payload)
-        except ProtocolError as error:
-            _log.warning("peer_message_refused", group=self.group, peer=sender, error=str(error))
-            return
+    def receive(self, sender: NodeId, message: Message) -> None:
+        """Handle any message of Raft. The replica takes part."""
         if message.term != self.core.term and not self._admits(message):
             return
         if isinstance(message, TimeoutNow) and (self._space.is_low or self.declines_leadership()):
@@ -431,11 +455,7 @@ class Replica:
         except Exception as error:
             self._fence(error)
             return
-        if not (isinstance(message, AppendResponse) and message.success):
-            self._driver.schedule_drain()
-        # The acknowledgement of a batch that is committed already usually leaves nothing to do.
-        elif core.commit_index > commit_index or core.has_outputs:
-            self._driver.drain_after_response()
+        self.driver.schedule_drain()
 
     def _admits(self, message: Message) -> bool:
         """The fence between the generations of a recovered group."""
@@ -471,14 +491,8 @@ class Replica:
     def receive_catch_up(self, sender: NodeId, payload: memoryview) -> None:
         """Handle a message of :mod:`quorumlog.replication.catch_up.messages`."""
         if self.takes_part:
-            self._driver.guarded(self._catch_up.receive, sender, payload)
-            self._driver.schedule_drain()
-
-    def commit_noticed(self, term: Term, commit_index: Index) -> None:
-        """Handle a commit notice; see :meth:`RaftCore.commit_noticed`."""
-        if self.takes_part:
-            self.core.commit_noticed(term, commit_index)
-            self._driver.drain_after_response()
+            self.driver.guarded(self._catch_up.receive, sender, payload)
+            self.driver.schedule_drain()
 
     def quiesce_follower(self, leader: NodeId, term: Term, commit_index: Index) -> bool:
         """Quiesce the core if it agrees; see :meth:`RaftCore.quiesce_follower`."""
@@ -486,34 +500,25 @@ class Replica:
             return False
         is_quiesced = self.core.quiesce_follower(leader, term, commit_index)
         if self.core.commit_index > self.applied_index:
-            self._driver.schedule_drain()
+            self.driver.schedule_drain()
         return is_quiesced
-
-    def check_progress(self, now: float, slack_s: float) -> Responses:
-        """What the timer of an active leader does; see :meth:`RaftCore.check_progress`."""
-        responses = self.core.check_progress(now, slack_s)
-        if responses >= Responses.OVERDUE:
-            self._driver.schedule_drain()
-        if self.core.has_unfinished_work:
-            self._driver.check_disk()
-        return responses
 
     def unquiesce(self, last_contact_at: float | None) -> None:
         """End the quiescence of the core; see :meth:`RaftCore.unquiesce`."""
         if self.takes_part:
-            self._driver.guarded(self.core.unquiesce, self._clock.monotonic_s(), last_contact_at)
-            self._driver.schedule_drain()
+            self.driver.guarded(self.core.unquiesce, self._clock.monotonic_s(), last_contact_at)
+            self.driver.schedule_drain()
 
     def feed(self, peer: NodeId, batches: Sequence[Batch]) -> None:
         """Send ``batches`` to ``peer``, for which they were read from disk."""
         if self.takes_part:
-            self._driver.guarded(self.core.feed, peer, batches)
-            self._driver.schedule_drain()
+            self.driver.guarded(self.core.feed, peer, batches)
+            self.driver.schedule_drain()
 
     def save_hard_state(self) -> None:
         """Save term and vote again, because their file is gone."""
-        self._driver.persister.enqueue(HardState(self.core.term, self.core.vote), ())
-        self._driver.schedule_drain()
+        self.persister.enqueue(HardState(self.core.term, self.core.vote), ())
+        self.driver.schedule_drain()
 
     def fail(self, error: Exception) -> None:
         """A part of this replica found an error after which it must not continue."""
@@ -537,7 +542,7 @@ class Replica:
         return self._closing
 
     async def _close(self) -> None:
-        self._driver.stop()
+        self.driver.stop()
         self._proposals.fail(OutcomeUnknown("the log was closed before the batch was committed"))
         # The state machine may continue in another replica.
         self.state_machine.leadership_lost()
@@ -546,7 +551,7 @@ class Replica:
         await self._catch_up.close()
         await self.trimmer.close()
         await self._saver.close()
-        await self._driver.persister.close(usable=self.failure is None)
+        await self.persister.close(usable=self.failure is None)
         if self.failure is None:
             await self._saver.save_at_close()
 
@@ -563,7 +568,7 @@ class Replica:
         if self._config.is_read_only:
             raise Overloaded("the logs are open for reading only")
         if not uses_reserve:
-            full = self._driver.persister.full
+            full = self.persister.full
             if full is not None:
                 raise DiskFull(str(full)) from full
             reserve = self._space.reserve
@@ -574,9 +579,9 @@ class Replica:
                     "the disk is nearly full: no records are accepted until retention deletes old "
                     "ones, or space is freed"
                 )
-        if not self.serving:
+        if self.core.leadership is None or self.applier.serving_term != self.core.term:
             raise NotLeader()
-        if size_bytes is not None:
+        if size_bytes is not None and self._proposals.pending_bytes:
             self._check_pending(size_bytes)
 
     def _check_pending(self, size_bytes: int) -> None:
@@ -588,24 +593,30 @@ class Replica:
             )
 
     def _append(self, proposal: Draft | Members) -> "asyncio.Future[Any]":
-        was_watched = self.core.has_unfinished_work
+        core, work = self.core, self._work
+        was_watched = core.has_unfinished_work
         try:
             wall_ms, now = self._clock.wall_ms(), self._clock.monotonic_s()
             if isinstance(proposal, Draft):
-                (batch,) = self.core.append_entry((proposal,), wall_ms, now)
+                (batch,) = core.append_entry((proposal,), wall_ms, now)
             else:
-                batch = self.core.begin_members_change(proposal, wall_ms, now)
+                batch = core.begin_members_change(proposal, wall_ms, now)
         except (Unavailable, InvalidArgument):
-            self._driver.schedule_drain()  # the core may have been unquiesced
+            self.driver.schedule_drain()  # the core may have been unquiesced
             raise
         except Exception as error:
             self._fence(error)
             raise _fenced(error) from error
-        if self.core.has_unfinished_work and not was_watched:
+        if core.has_unfinished_work and not was_watched:
             self._timers.watch(self)
         outcome = self._proposals.add(batch)
         self.state_machine.appended(batch.header)
-        self._driver.schedule_drain()
+        if core.outbox.events or not (core.quiesced or core.leads_alone):
+            work.to_drive[self] = None
+        else:
+            work.to_send[self] = work.to_sync[self] = None
+        if not work.is_awake:
+            work.wake()
         return outcome
 
     # -- called by the driver ------------------------------------------------------------------
@@ -618,8 +629,9 @@ class Replica:
             return  # nothing else in the node needs it
         if isinstance(event, SteppedDown):
             # Batches that were committed at the same moment have a known outcome.
-            self._applier.apply()
-            self._on_commit(self)
+            self.applier.apply()
+            self._work.committed[self] = None
+            self._work.wake()
             self._proposals.fail(
                 OutcomeUnknown("the leader was deposed before the batch was committed")
             )
@@ -633,11 +645,13 @@ class Replica:
     def outputs_handled(self) -> None:
         """The driver has sent and saved everything. Committed batches may be applied."""
         core = self.core
-        if core.commit_index > self._applier.applied_index:
-            self._on_commit(self)
+        if core.commit_index > self.applier.applied_index:
+            self._work.committed[self] = None
             if core.replicates_quiesced:
-                self._timers.committed(self)
-        self._applier.advance()
+                self._work.to_notify[self] = None
+            self._work.wake()
+        if core.commit_index > self.applier.applied_index or self.pending_state is not None:
+            self.applier.apply()
         if not core.quiesced or core.leadership is not None:
             self._catch_up.poll()  # a quiesced follower neither recovers nor sends anything
 
@@ -652,8 +666,8 @@ class Replica:
         self.takes_part = False
         fenced = _fenced(error)
         _log.error("replica_fenced", group=self.group, error=_reason_of(error), exc_info=error)
-        self._driver.cancel_timer()
-        self._driver.persister.fence()
+        self.driver.cancel_timer()
+        self.persister.fence()
         self._proposals.fail(OutcomeUnknown(str(fenced)))
         self._barriers.fail(fenced)
         self.state_machine.leadership_lost()

@@ -11,14 +11,14 @@ from another replica and is ahead of the log, and takes effect when the log has 
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError, StorageError
-from quorumlog.log.format.batch import HEADER_SIZE, Batch, BatchHeader, Kind, size_of
+from quorumlog.log.format.batch import Batch, BatchHeader
 from quorumlog.log.log import Log
 from quorumlog.log.segments.disk_errors import is_full
 from quorumlog.log.segments.segment import placeholder_header
@@ -47,7 +47,16 @@ _log = get_logger(__name__)
 
 class StateSaver:
     """The part of a replica that saves its applied state on the executor, one snapshot at a time.
-    It is called in the event loop."""
+    It is called in the event loop. The applier updates its attributes with each batch.
+
+    Attributes:
+        last: the last batch in the state, or a placeholder for it after a restore. None: there is
+            no state yet.
+        unsaved_bytes: what was applied since the last save, with ``batch_bytes`` more for each
+            batch.
+        due_bytes: from this many on, :meth:`save_soon` has to be called. It is at least the size of
+            the newest saved state, so that the saved states at most double the bytes written.
+    """
 
     def __init__(
         self,
@@ -78,24 +87,17 @@ class StateSaver:
         self._reserve = reserve
         self._state_machine = state_machine
         self._interval_bytes = interval_bytes
-        self._batch_bytes = batch_bytes
-        self._state_bytes = 0
-        """The size of the newest saved state. At least as much log is applied before the next one,
-        so that the saved states at most double the bytes written."""
+        self.batch_bytes = batch_bytes
+        self.last: BatchHeader | None = None
+        self.unsaved_bytes = offset_bytes
+        self.due_bytes = interval_bytes
         self._durable_index = durable_index
         self._configuration = b""
         """The encoded members of the group as of the last applied batch."""
-        self._applied: BatchHeader | None = None
-        """The last batch in the state, or a placeholder for it after a restore. None: no state
-        yet."""
         self._configuration_index = Index(0)
         self._saved_index = Index(0)
-        self._last: BatchHeader | None = None
-        """The last batch that was passed to ``applied``."""
-        self._unsaved: BatchHeader | None = None
-        """The same, or None if a save of that state has begun."""
-        self._unsaved_bytes = offset_bytes
-        """What was applied since the last save, with ``batch_bytes`` more for each batch."""
+        self._taken: BatchHeader | None = None
+        """What ``last`` was when a save began that has not failed, or the state was restored."""
         self._saving: asyncio.Future[None] | None = None
         self._state_for_peer: asyncio.Future[StateSnapshot] | None = None
         if restored is not None:
@@ -104,8 +106,8 @@ class StateSaver:
     def restored(self, snapshot: StateSnapshot) -> None:
         """The state machine now has the state of ``snapshot``, which is already saved."""
         self._configuration = snapshot.configuration
-        self._state_bytes = len(snapshot.state)
-        self._applied = placeholder_header(
+        self.due_bytes = max(self._interval_bytes, len(snapshot.state))
+        self.last = self._taken = placeholder_header(
             snapshot.index, snapshot.next_offset, snapshot.term, snapshot.timestamp_ms
         )
 
@@ -113,7 +115,7 @@ class StateSaver:
         """No state was restored, and the log starts at ``origin``. The present state of the state
         machine counts as the state at that point. ``members`` is the configuration there."""
         self._configuration = members.encode()
-        self._applied = placeholder_header(
+        self.last = self._taken = placeholder_header(
             Index(origin.start_index - 1),
             origin.base_offset,
             origin.prev_term,
@@ -125,17 +127,17 @@ class StateSaver:
 
         With ``origin`` it is for a replica whose log will start there.
         """
-        if self._applied is None:
+        if self.last is None:
             return None
-        return self._snapshot_at(self._applied, self._state_machine.snapshot(), origin)
+        return self._snapshot_at(self.last, self._state_machine.snapshot(), origin)
 
     def snapshot_for_peer(self, origin: LogOrigin) -> StateSnapshot | None:
         """Like :meth:`current`, but without blocking the event loop. If the state comes in parts,
         this returns None until it is complete. Call it again then."""
-        if self._applied is None or not isinstance(self._state_machine, PartwiseSnapshot):
+        if self.last is None or not isinstance(self._state_machine, PartwiseSnapshot):
             return self.current(origin)
         if self._state_for_peer is None:
-            taken = self._snapshot_at(self._applied, b"", origin)
+            taken = self._snapshot_at(self.last, b"", origin)
             parts = self._state_machine.snapshot_parts()
             self._state_for_peer = asyncio.ensure_future(_complete(taken, parts))
         if not self._state_for_peer.done():
@@ -151,38 +153,25 @@ class StateSaver:
         index = self._configuration_index
         return index if index > self._saved_index else None
 
-    def applied(self, batch: Batch, failed: Callable[[Exception], None]) -> None:
-        """``batch`` was applied. Save the state if enough was applied since the last save.
+    def configured(self, batch: Batch) -> None:
+        """The CONFIG ``batch`` was applied."""
+        self._configuration = bytes(batch.body)
+        self._configuration_index = batch.header.index
+
+    def save_soon(self, failed: Callable[[Exception], None]) -> None:
+        """Begin to save the applied state, unless it is saved or a save is in progress.
 
         ``failed`` is called after an unexpected exception. Errors of the disk are only logged: the
         writes of the log will report them too, and the next interval tries again.
         """
-        header = self._last = batch.header
-        if header.kind is Kind.CONFIG:
-            self._configuration = bytes(batch.body)
-            self._configuration_index = header.index
-        self._applied = self._unsaved = header
-        self._unsaved_bytes += HEADER_SIZE + header.body_length + self._batch_bytes
-        if (
-            self._unsaved_bytes >= self._interval_bytes
-            and self._unsaved_bytes >= self._state_bytes
-            and self._saving is None
-        ):
-            self._begin(header, failed)
-
-    def applied_records(
-        self, batches: Sequence[Batch], failed: Callable[[Exception], None]
-    ) -> None:
-        """As :meth:`applied`, for RECORDS batches that were applied together."""
-        earlier = batches[:-1]
-        self._unsaved_bytes += size_of(earlier) + len(earlier) * self._batch_bytes
-        self.applied(batches[-1], failed)
+        if self.last is not None and self.last is not self._taken and self._saving is None:
+            self._saving = asyncio.ensure_future(self._save(self.last))
+            self._saving.add_done_callback(partial(self._ended, failed))
 
     async def save_now(self, failed: Callable[[Exception], None]) -> None:
         """Save the applied state. Returns when that has succeeded or failed."""
         await self.wait_for_save()
-        if self._unsaved is not None and self._saving is None:
-            self._begin(self._unsaved, failed)
+        self.save_soon(failed)
         await self.wait_for_save()
 
     def find_older_index(self) -> Index:
@@ -210,17 +199,12 @@ class StateSaver:
 
     async def save_at_close(self) -> None:
         """Save what was applied since the last snapshot. Nothing is applied any more."""
-        if self._unsaved is not None:
-            await self._save(self._unsaved)
-
-    def _begin(self, header: BatchHeader, failed: Callable[[Exception], None]) -> None:
-        self._saving = asyncio.ensure_future(self._save(header))
-        self._saving.add_done_callback(partial(self._ended, failed))
+        if self.last is not None and self.last is not self._taken:
+            await self._save(self.last)
 
     def _save(self, header: BatchHeader) -> Coroutine[Any, Any, None]:
         """Save the state as it is at this call. ``header`` is that of the last applied batch."""
-        self._unsaved = None
-        self._unsaved_bytes = 0
+        self._taken, self.unsaved_bytes = header, 0
         return self._write(self._take(header), _parts_of(self._state_machine))
 
     def _take(self, header: BatchHeader) -> StateSnapshot:
@@ -242,7 +226,7 @@ class StateSaver:
 
     async def _write(self, snapshot: StateSnapshot, parts: Iterator[bytes]) -> None:
         snapshot = await _complete(snapshot, parts)
-        self._state_bytes = len(snapshot.state)
+        self.due_bytes = max(self._interval_bytes, len(snapshot.state))
         durable_index = self._durable_index()
         save = partial(save_snapshot, self._disk, self._directory, snapshot, durable_index)
         try:
@@ -256,7 +240,7 @@ class StateSaver:
         except (StorageError, OSError) as error:
             _log.warning("state_not_saved", group=self._group, error=str(error))
             # If nothing more is applied, the next attempt has to save this state.
-            self._unsaved = self._unsaved or self._last
+            self._taken = None
         else:
             self._saved_index = snapshot.index
 

@@ -70,7 +70,7 @@ class Trimmer:
         restart. Raises what :meth:`Log.advance_start` and :meth:`Log.roll` raise.
         """
         log, offset = self._log, self._state_machine.log_start.offset
-        log.advance_start(offset)
+        self._advance_start(offset)
         if log.active_base_offset < log.end_offset <= offset:
             # At once. Otherwise later batches, such as the command that releases this file, would
             # be in the same file and keep it on disk.
@@ -138,7 +138,7 @@ class Trimmer:
         """
         if self._state_machine.needs_saved_state:
             return 0
-        self._log.advance_start(min(start.offset, self._log.find_committed_offset()))
+        self._advance_start(min(start.offset, self._log.find_committed_offset()))
         return await self._remove(start.free_index)
 
     async def compact(
@@ -163,6 +163,12 @@ class Trimmer:
         for work in (self._work, self._pass):
             if work is not None:
                 await asyncio.wait([work])
+
+    def _advance_start(self, offset: int) -> None:
+        before = self._log.start_offset
+        self._log.advance_start(offset)
+        if self._log.start_offset > before:
+            self._wake()
 
     def _check_open(self) -> None:
         if self.stop.is_set():

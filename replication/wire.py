@@ -17,10 +17,11 @@ type  message         fields
 """
 
 import struct
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Final
 
 from quorumlog.errors import ProtocolError
-from quorumlog.log.format.batch import ENCRYPTED, Batch, iterate_batches
+from quorumlog.log.format.batch import ENCRYPTED, decode_batches
 from quorumlog.replication.core.messages import (
     AppendRequest,
     AppendResponse,
@@ -42,6 +43,14 @@ _VOTE_RESPONSE_FIELDS = struct.Struct("<BQ??")
 _APPEND_REQUEST_FIELDS = struct.Struct("<BQQQQQ")
 _APPEND_RESPONSE_FIELDS = struct.Struct("<BQ?QQQQQ")
 _TIMEOUT_NOW_FIELDS = struct.Struct("<BQ")
+
+_OF_FIXED_SIZE: Final[dict[int, tuple[Callable[..., Message], struct.Struct, tuple[int, ...]]]] = {
+    _VOTE_REQUEST: (VoteRequest, _VOTE_REQUEST_FIELDS, (25, 26)),
+    _VOTE_RESPONSE: (VoteResponse, _VOTE_RESPONSE_FIELDS, (9, 10)),
+    _APPEND_RESPONSE: (AppendResponse, _APPEND_RESPONSE_FIELDS, (9,)),
+    _TIMEOUT_NOW: (TimeoutNow, _TIMEOUT_NOW_FIELDS, ()),
+}
+"""By type: the class, the fields, and the byte positions of the flags."""
 
 
 def encode(message: Message) -> bytes:
@@ -99,47 +108,26 @@ def decode(payload: Buffer) -> Message:
             f"a message must have 1 to {MAX_MESSAGE_BYTES} bytes, not {len(payload)}"
         )
     kind = payload[0]
-    if kind == _APPEND_REQUEST:
-        return _decode_append_request(payload)
-    if kind == _APPEND_RESPONSE:
-        return AppendResponse(*_unpack(_APPEND_RESPONSE_FIELDS, payload)[1:])
-    if kind == _VOTE_REQUEST:
-        return VoteRequest(*_unpack(_VOTE_REQUEST_FIELDS, payload)[1:])
-    if kind == _VOTE_RESPONSE:
-        return VoteResponse(*_unpack(_VOTE_RESPONSE_FIELDS, payload)[1:])
-    if kind == _TIMEOUT_NOW:
-        return TimeoutNow(*_unpack(_TIMEOUT_NOW_FIELDS, payload)[1:])
-    raise ProtocolError(f"unknown message type {kind}")
+    if kind in _OF_FIXED_SIZE:
+        make, fields, flag_positions = _OF_FIXED_SIZE[kind]
+        if len(payload) != fields.size:
+            raise ProtocolError(
+                f"a message of type {kind} must have {fields.size} bytes, not {len(payload)}"
+            )
+        for at in flag_positions:
+            if payload[at] > 1:
+                raise ProtocolError(f"a flag of a message of type {kind} must be 0 or 1")
+        return make(*fields.unpack(payload)[1:])
+    if kind != _APPEND_REQUEST:
+        raise ProtocolError(f"unknown message type {kind}")
 
-
-def _unpack(fields: struct.Struct, payload: Buffer) -> tuple[Any, ...]:
-    if len(payload) != fields.size:
-        raise ProtocolError(
-            f"a message of type {payload[0]} must have {fields.size} bytes, not {len(payload)}"
-        )
-    values = fields.unpack(payload)
-    if fields.pack(*values) != payload:
-        raise ProtocolError(f"a flag of a message of type {payload[0]} must be 0 or 1")
-    return values
-
-
-def _decode_append_request(payload: Buffer) -> AppendRequest:
-    view = memoryview(payload).toreadonly()
     fields = _APPEND_REQUEST_FIELDS
-    if len(view) < fields.size:
+    if len(payload) < fields.size:
         raise ProtocolError(
-            f"an AppendRequest must have at least {fields.size} bytes, not {len(view)}"
+            f"an AppendRequest must have at least {fields.size} bytes, not {len(payload)}"
         )
-    _, term, prev_index, prev_term, commit_index, round_number = fields.unpack_from(view)
-    batches = tuple(iterate_batches(view[fields.size :]))
-    _check_continues(batches, prev_index, prev_term, term)
-    return AppendRequest(term, prev_index, prev_term, commit_index, batches, round_number)
-
-
-def _check_continues(
-    batches: tuple[Batch, ...], prev_index: int, prev_term: int, leader_term: int
-) -> None:
-    """Raise ProtocolError unless the batches follow the previous one and each other as in a log."""
+    _, leader_term, prev_index, prev_term, commit_index, round_number = fields.unpack_from(payload)
+    batches = tuple(decode_batches(payload, fields.size))
     index, term = prev_index, prev_term
     # The request does not have the offset and the time of the previous batch.
     offset, timestamp_ms = batches[0].header.base_offset if batches else 0, 0
@@ -159,3 +147,4 @@ def _check_continues(
         offset, timestamp_ms = offset + header.record_count, header.timestamp_ms
     if term > leader_term:
         raise ProtocolError(f"batch {index} has term {term}, but its leader has term {leader_term}")
+    return AppendRequest(leader_term, prev_index, prev_term, commit_index, batches, round_number)

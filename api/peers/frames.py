@@ -12,6 +12,7 @@ offset  size  field    meaning
 """
 
 import struct
+from collections.abc import Iterable
 
 from quorumlog.errors import ProtocolError
 from quorumlog.types import Buffer, RaftGroupId
@@ -23,8 +24,12 @@ _HEAD = struct.Struct("<QI")
 HEAD_SIZE = _HEAD.size
 
 
-def frame_head(group: RaftGroupId, payload: Buffer) -> bytes:
-    return _HEAD.pack(group, len(payload))
+def join_frame(messages: Iterable[tuple[RaftGroupId, Buffer]]) -> bytes:
+    """Return the frame with these messages."""
+    parts: list[Buffer] = []
+    for group, payload in messages:
+        parts += _HEAD.pack(group, len(payload)), payload
+    return b"".join(parts)
 
 
 def split_frame(frame: bytes) -> list[tuple[RaftGroupId, memoryview]]:

@@ -2,10 +2,10 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
-from quorumlog.api.peers.frames import HEAD_SIZE, frame_head, split_frame
+from quorumlog.api.peers.frames import HEAD_SIZE, join_frame, split_frame
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import Wakeup
 from quorumlog.types import Buffer, NodeId, RaftGroupId
@@ -30,7 +30,7 @@ it has few turns, and small frames pile up in gRPC for seconds. All of its infor
 outdated. With a pause, the messages that are queued meanwhile share a frame. From TCP, a process
 reads all that has arrived."""
 
-MessageHandler = Callable[[NodeId, RaftGroupId, memoryview], None]
+FrameHandler = Callable[[NodeId, Sequence[tuple[RaftGroupId, memoryview]]], None]
 
 
 class FrameStream(Protocol):
@@ -79,18 +79,38 @@ class PeerLink:
         return self._stream is not None
 
     def send(self, group: RaftGroupId, payload: Buffer) -> None:
-        if self._stream is None:
-            return
-        if self._queued_bytes + len(payload) > MAX_QUEUE_BYTES:
-            self.dropped += 1
-            return
+        """Send a message with the others of this turn."""
         if not self._queue and self._idle_stream is not None:
             asyncio.get_running_loop().call_soon(self._send_queued)
-        self._queue.append((group, payload))
-        self._queued_bytes += HEAD_SIZE + len(payload)
+        self._enqueue(((group, payload),))
+
+    def send_frame(self, messages: Sequence[tuple[RaftGroupId, Buffer]]) -> bool:
+        """Send ``messages`` after the queued ones, at once if possible. False: some have to
+        wait."""
+        stream, size_bytes = self._idle_stream, 0
+        for _, payload in messages:
+            size_bytes += HEAD_SIZE + len(payload)
+        if stream is None or self._queue or size_bytes > MAX_FRAME_BYTES:
+            self._enqueue(messages)
+            self._send_queued()
+        elif not stream.send_now(frame := join_frame(messages)):
+            self._refused_frame, self._idle_stream = frame, None
+            self._wakeup.notify()
+        return not self._queue and self._refused_frame is None
+
+    def _enqueue(self, messages: Iterable[tuple[RaftGroupId, Buffer]]) -> None:
+        if self._stream is None:
+            return
+        for message in messages:
+            queued_bytes = self._queued_bytes + len(message[1])
+            if queued_bytes > MAX_QUEUE_BYTES:
+                self.dropped += 1
+            else:
+                self._queue.append(message)
+                self._queued_bytes = queued_bytes + HEAD_SIZE
 
     def _send_queued(self) -> None:
-        """Send the messages of a turn in one frame. The task is woken only for what has to wait."""
+        """Send the queued messages in one frame. The task is woken only for what has to wait."""
         stream = self._idle_stream
         if stream is None or not self._queue:
             return
@@ -110,7 +130,7 @@ class PeerLink:
         if self._stream is not None:
             self._stream.cancel()
 
-    async def run(self, process_id: str, frames: FrameStream, handler: MessageHandler) -> None:
+    async def run(self, process_id: str, frames: FrameStream, handler: FrameHandler) -> None:
         """Send and receive messages until the stream breaks. A newer stream replaces an older
         one."""
         while (previous := self._stream) is not None:
@@ -143,7 +163,7 @@ class PeerLink:
         self._refused_frame = None
         self._queued_bytes = 0
 
-    async def _carry(self, frames: FrameStream, handler: MessageHandler) -> None:
+    async def _carry(self, frames: FrameStream, handler: FrameHandler) -> None:
         """Send and receive until either direction ends: a stream needs both."""
         tasks = [
             asyncio.create_task(self._read(frames, handler)),
@@ -160,13 +180,12 @@ class PeerLink:
             if error is not None:
                 raise error
 
-    async def _read(self, frames: FrameStream, handler: MessageHandler) -> None:
+    async def _read(self, frames: FrameStream, handler: FrameHandler) -> None:
         loop = asyncio.get_running_loop()
 
         def received(frame: bytes) -> None:
             self.last_received_s = loop.time()
-            for group, payload in split_frame(frame):
-                handler(self.peer, group, payload)
+            handler(self.peer, split_frame(frame))
 
         await frames.deliver(received)
 
@@ -189,12 +208,15 @@ class PeerLink:
                 self._idle_stream = None
 
     def _next_frame(self) -> bytes:
-        parts: list[Buffer] = []
-        size_bytes = 0
-        while self._queue and size_bytes < MAX_FRAME_BYTES:
-            group, payload = self._queue.popleft()
-            parts.append(frame_head(group, payload))
-            parts.append(payload)
-            size_bytes += HEAD_SIZE + len(payload)
-        self._queued_bytes -= size_bytes
-        return b"".join(parts)
+        queue = self._queue
+        if self._queued_bytes <= MAX_FRAME_BYTES:
+            frame = join_frame(queue)
+            queue.clear()
+        else:
+            messages, size_bytes = [], 0
+            while queue and size_bytes < MAX_FRAME_BYTES:
+                messages.append(queue.popleft())
+                size_bytes += HEAD_SIZE + len(messages[-1][1])
+            frame = join_frame(messages)
+        self._queued_bytes -= len(frame)
+        return frame

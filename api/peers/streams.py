@@ -9,7 +9,7 @@ hello offers to continue on plain TCP (:mod:`quorumlog.net.tcp_streams`). Older 
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from typing import Any
@@ -18,7 +18,7 @@ import grpc
 from google.protobuf.message import DecodeError
 
 from quorumlog.api.peers.frames import FORMAT
-from quorumlog.api.peers.link import MessageHandler, PeerLink
+from quorumlog.api.peers.link import FrameHandler, PeerLink
 from quorumlog.api.peers.lookout import watch_address
 from quorumlog.api.serving.grpc_caller import certificate_of
 from quorumlog.broker.peer_calls import Introduction
@@ -66,7 +66,8 @@ _REFUSALS: dict[str, type[QuorumlogError]] = {
 
 
 class GrpcPeers:
-    """Implements ``PeerTransport`` with gRPC. ``resolve`` returns the present address of a node."""
+    """Implements ``PeerTransport`` and the pipeline's ``FrameTransport`` with gRPC. ``resolve``
+    returns the present address of a node."""
 
     def __init__(
         self,
@@ -109,7 +110,7 @@ class GrpcPeers:
         self._listener = listener or StreamListener()
         self._links: dict[NodeId, PeerLink] = {}
         self._dials: dict[NodeId, asyncio.Task[None]] = {}
-        self._handler: MessageHandler = lambda sender, group, payload: None
+        self._handler: FrameHandler = lambda sender, messages: None
         self._peers_changed = asyncio.Event()
         self._other_cluster_log = RateLimit(_OTHER_CLUSTER_LOG_S)
         self._closed = False
@@ -121,7 +122,18 @@ class GrpcPeers:
         if link is not None:
             link.send(group, payload)
 
-    def on_message(self, handler: MessageHandler) -> None:
+    def send_frame(self, peer: NodeId, messages: Sequence[tuple[RaftGroupId, Buffer]]) -> bool:
+        link = self._links.get(peer)
+        return link is None or link.send_frame(messages)
+
+    def on_message(self, handler: Callable[[NodeId, RaftGroupId, memoryview], None]) -> None:
+        def handle_each(sender: NodeId, messages: Sequence[tuple[RaftGroupId, memoryview]]) -> None:
+            for group, payload in messages:
+                handler(sender, group, payload)
+
+        self._handler = handle_each
+
+    def on_frame(self, handler: FrameHandler) -> None:
         self._handler = handler
 
     # -- peers ---------------------------------------------------------------------------------

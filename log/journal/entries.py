@@ -34,22 +34,14 @@ class Entry(NamedTuple):
     batch: Batch
 
 
-class RoundBuilder:
-    """Collects the entries of one round. ``size_bytes`` is the size of their batches."""
-
-    def __init__(self) -> None:
-        self.size_bytes = 0
-        self._parts: list[Buffer] = [_VERSION]
-
-    def add(self, group: RaftGroupId, batches: Iterable[Batch]) -> None:
+def draft_of(entries: Iterable[tuple[RaftGroupId, Iterable[Batch]]]) -> Draft:
+    """The round with these batches of these groups."""
+    parts: list[Buffer] = [_VERSION]
+    for group, batches in entries:
         number = _GROUP.pack(group)
         for batch in batches:
-            self._parts += number, batch.head, batch.body
-            self.size_bytes += HEADER_SIZE + len(batch.body)
-
-    def draft(self) -> Draft:
-        """The batch for the journal."""
-        return Draft.of(b"".join(self._parts), kind=Kind.COMMAND)
+            parts += number, batch.head, batch.body
+    return Draft.of(b"".join(parts), kind=Kind.COMMAND)
 
 
 def entries_of(body: Buffer) -> Iterator[Entry]:

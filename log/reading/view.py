@@ -144,6 +144,8 @@ class LogView:
             if first_index < layout.segments[0].first_index:
                 raise IndexOutOfRange(first_index, self._start_index, layout.next_index)
             if first_index >= layout.tail.first_index:
+                if first_index == layout.next_index - 1:
+                    return layout.tail.batches[-1:]  # as for every reader that keeps up
                 return layout.tail.slice(first_index, layout.next_index - 1, max_bytes)
         opened, where = self._lookup.at_index(first_index)
         with opened:

@@ -8,9 +8,10 @@ The owner of the log calls :meth:`Deferral.begin`, stores the returned batches i
 then calls :meth:`Deferral.confirm`. No flush of the log may run from the first call to the second.
 """
 
-from quorumlog.log.format.batch import Batch
+from quorumlog.log.format.batch import HEADER_SIZE, Batch
+from quorumlog.log.memory.pending import AppendWork
 from quorumlog.log.memory.state import LogState
-from quorumlog.log.segments.segment import DATA_START
+from quorumlog.log.segments.segment import DATA_START, PREALLOCATION_STEP_BYTES
 from quorumlog.log.writing.flusher import Flushed, Flusher
 from quorumlog.log.writing.writer import SegmentWriter
 from quorumlog.types import Index, Term
@@ -18,19 +19,33 @@ from quorumlog.types import Index, Term
 
 class Deferral:
     """The part of a log that hands batches to a journal. Only the owner of the log calls it,
-    except for :meth:`reserve_space`."""
+    except for :meth:`reserve_space`.
+
+    Attributes:
+        size_bytes: the size of the batches that :meth:`begin` has returned.
+        needs_space: it will soon return none without :meth:`reserve_space`.
+    """
 
     def __init__(self, state: LogState, writer: SegmentWriter, flusher: Flusher) -> None:
+        self.size_bytes = 0
+        self.needs_space = False
         self._state = state
         self._layout = state.layout
         self._writer = writer
         self._flusher = flusher
+        self._work: AppendWork | None = None
+        """The pending write with the batches that ``begin`` has returned."""
         self._reach = Flushed(Index(0), Term(0))
         """The last batch that ``begin`` has returned, or the last one that a truncation has
         left."""
 
-    def is_possible(self, max_new_bytes: int, max_deferred_bytes: int) -> bool:
-        """Whether there are batches that are not durable, and the journal may take them.
+    def reserve_space(self) -> None:
+        """Extend the last segment if it needs space and the disk has some. Blocks, but does not
+        sync. Any thread may call it."""
+        self._flusher.reserve_space()
+
+    def begin(self, max_new_bytes: int, max_deferred_bytes: int) -> list[Batch]:
+        """The batches that are not durable, if the journal may take them. Otherwise none.
 
         Args:
             max_new_bytes: the limit for the size of these batches.
@@ -39,14 +54,14 @@ class Deferral:
         layout, writer = self._layout, self._writer
         work = layout.only_append
         if work is None:
-            return False
+            return []
         last_index = layout.next_index - 1
         end = work.segment.end
-        return (
+        is_possible = (
             layout.journaled_index < last_index
             # The first batch of a term goes to the segment. So the term is saved, and a replay
             # knows which batches continue the log.
-            and layout.last_term == writer.last_term
+            and layout.last_term == writer.last.term
             # So does the first batch of a segment, because an empty log counts as a new one.
             and work.byte_position > DATA_START
             # A replay must have room on a full disk.
@@ -55,36 +70,28 @@ class Deferral:
             # No GAP, and nothing that a flush has written before the disk became full.
             and len(work.batches) == last_index - layout.written_index
             and end - work.byte_position <= max_deferred_bytes
-            and (
-                end - work.byte_position <= max_new_bytes or layout.volatile_bytes <= max_new_bytes
-            )
         )
-
-    @property
-    def needs_space(self) -> bool:
-        """Whether :meth:`is_possible` will soon be false without :meth:`reserve_space`."""
-        return self._writer.has_little_space(self._layout.segments[-1].end)
-
-    def reserve_space(self) -> None:
-        """Extend the last segment if it needs space and the disk has some. Blocks, but does not
-        sync. Any thread may call it."""
-        self._flusher.reserve_space()
-
-    def begin(self) -> list[Batch]:
-        """The batches that are not durable. Only if :meth:`is_possible` is true."""
-        layout = self._layout
-        work = layout.only_append
-        if work is None:
+        if not is_possible:
             return []
-        work.is_deferred = True
-        self._reach = Flushed(Index(layout.next_index - 1), layout.last_term)
-        deferred_count = layout.journaled_index - layout.written_index
-        return work.batches[deferred_count:] if deferred_count > 0 else work.batches[:]
+        batches = work.batches[max(layout.journaled_index - layout.written_index, 0) :]
+        size_bytes = 0
+        for batch in batches:
+            size_bytes += HEADER_SIZE + len(batch.body)
+        if size_bytes > max_new_bytes:
+            return []
+        self._work = work
+        self._reach = Flushed(Index(last_index), layout.last_term)
+        self.size_bytes = size_bytes
+        is_near_end = end + PREALLOCATION_STEP_BYTES // 2 > writer.allocated_bytes
+        self.needs_space = is_near_end and writer.has_little_space(end)
+        return batches
 
     def confirm(self) -> Flushed:
         """The batches of :meth:`begin` are on stable storage. Returns the last one that is still in
         the log."""
         self._layout.journaled_index = self._reach.last_index
+        if self._work is not None:
+            self._work.is_deferred, self._work = True, None
         return self._reach
 
     def truncated(self, last_index: Index, last_term: Term) -> None:

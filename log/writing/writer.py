@@ -10,7 +10,7 @@ exception of a signal handler. For this reason, the result of a step is stored b
 without a call. The interpreter runs signal handlers only at calls, loops and returns.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Final
 
@@ -50,7 +50,7 @@ from quorumlog.log.segments.segment_header import HEADER_BYTES, SegmentHeader
 from quorumlog.log.segments.sparse_index import SparseIndex
 from quorumlog.ports import Disk, File
 from quorumlog.signal_handlers import IgnoredOSErrors
-from quorumlog.types import Buffer, Index, Offset, Term
+from quorumlog.types import Buffer, Index, Offset
 
 _MAX_STEP_BYTES: Final = 16 * 1024 * 1024
 _COPY_BYTES: Final = 1024 * 1024
@@ -63,9 +63,10 @@ class SegmentWriter:
     """Writes the segment at the end of the log.
 
     Attributes:
+        last: the header of the last written batch.
         next_index: the index after the last written batch.
         synced_index: all batches through this index are on stable storage.
-        is_space_short: the last write could not reserve as much disk space as it wanted.
+        on_space_short: called when a write cannot reserve as much disk space as it wants.
         is_synced: all writes are synced.
         durable_start: the start offset in the mark on stable storage.
         done: the last completed work.
@@ -95,12 +96,12 @@ class SegmentWriter:
         self._preallocation_limit = DATA_START + config.segment_bytes
         self._keys = config.keys
         self._encryption: tuple[Segment, SegmentCipher] | None = None
-        self._last = last
+        self.last = last
         self._limits = Limits(found.commit_floor, found.start_offset)
         self.next_index = last.next_index
         self.synced_index = Index(last.next_index - 1)
         self.is_synced = True
-        self.is_space_short = False
+        self.on_space_short: Callable[[], None] = lambda: None
         self.durable_start = found.start_offset
         self.done: Work | None = None
         self.identity = self._identity_of(segment.path)
@@ -119,12 +120,7 @@ class SegmentWriter:
     @property
     def next_offset(self) -> Offset:
         """The offset after the last written record."""
-        return self._last.next_offset
-
-    @property
-    def last_term(self) -> Term:
-        """The term of the last written batch."""
-        return self._last.term
+        return self.last.next_offset
 
     def perform(self, work: RollWork | TruncateWork | RemakeWork, limits: Limits) -> None:
         """Perform work that changes more than the end of a file. ``limits`` are the values for
@@ -151,7 +147,7 @@ class SegmentWriter:
         if not self.is_synced:
             self._sync(self._file)
             self.synced_index = Index(self.next_index - 1)
-            self._marks.store(self._file, self._mark_behind(self._last, self._byte_position))
+            self._marks.store(self._file, self._mark_behind(self.last, self._byte_position))
             self.is_synced = True
 
     def sync_mark(self, limits: Limits) -> None:
@@ -242,7 +238,7 @@ class SegmentWriter:
         self._filled_bytes = filled_bytes
         last = work.batches[-1].header
         next_index = Index(last.index + last.index_count)
-        self._byte_position, self._last, self.next_index, self.done = end, last, next_index, work
+        self._byte_position, self.last, self.next_index, self.done = end, last, next_index, work
 
     def has_little_space(self, end: int) -> bool:
         """Whether the file can grow, and has to soon after batches that end at ``end``."""
@@ -279,11 +275,9 @@ class SegmentWriter:
         except OSError as error:
             if not is_full(error):
                 raise
-            self.is_space_short = True
+            self.on_space_short()
             wanted_bytes = needed_bytes
             file.allocate(wanted_bytes)
-        else:
-            self.is_space_short = False
         self.allocated_bytes = wanted_bytes
 
     def _roll(self, work: RollWork) -> None:
@@ -307,13 +301,13 @@ class SegmentWriter:
         except BaseException:
             file.close()
             raise
-        self._adopt(work, self._last, file, marks, DATA_START)
+        self._adopt(work, self.last, file, marks, DATA_START)
 
     def _remake(self, work: RemakeWork) -> None:
         segment = work.segment
         mark = self._first_mark(segment.header)
         file, marks = remake_segment(self._disk, segment.path, segment.header, mark)
-        self._adopt(work, self._last, file, marks, DATA_START)
+        self._adopt(work, self.last, file, marks, DATA_START)
 
     def _seal(self, work: RollWork) -> None:
         """Make the old segment durable, and let its file end with the last batch.
@@ -409,7 +403,7 @@ class SegmentWriter:
         allocated_bytes = file.size_bytes()
         identity = self._identity_of(work.segment.path)
         (
-            (self._segment, self._file, self._marks, self._last, self.done),
+            (self._segment, self._file, self._marks, self.last, self.done),
             (self._byte_position, self._filled_bytes, self.allocated_bytes, self.is_synced),
             (self.next_index, self.synced_index, self.durable_start, self.identity),
         ) = (
@@ -427,7 +421,7 @@ class SegmentWriter:
 
     def _mark(self) -> Mark:
         """The mark of the written batches, which are synced."""
-        return self._mark_behind(self._last, self._byte_position)
+        return self._mark_behind(self.last, self._byte_position)
 
     def _first_mark(self, header: SegmentHeader) -> Mark:
         return self._mark_behind(header_before(header), DATA_START)
@@ -452,7 +446,7 @@ class SegmentWriter:
         return replace(mark, is_closed=True) if is_closed else mark
 
     def _store_mark(self, *, is_closed: bool = False) -> None:
-        mark = self._mark_behind(self._last, self._byte_position, is_closed=is_closed)
+        mark = self._mark_behind(self.last, self._byte_position, is_closed=is_closed)
         self._marks.store(self._file, mark)
 
     def _remove(self, path: str) -> bool:

@@ -10,7 +10,7 @@ from quorumlog.ports import Executor
 from quorumlog.replication.catch_up.owner import Owner
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.core.leadership import ColdRead, Leadership
-from quorumlog.types import Index, NodeId, Term
+from quorumlog.types import NodeId, Term
 
 MAX_READ_BYTES: Final = 64 * 1024
 """The limit of one read. It is small so that followers and groups take turns, and so that producers
@@ -31,31 +31,13 @@ class Feeder:
         self._pacer = pacer
         self._reads: dict[NodeId, asyncio.Task[list[Batch]]] = {}
         self._closing = asyncio.Event()
-        self._timed_batch: tuple[Term, Index] | None = None
-        self._timed_since_s = 0.0
 
     def poll(self, leadership: Leadership) -> None:
         """Start the reads that the leader asks for."""
-        self._time_commits()
         for peer, request in leadership.cold_reads.items():
             if peer not in self._reads and not self._closing.is_set():
                 self._reads[peer] = task = asyncio.create_task(self._read(request))
                 task.add_done_callback(partial(self._ended, peer, self._replica.core.term))
-
-    def _time_commits(self) -> None:
-        """Report to the pacer how long commits take. Only one batch is timed at a time."""
-        core = self._replica.core
-        if self._timed_batch is not None:
-            term, index = self._timed_batch
-            if term == core.term and core.commit_index < index:
-                return
-            if term == core.term:
-                self._pacer.committed(self._pacer.now() - self._timed_since_s)
-            self._timed_batch = None
-        last_index = self._replica.log.last_index
-        if core.commit_index < last_index:
-            self._timed_batch = (core.term, last_index)
-            self._timed_since_s = self._pacer.now()
 
     async def close(self) -> None:
         """Wait for the reads in progress. No further ones are started."""

@@ -10,9 +10,12 @@ quorum: after ``DOUBLING_INTERVAL_S`` the minimum rate doubles, repeatedly, unti
 rate.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from math import inf
 from typing import Final
+
+from quorumlog.replication.catch_up.owner import Owner
+from quorumlog.replication.core.raft import RaftCore
 
 LEAST_SHARE: Final = 1 / 8
 """The part of the full rate at which a catch-up starts, and the minimum at first."""
@@ -81,7 +84,10 @@ class CatchUpPacer:
         self._committed_at_s = now_s
         baseline_s = self._baseline_s
         if now_s - max(self._reserved_at_s, self._free_at_s) > QUIET_S:
-            self._baseline_s = took_s if baseline_s is None else _smoothed(baseline_s, took_s)
+            baseline_s = took_s if baseline_s is None else baseline_s
+            # A commit that waited for an election says nothing about normal commits.
+            counted_s = min(took_s, _OUTLIER * baseline_s)
+            self._baseline_s = baseline_s + _WEIGHT * (counted_s - baseline_s)
         elif baseline_s is not None:
             factor = DECREASE if took_s > SLOW_FACTOR * baseline_s else INCREASE
             self._share = min(1.0, max(self._least_share(now_s), self._share * factor))
@@ -91,6 +97,34 @@ class CatchUpPacer:
         return min(1.0, LEAST_SHARE * 2.0 ** min(doublings, 3))
 
 
-def _smoothed(baseline_s: float, took_s: float) -> float:
-    # A commit that waited for an election says nothing about normal commits.
-    return baseline_s + _WEIGHT * (min(took_s, _OUTLIER * baseline_s) - baseline_s)
+class CommitTimer:
+    """Reports to a pacer how long commits take. It times one batch of the node at a time.
+
+    ``core`` leads the group of that batch. None: no batch is being timed.
+    """
+
+    def __init__(self, pacer: CatchUpPacer) -> None:
+        self.core: RaftCore | None = None
+        self._pacer = pacer
+        self._term = self._index = 0
+        self._since_s = 0.0
+
+    def start(self, replicas: Iterable[Owner]) -> None:
+        """Time the last batch of the first leader among ``replicas``, which have new batches."""
+        for replica in replicas:
+            core, last_index = replica.core, replica.log.end.next_index - 1
+            if core.leadership is not None and core.commit_index < last_index:
+                self.core, self._term, self._index = core, core.term, last_index
+                self._since_s = self._pacer.now()
+                return
+
+    def check(self) -> None:
+        """Some group has committed batches."""
+        core, took_s = self.core, self._pacer.now() - self._since_s
+        if core is None or core.term != self._term:
+            self.core = None
+        elif core.commit_index >= self._index:
+            self.core = None
+            self._pacer.committed(took_s)
+        elif took_s > IDLE_S:
+            self.core = None  # a group without a majority must not end the timing of the others

@@ -18,7 +18,7 @@ from typing import Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvariantViolation, Unavailable
-from quorumlog.log.format.batch import Batch, size_of
+from quorumlog.log.format.batch import HEADER_SIZE, Batch, size_of
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.log_port import RaftLog
 from quorumlog.replication.core.members import Members
@@ -28,7 +28,7 @@ from quorumlog.replication.core.quorum import agreed
 from quorumlog.replication.core.reads import Reads
 from quorumlog.types import Index, NodeId, Term
 
-_Shared = dict[tuple[int, int], tuple[AppendRequest, Index, int]]
+_Shared = dict[tuple[int, int], tuple[AppendRequest, int, int]]
 """By first index and limit of bytes: a request, its last index and the size of its batches."""
 
 _OVERDUE_HEARTBEATS: Final = 2
@@ -87,6 +87,7 @@ class Leadership:
         self._term = term
         self._config = config
         self._log = log
+        self._end = log.end
         self._members = members
         self._elected_alone = members.voting == (node_id,)
         self.reads = Reads(
@@ -98,9 +99,15 @@ class Leadership:
         self._heartbeat_at = now + config.heartbeat_s
         self._commit_notice: tuple[float, Index] | None = None
         """The time by which all followers have to be told of a commit index, and that index."""
-        self._peers: dict[NodeId, Progress] = {}
+        self.peers: dict[NodeId, Progress] = {}
+        """The other members."""
         self._removed: dict[NodeId, Progress] = {}
         """Former members that still have to learn of their removal."""
+        self.commit_bound = 0.0
+        """No follower has acknowledged a later batch, so none is on a majority. Infinite if this
+        node is the only voter."""
+        self.has_asked_in_vain = False
+        """A follower that was asked for an overdue response was only slow. The driver resets it."""
         self.has_peers = members.all_nodes != (node_id,)
         """Whether this leader sends messages to any other node."""
         # Most followers have all batches before the no-op, so it is sent to all of them without a
@@ -108,7 +115,7 @@ class Leadership:
         self._set_peers(now, probing=False)
 
     def progress_of(self, peer: NodeId) -> Progress | None:
-        return self._peers.get(peer)
+        return self.peers.get(peer)
 
     @property
     def is_transferring(self) -> bool:
@@ -123,7 +130,7 @@ class Leadership:
     @property
     def deadline(self) -> float:
         """When this leader next has something to do without an input."""
-        deadline = self._heartbeat_at if self._peers else inf
+        deadline = self._heartbeat_at if self.peers else inf
         if self.step_down_by is not None:
             deadline = min(deadline, self.step_down_by)
         if self._commit_notice is not None and self._commit_notice[0] < deadline:
@@ -142,10 +149,10 @@ class Leadership:
         """
         self._members = members
         self.is_changing_members = True
-        before = self._peers
+        before = self.peers
         self._set_peers(now, probing=True)
-        self._removed = {peer: before[peer] for peer in before if peer not in self._peers}
-        self.has_peers = bool(self._peers or self._removed)
+        self._removed = {peer: before[peer] for peer in before if peer not in self.peers}
+        self.has_peers = bool(self.peers or self._removed)
         for progress in self._removed.values():
             progress.notice_due = True
         if self.transfer is not None and self.transfer.target not in members.voters:
@@ -167,7 +174,7 @@ class Leadership:
         if self._commit_notice is None or now < self._commit_notice[0]:
             return
         overdue_index, self._commit_notice = self._commit_notice[1], None
-        for progress in self._peers.values():
+        for progress in self.peers.values():
             if progress.sent_commit_index < overdue_index:
                 progress.notice_due = True
                 self.due = True
@@ -176,7 +183,7 @@ class Leadership:
 
     def commit_advanced(self, commit_index: Index, now: float) -> None:
         """Plan a notice of ``commit_index``, in case no request with batches carries it soon."""
-        if self._commit_notice is None and self._peers:
+        if self._commit_notice is None and self.peers:
             self._commit_notice = now + self._config.commit_notice_s, commit_index
 
     def handle_response(self, peer: NodeId, response: AppendResponse, now: float) -> None:
@@ -185,21 +192,25 @@ class Leadership:
         Raises:
             InvariantViolation: the peer claims a batch or a round that this leader does not have.
         """
-        progress = self._peers.get(peer)
+        progress = self.peers.get(peer)
         if progress is None:
             return
         progress.last_contact_at = now
         if response.round > progress.confirmed_round:
             self._note_round(peer, progress, response.round)
-        last_index = self._log.last_index
+        last_index = self._end.next_index - 1
         if response.success:
             if response.match_index > last_index:
                 raise InvariantViolation(
                     f"{peer} has batch {response.match_index} of term {self._term}, "
                     f"its leader's log ends at {last_index}"
                 )
-            progress.acknowledged(response.match_index)
-            progress.update_caught_up(last_index, now)
+            if progress.is_asked:
+                progress.is_asked = False
+                self.has_asked_in_vain |= response.match_index <= progress.match_index
+            progress.acknowledged(response.match_index, last_index, now)
+            if response.match_index > self.commit_bound:
+                self.commit_bound = response.match_index
         elif not progress.is_refusal_stale(response.rejected_index):
             if progress.probing and response.rejected_index == progress.match_index:
                 # The follower refuses the batch that it had acknowledged: it lost power, and its
@@ -241,7 +252,7 @@ class Leadership:
         reads = self.reads
         if not reads.waiting:
             return []
-        peers = self._peers
+        peers = self.peers
         confirmed_round = agreed(
             self._members,
             lambda voter: reads.round if voter == self._node_id else peers[voter].confirmed_round,
@@ -259,7 +270,7 @@ class Leadership:
         if not self._removed:
             return []
         removed, self._removed = self._removed, {}
-        self.has_peers = bool(self._peers)
+        self.has_peers = bool(self.peers)
         start_index = self._log.start_index
         return [
             (peer, self._request(max(progress.next_index, start_index), commit_index, []))
@@ -275,7 +286,7 @@ class Leadership:
 
     def notify_all(self) -> None:
         """Send a request to every member with the next :meth:`collect`."""
-        for progress in self._peers.values():
+        for progress in self.peers.values():
             progress.notice_due = True
         self.due = True
 
@@ -284,14 +295,14 @@ class Leadership:
     def quiesce(self, others: Collection[NodeId]) -> None:
         """The group is quiesced with the followers ``others``."""
         self._is_quiesced = True
-        for peer in self._peers:
+        for peer in self.peers:
             if peer not in others:
                 self.leave_out(peer)
 
     def leave_out(self, peer: NodeId) -> None:
         """The group is quiesced without ``peer``. Requests would make it believe that its leader
         is active, so it gets none."""
-        progress = self._peers.get(peer)
+        progress = self.peers.get(peer)
         if progress is not None:
             progress.is_left_out = True
             # It is not fed, so its read would be repeated without end.
@@ -302,7 +313,7 @@ class Leadership:
         followers that were not left out."""
         self._is_quiesced = False
         self.note_caught_up(now)
-        for progress in self._peers.values():
+        for progress in self.peers.values():
             if not progress.is_left_out:
                 progress.last_contact_at = now
             progress.is_left_out = False
@@ -311,29 +322,32 @@ class Leadership:
     def note_caught_up(self, now: float) -> None:
         """Note which followers have the whole log. No responses to heartbeats show that while the
         group is quiesced."""
-        last_index = self._log.last_index
-        for progress in self._peers.values():
+        last_index = self._end.next_index - 1
+        for progress in self.peers.values():
             if progress.match_index == last_index and not progress.is_left_out:
-                progress.update_caught_up(last_index, now)
+                progress.caught_up_at = now
 
-    def check_responses(self, now: float, slack_s: float) -> Responses:
+    def check_responses(self, now: float, slack_s: float, patience_s: float) -> Responses:
         """Send an empty request to each follower whose response is overdue. As a heartbeat would,
         it finds a lost request, and makes up for a lost response.
 
-        A follower that ignores these requests for an election timeout is left out.
+        A follower that ignores these requests for an election timeout is left out. A response to
+        batches may take ``patience_s`` longer than one to a read, which waits for no disk.
         """
-        config, reads, last_index = self._config, self.reads, self._log.last_index
+        config, reads, last_index = self._config, self.reads, self._end.next_index - 1
         overdue_since = now - _OVERDUE_HEARTBEATS * config.heartbeat_s - slack_s
         result = Responses.COMPLETE
-        for progress in self._peers.values():
+        for progress in self.peers.values():
             if progress.is_left_out:
                 continue
             owes_round = reads.waiting and progress.confirmed_round < reads.round
+            waits_since = max(progress.last_contact_at, progress.caught_up_at)
             if progress.match_index == last_index and not owes_round:
-                progress.update_caught_up(last_index, now)
-            elif max(progress.last_contact_at, progress.caught_up_at) > overdue_since:
+                progress.caught_up_at = now
+            elif waits_since + (0.0 if owes_round else patience_s) > overdue_since:
                 result = max(result, Responses.AWAITED)
             else:
+                progress.is_asked = not owes_round
                 result = max(result, self._ask_again(progress, now, slack_s))
         return result
 
@@ -346,16 +360,6 @@ class Leadership:
         progress.notice_due = self.due = True
         return Responses.OVERDUE
 
-    def take_uninformed(self, overdue_index: Index, commit_index: Index) -> list[NodeId]:
-        """The followers that no request has told of ``overdue_index``. The caller tells them of
-        ``commit_index``, which may be newer."""
-        uninformed = []
-        for peer, progress in self._peers.items():
-            if progress.sent_commit_index < overdue_index and not progress.is_left_out:
-                progress.sent_commit_index = commit_index
-                uninformed.append(peer)
-        return uninformed
-
     # -- questions -----------------------------------------------------------------------------
 
     @property
@@ -363,7 +367,7 @@ class Leadership:
         """The followers that need batches from before the start of this leader's log."""
         # A plain loop, because this runs after every input.
         behind: tuple[NodeId, ...] = ()
-        for peer, progress in self._peers.items():
+        for peer, progress in self.peers.items():
             if progress.needs_state:
                 behind += (peer,)
         return behind
@@ -373,7 +377,7 @@ class Leadership:
 
         Of several, the one with the latest contact.
         """
-        peers = self._peers
+        peers = self.peers
         return max(
             (voter for voter in self._members.voters if voter in peers),
             key=lambda voter: (peers[voter].match_index, peers[voter].last_contact_at),
@@ -388,7 +392,7 @@ class Leadership:
         because before that the leader only assumes what the follower has. Raises Unavailable with
         the number of batches.
         """
-        progress = self._peers[peer]
+        progress = self.peers[peer]
         is_alive = progress.last_contact_at > now - self._config.election_timeout_s
         is_behind = progress.probing or progress.next_index <= commit_index
         if is_behind or progress.match_index < self.first_index or not is_alive:
@@ -404,17 +408,17 @@ class Leadership:
 
         It is committed only if its batch is of this term (§5.4.2).
         """
-        if not self._peers:
+        if not self.peers:
             return durable_index
         matches = {self._node_id: durable_index}
-        for peer, progress in self._peers.items():
+        for peer, progress in self.peers.items():
             matches[peer] = progress.match_index
         return agreed(self._members, matches.__getitem__)
 
     def holds_lease(self, now: float) -> bool:
         """Whether no other member can have been elected yet
         (:mod:`~quorumlog.replication.core.reads`)."""
-        peers, confirmed_at = self._peers, now
+        peers, confirmed_at = self.peers, now
         if peers:
             confirmed_at = agreed(
                 self._members,
@@ -426,7 +430,7 @@ class Leadership:
     def has_quorum_contact(self, now: float) -> bool:
         """Whether a majority, including this node, has responded within the last election
         timeout."""
-        peers = self._peers
+        peers = self.peers
         last_contact_at = agreed(
             self._members,
             lambda voter: now if voter == self._node_id else peers[voter].last_contact_at,
@@ -445,7 +449,7 @@ class Leadership:
             return []
         messages: list[tuple[NodeId, Message]] = []
         shared: _Shared = {}
-        for peer, progress in self._peers.items():
+        for peer, progress in self.peers.items():
             if not progress.is_left_out:
                 self._collect_for(peer, progress, commit_index, shared, messages)
         for peer, progress in self._removed.items():
@@ -453,17 +457,17 @@ class Leadership:
                 self._collect_for(peer, progress, commit_index, shared, messages)
         if self.cold_reads:
             # A removed member is not fed, so its read would be repeated without end.
-            for peer in self.cold_reads.keys() - self._peers.keys():
+            for peer in self.cold_reads.keys() - self.peers.keys():
                 del self.cold_reads[peer]
         if messages:
-            self.reads.sent()
+            self.reads.is_round_sent = True
             if self._commit_notice is not None:
                 self._drop_notice_if_sent(commit_index)
         transfer = self.transfer
         if (
             transfer is not None
             and transfer.sent_in_round is None
-            and self._peers[transfer.target].match_index == self._log.last_index
+            and self.peers[transfer.target].match_index == self._log.last_index
         ):
             transfer.sent_in_round = self.reads.round
             self._lease_ended = True
@@ -472,7 +476,7 @@ class Leadership:
 
     def _drop_notice_if_sent(self, commit_index: Index) -> None:
         """Under a steady load, requests with batches carry the commit index, and no tick is due."""
-        for progress in self._peers.values():
+        for progress in self.peers.values():
             if progress.sent_commit_index < commit_index:
                 return
         self._commit_notice = None
@@ -488,17 +492,18 @@ class Leadership:
         """Add the requests for one follower to ``messages``: as many batches as its window allows,
         or else a notice if one is due."""
         log, config = self._log, self._config
-        self.cold_reads.pop(peer, None)
-        if progress.next_index < log.start_index:
+        if self.cold_reads:
+            self.cold_reads.pop(peer, None)
+        if progress.next_index <= commit_index and progress.next_index < log.start_index:
             # The log does not have these batches any more. A probe at its start keeps contact to
             # the follower.
             progress.probe(log.start_index)
         is_informed = False
-        log_end = log.last_index
-        while not progress.probing and progress.next_index <= log_end:
+        log_end = self._end.next_index - 1
+        inflight = progress.inflight
+        while progress.next_index <= log_end and not progress.probing:
             room_bytes = config.max_inflight_bytes - progress.inflight_bytes
-            inflight_messages = len(progress.inflight)
-            if room_bytes <= 0 or inflight_messages >= config.max_inflight_messages:
+            if room_bytes <= 0 or len(inflight) >= config.max_inflight_messages:
                 break
             first_index = progress.next_index
             limit_bytes = min(room_bytes, config.max_append_bytes)
@@ -507,12 +512,15 @@ class Leadership:
                 break
             key = first_index, limit_bytes
             if key not in shared:
-                batches = log.slice(first_index, limit_bytes)
+                batches, size_bytes = log.slice(first_index, limit_bytes), 0
+                for batch in batches:
+                    header = batch.header
+                    size_bytes += HEADER_SIZE + header.body_length
                 request = self._request(first_index, commit_index, batches)
-                shared[key] = request, request.last_index, size_of(batches)
+                shared[key] = request, header.index + header.index_count - 1, size_bytes
             request, last_index, size_bytes = shared[key]
             if (
-                inflight_messages
+                inflight
                 and not progress.notice_due
                 and last_index == log_end
                 and size_bytes < config.coalesce_bytes
@@ -536,7 +544,7 @@ class Leadership:
 
         None if it needs other batches by now.
         """
-        progress = self._peers.get(peer)
+        progress = self.peers.get(peer)
         if progress is None or progress.probing or progress.is_left_out or not batches:
             return None
         first = batches[0].header
@@ -563,8 +571,9 @@ class Leadership:
     def _set_peers(self, now: float, *, probing: bool) -> None:
         members = self._members
         next_index = self._log.next_index
-        self._peers = {
-            peer: self._peers.get(peer) or Progress(next_index, now, probing=probing)
+        self.commit_bound = inf if members.voting == (self._node_id,) else next_index - 1
+        self.peers = {
+            peer: self.peers.get(peer) or Progress(next_index, now, probing=probing)
             for peer in members.all_nodes
             if peer != self._node_id
         }

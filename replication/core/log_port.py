@@ -7,6 +7,22 @@ from quorumlog.log.format.batch import Batch
 from quorumlog.types import Index, Offset, Term
 
 
+class LogEnd(Protocol):
+    """The end of a log, as plain attributes for the code that runs for every batch."""
+
+    @property
+    def next_index(self) -> Index: ...
+
+    @property
+    def last_term(self) -> Term: ...
+
+    @property
+    def end_offset(self) -> Offset: ...
+
+    @property
+    def last_timestamp_ms(self) -> int: ...
+
+
 class RaftLog(Protocol):
     """The logical log. Every call takes effect at once, in memory.
 
@@ -14,6 +30,11 @@ class RaftLog(Protocol):
     :meth:`~quorumlog.replication.core.raft.RaftCore.persisted` reports that to the core.
     ``quorumlog.log.log.Log`` implements this interface.
     """
+
+    @property
+    def end(self) -> LogEnd:
+        """Always the same object, which changes with the log."""
+        ...
 
     @property
     def start_index(self) -> Index:

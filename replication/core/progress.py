@@ -33,6 +33,7 @@ class Progress:
         "confirmed_round",
         "inflight",
         "inflight_bytes",
+        "is_asked",
         "is_left_out",
         "last_contact_at",
         "match_index",
@@ -63,13 +64,15 @@ class Progress:
         state."""
         self.caught_up_at = float("-inf")
         """The follower has everything that was in the leader's log at this time, seconds."""
-        self._last_index, self._ended_at = Index(next_index - 1), now
+        self._last_index, self._ended_at = next_index - 1, now
         """The end of the leader's log at some time. When the follower has it, it has caught up to
         that time."""
         self.is_left_out = False
         """The group is quiesced without this follower, which gets nothing until that ends."""
         self.asked_at = float("-inf")
         """When a quiesced leader began to ask for an overdue response, seconds."""
+        self.is_asked = False
+        """It was asked for an overdue response to batches, and has not responded since."""
         self.sent_commit_index = 0
         self.inflight_bytes = 0
         self.inflight: deque[tuple[int, int]] = deque()
@@ -81,31 +84,26 @@ class Progress:
         self.inflight_bytes += size_bytes
         self.next_index = Index(last_index + 1)
 
-    def acknowledged(self, match_index: Index) -> None:
-        """The follower has acknowledged everything through ``match_index``."""
+    def acknowledged(self, match_index: Index, last_index: int, now: float) -> None:
+        """The follower has acknowledged everything through ``match_index``. The leader's log ends
+        with ``last_index`` now."""
         self.needs_state = False
         if self.probing and match_index >= self.next_index - 1:
             self.probing = False
-        if match_index <= self.match_index:
-            return
-        self.match_index = match_index
-        if match_index >= self.next_index:
-            self.next_index = Index(match_index + 1)
-        inflight = self.inflight
-        while inflight and inflight[0][0] <= match_index:
-            self.inflight_bytes -= inflight.popleft()[1]
-
-    def update_caught_up(self, last_index: Index, now: float) -> None:
-        """Update ``caught_up_at`` after a response. The leader's log ends with ``last_index`` now.
-
-        Under load a follower never has the whole log, but it has what was there a short time ago.
-        """
+        if match_index > self.match_index:
+            self.match_index = match_index
+            if match_index >= self.next_index:
+                self.next_index = Index(match_index + 1)
+            inflight = self.inflight
+            while inflight and inflight[0][0] <= match_index:
+                self.inflight_bytes -= inflight.popleft()[1]
+        # Under load a follower never has the whole log, but it has what was there a short time ago.
         if self.match_index >= last_index:
             self.caught_up_at = now
-        elif self.match_index >= self._last_index:
-            self.caught_up_at = self._ended_at
-        else:
+        elif self.match_index < self._last_index:
             return
+        elif self._ended_at > self.caught_up_at:
+            self.caught_up_at = self._ended_at
         self._last_index, self._ended_at = last_index, now
 
     def is_refusal_stale(self, rejected_index: int) -> bool:

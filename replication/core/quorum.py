@@ -24,9 +24,9 @@ class Tally(Enum):
 
 def agreed(members: Members, value_of: Callable[[NodeId], Value]) -> Value:
     """The largest value that every needed majority has reached. There is at least one voter."""
-    value = _reached(members.voters, value_of)
+    value = sorted(map(value_of, members.voters))[(len(members.voters) - 1) // 2]
     if members.outgoing:
-        value = min(value, _reached(members.outgoing, value_of))
+        value = min(value, agreed(Members(members.outgoing), value_of))
     return value
 
 
@@ -39,10 +39,6 @@ def tally(members: Members, votes: Mapping[NodeId, bool]) -> Tally:
         if result in results:
             return result
     return Tally.WON
-
-
-def _reached(voters: tuple[NodeId, ...], value_of: Callable[[NodeId], Value]) -> Value:
-    return sorted(map(value_of, voters))[(len(voters) - 1) // 2]
 
 
 def _count(voters: tuple[NodeId, ...], votes: Mapping[NodeId, bool]) -> Tally:

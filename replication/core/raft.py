@@ -51,6 +51,9 @@ _SLACK_SPREAD: Final = 4
 candidates split the votes if they start within one and a half round trips, which is what a pre-vote
 and a vote request take."""
 
+_PLAIN_KINDS: Final = frozenset({Kind.RECORDS, Kind.COMMAND})
+"""Batches that take one index, and mean nothing to Raft itself."""
+
 
 class RaftCore:
     """One member of one group. Every ``now`` is in seconds of one monotonic clock.
@@ -58,20 +61,43 @@ class RaftCore:
     Messages are sent only after the term and vote that they rely on are durable.
     """
 
-    quiesced: bool = False
-    """No timer is set. An input that needs one unquiesces the member, and emits ``Unquiesced``."""
-    replicates_quiesced: bool = False
-    """This is a quiesced leader that stays quiesced for proposals and reads."""
-    has_unfinished_work: bool = False
-    """This is a quiesced leader that needs calls of :meth:`check_progress`."""
-    leader_commit_index = Index(0)
-    """The commit index in the last request of a leader. This log may not reach it yet."""
-    _noticed_commit_index = Index(0)
-    """On a follower: the newest commit index of this term that has arrived without a request."""
-    _unquiesced_at = float("-inf")
-    _response_due_since: float | None = None
-    """On a follower: since when the leader has had no response to batches that are not durable
-    yet."""
+    # With 30 attributes or more, each object would get a large dictionary of its own.
+    __slots__ = (
+        "_config",
+        "_configurations",
+        "_election_at",
+        "_election_timeout_s",
+        "_end",
+        "_has_deferred_election",
+        "_is_saving_vote",
+        "_log",
+        "_node_id",
+        "_noticed_commit_index",
+        "_pre_votes",
+        "_promised_until",
+        "_response_due_since",
+        "_rng",
+        "_slack_factor",
+        "_timer_duration_s",
+        "_undecided_elections",
+        "_unquiesced_at",
+        "_votes",
+        "commit_index",
+        "disk_delay_s",
+        "durable_index",
+        "has_unfinished_work",
+        "leader_commit_index",
+        "leader_id",
+        "leadership",
+        "outbox",
+        "quiesced",
+        "recovering",
+        "replicates_quiesced",
+        "role",
+        "term",
+        "timeout_slack_s",
+        "vote",
+    )
 
     def __init__(
         self,
@@ -97,6 +123,22 @@ class RaftCore:
                 vote.
         """
         self.role = Role.FOLLOWER
+        self.quiesced = False
+        """No timer is set. An input that needs one unquiesces the member, and emits
+        ``Unquiesced``."""
+        self.replicates_quiesced = False
+        """This is a quiesced leader that stays quiesced for proposals and reads."""
+        self.has_unfinished_work = False
+        """This is a quiesced leader that needs calls of :meth:`check_progress`."""
+        self.leader_commit_index = Index(0)
+        """The commit index in the last request of a leader. This log may not reach it yet."""
+        self._noticed_commit_index = Index(0)
+        """On a follower: the newest commit index of this term that has arrived without a
+        request."""
+        self._unquiesced_at = -inf
+        self._response_due_since: float | None = None
+        """On a follower: since when the leader has had no response to batches that are not durable
+        yet."""
         self.term = hard_state.term
         self.vote = hard_state.vote
         """The candidate that this member voted for in ``term``."""
@@ -108,10 +150,11 @@ class RaftCore:
         self._node_id = node_id
         self._config = config
         self._log = log
+        self._end = log.end
         self._rng = rng
         self._configurations = Configurations(members, config_entries)
-        self._configurations.committed(self.commit_index)
-        self._durable_index = log.last_index
+        self.durable_index = log.last_index
+        """The last index up to which this member's own log is durable."""
         self.leadership: Leadership | None = None
         """The leader's view of its followers, read-only; None if this member does not lead."""
         self._pre_votes: dict[NodeId, bool] = {}
@@ -142,7 +185,7 @@ class RaftCore:
         self._undecided_elections = 0
         """Elections of this member, since there was a leader, that timed out before the votes
         arrived."""
-        self._outbox = Outbox(self.commit_index)
+        self.outbox = Outbox(self.commit_index)
         if log.last_term > self.term:
             # A flush may include batches of a term that was not saved yet. No member relied on that
             # term, because neither a vote nor an acknowledgement was sent in it, but it must not be
@@ -164,6 +207,7 @@ class RaftCore:
         """Whether it may become leader. This includes members that the newest configuration
         removes, until that configuration is committed: the others may need the log of such a member
         to make progress (dissertation §4.2.2)."""
+        self._configurations.committed(self.commit_index)
         return self._configurations.may_be_voter(self._node_id) and not self.recovering
 
     @property
@@ -175,12 +219,13 @@ class RaftCore:
         """The log has, durably, every batch that this member ever acknowledged. It may vote
         again."""
         self.recovering = False
-        self._outbox.events.append(Recovered())
+        self.outbox.events.append(Recovered())
 
     @property
-    def durable_index(self) -> Index:
-        """The last index up to which this member's own log is durable."""
-        return self._durable_index
+    def leads_alone(self) -> bool:
+        """Whether it leads a group that has no other member, and so needs no timer."""
+        leadership = self.leadership
+        return not (leadership is None or leadership.has_peers or leadership.is_changing_members)
 
     @property
     def promised_until(self) -> float:
@@ -252,16 +297,80 @@ class RaftCore:
         leadership = self.leadership
         if leadership is None:
             raise NotLeader()
-        if leadership.is_transferring:
-            raise NotLeader("leadership is being transferred")
-        if self.quiesced:
+        if not self.quiesced:
+            if leadership.is_transferring:
+                raise NotLeader("leadership is being transferred")
+        elif not self.has_unfinished_work:
             self._begin_work(leadership, now)
         if leadership.has_peers:
             leadership.due = True
         if self.quiesced and leadership.reads.count:
             # The group has readers. The requests with these batches extend its lease at no cost.
             leadership.reads.renew_round(now, self._config.heartbeat_s)
-        return self._append_own(drafts, timestamp_ms)
+        end = self._end
+        timestamp_ms = max(timestamp_ms, end.last_timestamp_ms)
+        index: int = end.next_index
+        offset: int = end.end_offset
+        batches = []
+        for draft in drafts:
+            batches.append(draft.stamp(index, self.term, offset, timestamp_ms))
+            index += 1
+            offset += draft.record_count
+        self._log.append(batches)
+        return tuple(batches)
+
+    def extend(self, sender: NodeId, request: AppendRequest, now: float) -> AppendResponse | None:
+        """Handle the usual request: the known leader continues this log with further batches.
+
+        Returns:
+            The response, which must wait until the log is flushed. None: the request is not of
+            this kind, and nothing was changed. :meth:`receive` handles it.
+        """
+        end, batches, due_since = self._end, request.batches, self._response_due_since
+        if (
+            not batches
+            or request.term != self.term
+            or sender != self.leader_id
+            or request.prev_index != end.next_index - 1
+            or request.prev_term != end.last_term
+            # The response must not overtake the save of this term, or earlier responses.
+            or self.outbox.hard_state_changed
+            or self.outbox.durable_messages
+            or (due_since is not None and now - due_since >= self._config.heartbeat_s / 2)
+        ):
+            return None
+        for batch in batches:
+            if batch.header.kind not in _PLAIN_KINDS:
+                return None
+        self._log.append(batches)
+        self._promised_until = now + self._config.election_timeout_s
+        self._election_at = now + self._election_timeout_s
+        if due_since is None:
+            self._response_due_since = now
+        self.leader_commit_index = request.commit_index
+        match_index = batch.header.index
+        # A notice may have overtaken this request. This log is a prefix of the leader's now.
+        commit_index = max(request.commit_index, self._noticed_commit_index)
+        if commit_index > self.commit_index:
+            self.commit_index = min(commit_index, match_index)
+        return AppendResponse(self.term, True, match_index, round=request.round)
+
+    def count(self, sender: NodeId, response: AppendResponse, now: float) -> bool:
+        """Handle the usual response: a follower acknowledges batches to the leader of this term.
+
+        Returns:
+            False: the response is not of this kind, and nothing was changed. :meth:`receive`
+            handles it.
+        """
+        leadership = self.leadership
+        if leadership is None or not response.success or response.term != self.term:
+            return False
+        leadership.handle_response(sender, response, now)
+        if leadership.reads.waiting:
+            self._confirm_reads(leadership)
+        if response.match_index > self.commit_index:
+            self._advance_commit(now)
+        return True
 
     def begin_members_change(self, members: Members, timestamp_ms: int, now: float) -> Batch:
         """Start the change to ``members`` (Raft §6). Returns the CONFIG batch that was appended.
@@ -324,24 +433,25 @@ class RaftCore:
         self._confirm_reads(leadership)
         return number
 
-    def persisted(self, last_index: int, last_term: int, now: float) -> None:
+    def persisted(self, last_index: Index, last_term: int, now: float) -> None:
         """The log is durable through ``last_index``, whose batch has ``last_term``.
 
         Ignored if a batch of another term has replaced that one, because a flush of the new one
         follows. The caller must not report a batch that was truncated since, even if it was
         appended again.
         """
-        log_end = self._log.last_index
-        if not self._durable_index < last_index <= log_end:
+        log_end = self._end.next_index - 1
+        if not self.durable_index < last_index <= log_end:
             return
-        if self._log.term_at(last_index) != last_term:
+        term = self._end.last_term if last_index == log_end else self._log.term_at(last_index)
+        if term != last_term:
             return
         leadership = self.leadership
-        if leadership is not None and self._durable_index < leadership.first_index <= last_index:
+        if leadership is not None and self.durable_index < leadership.first_index <= last_index:
             leadership.due = True
-        self._durable_index = Index(last_index)
+        self.durable_index = last_index
         self._response_due_since = None if last_index == log_end else now
-        if leadership is not None:
+        if leadership is not None and leadership.commit_bound > self.commit_index:
             self._advance_commit(now)
 
     def campaign(self, now: float) -> None:
@@ -376,7 +486,7 @@ class RaftCore:
         if self.leadership is not None:
             request = self.leadership.feed(peer, batches, self.commit_index)
             if request is not None:
-                self._outbox.messages.append((peer, request))
+                self.outbox.messages.append((peer, request))
 
     def transfer_leadership(self, target: NodeId, now: float) -> None:
         """Transfer leadership to ``target`` (dissertation §3.10).
@@ -408,7 +518,7 @@ class RaftCore:
         leadership = self.leadership
         if leadership is not None and leadership.due:
             return True
-        outbox = self._outbox
+        outbox = self.outbox
         return bool(
             outbox.durable_messages
             or outbox.messages
@@ -421,8 +531,8 @@ class RaftCore:
         """Everything that is new since the last call."""
         leadership = self.leadership
         if leadership is not None and leadership.due:
-            self._outbox.messages += leadership.collect(self.commit_index, self._durable_index)
-        return self._outbox.take(self.term, self.vote, self.commit_index)
+            self.outbox.messages += leadership.collect(self.commit_index, self.durable_index)
+        return self.outbox.take(self.term, self.vote, self.commit_index)
 
     # -- terms and roles (§5.1) ----------------------------------------------------------------
 
@@ -431,7 +541,7 @@ class RaftCore:
         self.vote = None
         self._is_saving_vote = False
         self._noticed_commit_index = Index(0)
-        self._outbox.hard_state_changed = True
+        self.outbox.hard_state_changed = True
 
     def _become(self, role: Role) -> None:
         if role not in TRANSITIONS[self.role]:
@@ -442,7 +552,7 @@ class RaftCore:
         """Become a follower of ``leader`` in ``term``, which is the present term or a later one."""
         if self.leadership is not None:
             self.leadership = None
-            self._outbox.events.append(SteppedDown(self.term))
+            self.outbox.events.append(SteppedDown(self.term))
         if self.role is not Role.FOLLOWER:
             self._become(Role.FOLLOWER)
             self._restart_election_timer(now)
@@ -458,7 +568,7 @@ class RaftCore:
     def _set_leader(self, leader: NodeId | None) -> None:
         if leader != self.leader_id:
             self.leader_id = leader
-            self._outbox.events.append(LeaderChanged(leader, self.term))
+            self.outbox.events.append(LeaderChanged(leader, self.term))
 
     def _follow(self, leader: NodeId, term: Term, now: float) -> None:
         """Accept ``leader`` as the leader of ``term``, which is not an older term."""
@@ -527,7 +637,7 @@ class RaftCore:
         request = VoteRequest(term, self._log.last_index, self._log.last_term, pre, force)
         for voter in self.members.voting:
             if voter != self._node_id:
-                self._outbox.hard_state_messages.append((voter, request))
+                self.outbox.hard_state_messages.append((voter, request))
 
     def _count_pre_votes(self, now: float) -> None:
         result = tally(self.members, self._pre_votes)
@@ -593,7 +703,7 @@ class RaftCore:
             if is_granted:
                 self._grant_vote(sender, now)
         response = VoteResponse(term, is_granted, request.pre)
-        self._outbox.hard_state_messages.append((sender, response))
+        self.outbox.hard_state_messages.append((sender, response))
 
     def _defer_election(self, now: float) -> None:
         """Let the member that was granted a pre-vote start its election first.
@@ -615,7 +725,7 @@ class RaftCore:
         if self.vote is None:
             self.vote = candidate
             self._is_saving_vote = True
-            self._outbox.hard_state_changed = True
+            self.outbox.hard_state_changed = True
         if self.role is Role.PRE_CANDIDATE:
             self._become(Role.FOLLOWER)
         self._restart_election_timer(now)
@@ -661,30 +771,28 @@ class RaftCore:
             now=now,
         )
         self.leadership.due = True
-        self._outbox.events.append(BecameLeader(self.term))
+        self.outbox.events.append(BecameLeader(self.term))
         self._set_leader(self._node_id)
         # Batches of earlier terms are not committed by counting (§5.4.2), so each term begins with
         # one.
-        self._append_own([Draft.of(b"", kind=Kind.NOOP)], self._log.last_timestamp_ms)
+        self._append_own(Kind.NOOP, b"", self._log.last_timestamp_ms)
 
-    def _append_own(self, drafts: Sequence[Draft], timestamp_ms: int) -> tuple[Batch, ...]:
-        log = self._log
-        timestamp_ms = max(timestamp_ms, log.last_timestamp_ms)
-        index: int = log.next_index
-        offset: int = log.end_offset
-        batches = []
-        for draft in drafts:
-            batch = draft.stamp(index, self.term, offset, timestamp_ms)
-            batches.append(batch)
-            index += 1
-            offset += draft.record_count
-        log.append(batches)
-        return tuple(batches)
+    def _append_own(self, kind: Kind, body: bytes, timestamp_ms: int) -> Batch:
+        """Append a batch of Raft itself."""
+        end = self._end
+        batch = Draft.of(body, kind=kind).stamp(
+            end.next_index, self.term, end.end_offset, max(timestamp_ms, end.last_timestamp_ms)
+        )
+        self._log.append([batch])
+        return batch
 
     def _receive_append_request(self, sender: NodeId, request: AppendRequest, now: float) -> None:
+        if usual := self.extend(sender, request, now):
+            self.outbox.durable_messages.append((sender, usual))
+            return
         if request.term < self.term:
             # The term in the response tells the sender that it was replaced.
-            self._outbox.hard_state_messages.append((sender, AppendResponse(self.term, False)))
+            self.outbox.hard_state_messages.append((sender, AppendResponse(self.term, False)))
             return
         self._follow(sender, request.term, now)
         self.leader_commit_index = request.commit_index
@@ -692,21 +800,21 @@ class RaftCore:
         before = configurations.current
         accepted = accept(self._log, configurations, self.commit_index, request)
         if accepted.truncated_from is not None:
-            self._durable_index = min(self._durable_index, Index(accepted.truncated_from - 1))
+            self.durable_index = min(self.durable_index, Index(accepted.truncated_from - 1))
         if configurations.current is not before and configurations.current != before:
-            self._outbox.events.append(MembersChanged(self.members))
+            self.outbox.events.append(MembersChanged(self.members))
         response = accepted.response
         if response.success:
             self._set_commit_index(min(request.commit_index, response.match_index))
             if self._noticed_commit_index > self.commit_index:
                 # The notice has overtaken this request.
                 self.commit_noticed(self.term, self._noticed_commit_index)
-            if response.match_index > self._durable_index:
+            if response.match_index > self.durable_index:
                 if not request.batches or self._is_response_overdue(now):
                     self._acknowledge_durable_part(sender, response)
-                self._outbox.durable_messages.append((sender, response))
+                self.outbox.durable_messages.append((sender, response))
                 return
-        self._outbox.hard_state_messages.append((sender, response))
+        self.outbox.hard_state_messages.append((sender, response))
 
     def _acknowledge_durable_part(self, sender: NodeId, response: AppendResponse) -> None:
         """Respond before the flush with what is durable, so that a slow disk does not look like a
@@ -715,8 +823,8 @@ class RaftCore:
         The logs are equal through the index that ``response`` covers, so also through any earlier
         one.
         """
-        known = AppendResponse(self.term, True, self._durable_index, round=response.round)
-        self._outbox.hard_state_messages.append((sender, known))
+        known = AppendResponse(self.term, True, self.durable_index, round=response.round)
+        self.outbox.hard_state_messages.append((sender, known))
 
     def _is_response_overdue(self, now: float) -> bool:
         """Whether the leader has had no response for half a heartbeat interval because of a busy
@@ -736,24 +844,22 @@ class RaftCore:
     def _receive_append_response(
         self, sender: NodeId, response: AppendResponse, now: float
     ) -> None:
+        if self.count(sender, response, now):
+            return
         if response.term > self.term:
             self._become_follower(response.term, None, now)
         elif response.term == self.term and self.leadership is not None:
-            leadership = self.leadership
-            leadership.handle_response(sender, response, now)
-            if leadership.reads.waiting:
-                self._confirm_reads(leadership)
-            if response.match_index > self.commit_index:
-                self._advance_commit(now)
+            self.leadership.handle_response(sender, response, now)
+            self._confirm_reads(self.leadership)
 
     def _advance_commit(self, now: float) -> None:
         leadership = self.leadership
         if leadership is None:
             return
-        index = leadership.quorum_match(self._durable_index)
+        index = leadership.quorum_match(self.durable_index)
         # Terms never decrease along the log: from the no-op on, every batch is of this term.
         if index > self.commit_index and index >= leadership.first_index:
-            self._set_commit_index(index)
+            self.commit_index = index
             if not self.quiesced:
                 leadership.commit_advanced(index, now)
             if leadership.reads.waiting:
@@ -763,14 +869,15 @@ class RaftCore:
 
     def _confirm_reads(self, leadership: Leadership) -> None:
         for number, index in leadership.take_confirmed_reads(self.commit_index):
-            self._outbox.events.append(ReadConfirmed(number, index))
+            self.outbox.events.append(ReadConfirmed(number, index))
 
     # -- members (§6) --------------------------------------------------------------------------
 
     def _append_members(self, members: Members, timestamp_ms: int, now: float) -> Batch:
-        (batch,) = self._append_own([Draft.of(members.encode(), kind=Kind.CONFIG)], timestamp_ms)
+        batch = self._append_own(Kind.CONFIG, members.encode(), timestamp_ms)
+        self._configurations.committed(self.commit_index)
         self._configurations.append(batch.header.index, members)
-        self._outbox.events.append(MembersChanged(members))
+        self.outbox.events.append(MembersChanged(members))
         if self.leadership is not None:
             self.leadership.set_members(members, now)
         return batch
@@ -784,7 +891,7 @@ class RaftCore:
         if members.outgoing:
             self._append_members(members.final, self._log.last_timestamp_ms, now)
             return
-        self._outbox.messages += leadership.final_messages_to_removed(self.commit_index)
+        self.outbox.messages += leadership.final_messages_to_removed(self.commit_index)
         if self._node_id not in members.voters:
             # Pending proposals get some time to be committed. Otherwise their outcome would be
             # unknown.
@@ -801,8 +908,8 @@ class RaftCore:
         because that is committed.
         """
         leadership.notify_all()
-        messages = self._outbox.messages
-        messages += leadership.collect(self.commit_index, self._durable_index)
+        messages = self.outbox.messages
+        messages += leadership.collect(self.commit_index, self.durable_index)
         successor = leadership.most_advanced_voter()
         if successor is not None:
             messages.append((successor, TimeoutNow(self.term)))
@@ -811,7 +918,7 @@ class RaftCore:
     def _set_commit_index(self, index: Index) -> None:
         if index <= self.commit_index:
             return
-        if index > self._log.last_index:
+        if index >= self._end.next_index:
             raise InvariantViolation(
                 f"batch {index} is committed, but this log ends at {self._log.last_index}"
             )
@@ -873,7 +980,7 @@ class RaftCore:
         if replicates:
             # The members count as changing until the first batch of the term is committed.
             return not (leadership.is_transferring or leadership.is_changing_members)
-        is_complete = self.commit_index == self._durable_index == self._log.last_index
+        is_complete = self.commit_index == self.durable_index == self._log.last_index
         return is_complete and not leadership.is_busy and not self.members.outgoing
 
     def _keeps_up(self, leadership: Leadership, progress: Progress, replicates: bool) -> bool:
@@ -896,20 +1003,20 @@ class RaftCore:
             self.has_unfinished_work = True
             leadership.note_caught_up(now)
 
-    def check_progress(self, now: float, slack_s: float) -> Responses:
+    def check_progress(self, now: float, slack_s: float, patience_s: float = 0.0) -> Responses:
         """Make up for lost messages. Call this once per heartbeat interval while
-        ``has_unfinished_work``. Responses may take ``slack_s`` longer than usual.
+        ``has_unfinished_work``. The arguments are those of :meth:`Leadership.check_responses`.
 
         Unquiesces if a follower does not respond, because the leader may have lost its majority.
         """
         leadership = self.leadership
         if leadership is None or not self.has_unfinished_work:
             return Responses.COMPLETE
-        responses = leadership.check_responses(now, slack_s)
+        responses = leadership.check_responses(now, slack_s, patience_s)
         if responses is Responses.MISSING:
             self.unquiesce(now)
         elif responses is Responses.COMPLETE and not leadership.reads.waiting:
-            self.has_unfinished_work = self._durable_index < self._log.last_index
+            self.has_unfinished_work = self.durable_index < self._end.next_index - 1
         return responses
 
     def extend_lease(self, now: float) -> None:
@@ -927,11 +1034,12 @@ class RaftCore:
         leader says so without a request. The notice may be late, or overtake requests."""
         if term != self.term or commit_index <= self.commit_index:
             return
-        self._noticed_commit_index = max(self._noticed_commit_index, commit_index)
-        log = self._log
+        if commit_index > self._noticed_commit_index:
+            self._noticed_commit_index = commit_index
+        end = self._end
         # A log that ends with a batch of this term is a prefix of the leader's (Log Matching).
-        if log.last_term == term:
-            self._set_commit_index(min(commit_index, log.last_index))
+        if end.last_term == term:
+            self.commit_index = min(commit_index, Index(end.next_index - 1))
 
     def is_quiesced_with(self, peer: NodeId) -> bool:
         """Whether this is a quiesced leader and ``peer`` quiesced with it."""
@@ -985,7 +1093,7 @@ class RaftCore:
         if not self.quiesced:
             return
         self.quiesced = self.replicates_quiesced = self.has_unfinished_work = False
-        self._outbox.events.append(Unquiesced())
+        self.outbox.events.append(Unquiesced())
         if self.leadership is None:
             since = now if last_contact_at is None else min(last_contact_at, now)
             timeout_s = self._config.election_timeout_s

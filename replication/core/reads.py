@@ -49,16 +49,17 @@ class Reads:
         self._keep_s = keep_s
         self._max_waiting = max_waiting
         self._opened_at: deque[float] = deque([now])
-        self._is_round_sent = False
+        self.is_round_sent = False
+        """Whether a request with ``round`` was sent. The leader sets it."""
         self.waiting: deque[_Read] = deque()
         self.count = 0
         """The number of reads that have waited for a round."""
 
     def open_round(self, now: float) -> None:
         """Start a new round, unless no request with the present one was sent yet."""
-        if not self._is_round_sent:
+        if not self.is_round_sent:
             return
-        self._is_round_sent = False
+        self.is_round_sent = False
         self.round += 1
         opened_at = self._opened_at
         opened_at.append(now)
@@ -72,10 +73,6 @@ class Reads:
         if is_old:
             self.open_round(now)
         return is_old
-
-    def sent(self) -> None:
-        """A request with :attr:`round` was sent."""
-        self._is_round_sent = True
 
     def opened_at(self, number: int) -> float:
         """When round ``number`` was opened; minus infinity if it is too old for the lease."""

@@ -24,10 +24,10 @@ from typing import TYPE_CHECKING, Final
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, IncompleteLog, InvariantViolation
 from quorumlog.log.config import MIN_SEGMENT_BYTES, LogConfig
-from quorumlog.log.format.batch import Batch, Draft, Kind
+from quorumlog.log.format.batch import HEADER_SIZE, Batch, Draft, Kind
 from quorumlog.log.hard_state import read_hard_state
 from quorumlog.log.journal.anchor import Anchor, JournalPaths
-from quorumlog.log.journal.entries import RoundBuilder, continuation, stranded
+from quorumlog.log.journal.entries import continuation, draft_of, stranded
 from quorumlog.log.journal.reading import has_journal, read_journal
 from quorumlog.log.log import Log
 from quorumlog.log.repair_command import repair_command
@@ -141,9 +141,9 @@ class JournalFiles:
         log = self.log
         if log is None:
             raise InvariantViolation(f"{self._paths.journal} is not prepared")
-        batch = entries.stamp(log.next_index, log.last_term, 0, 0)
+        batch = entries.stamp(log.end.next_index, log.end.last_term, 0, 0)
         log.append([batch])
-        self.size_bytes += batch.size_bytes
+        self.size_bytes += HEADER_SIZE + len(batch.body)
 
     def keep(self, group: RaftGroupId, first_index: Index, batches: list[Batch]) -> None:
         """``group`` is closed or fenced, and its segments lack ``batches``, which are in the rounds
@@ -284,14 +284,16 @@ class JournalFiles:
             if log is None or not self.needs_rewrite():
                 return
             first_index, all_kept = log.next_index, self._kept.copy()
-            builder = RoundBuilder()
+            entries: list[tuple[RaftGroupId, list[Batch]]] = []
+            size_bytes = 0
             for group, kept in all_kept.items():
                 for batch in kept.batches:
-                    if builder.size_bytes >= MAX_ROUND_BYTES:
-                        self.append(builder.draft())
-                        builder = RoundBuilder()
-                    builder.add(group, [batch])
-            self.append(builder.draft())
+                    if size_bytes >= MAX_ROUND_BYTES:
+                        self.append(draft_of(entries))
+                        entries, size_bytes = [], 0
+                    entries.append((group, [batch]))
+                    size_bytes += batch.size_bytes
+            self.append(draft_of(entries))
             log.advance_commit_floor(log.flush().last_index)
             for kept in all_kept.values():
                 kept.first_index = first_index

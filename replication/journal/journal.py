@@ -1,8 +1,8 @@
 """Makes the new batches of many Raft groups durable together, in *rounds*.
 
-The persister of a group *joins* the next round instead of flushing its own log. The round begins in
-the next turn of the event loop, or when the one before has ended. It takes the new batches of all
-its members, appends them to the journal as one batch, flushes that, and tells the members.
+The pipeline hands over the groups that have batches to flush. A round begins at once, or when the
+one before has ended. It takes the new batches of all its *members*, appends them to the journal as
+one batch, flushes that, and hands the members back to the pipeline.
 
 If a round fails, nothing is acknowledged, and its members flush their own logs.
 """
@@ -12,43 +12,32 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Closed, LogFenced
 from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
 from quorumlog.log.format.batch import Batch
-from quorumlog.log.journal.entries import RoundBuilder
-from quorumlog.log.log import Log
+from quorumlog.log.journal.entries import draft_of
+from quorumlog.log.log import Flushed, Log
 from quorumlog.ports import Clock, Executor
-from quorumlog.replication.disk_latency import DiskLatency
-from quorumlog.replication.flush_place import FlushPlace
+from quorumlog.replication.flush_place import FlushRunner
 from quorumlog.replication.journal.checkpoints import Checkpointer
 from quorumlog.replication.journal.config import MAX_ROUND_BYTES
 from quorumlog.replication.journal.files import JournalFiles
 from quorumlog.replication.journal.preallocation import Preallocator
+from quorumlog.replication.replica import Replica
 from quorumlog.replication.space_reserve import SpaceReserve
+from quorumlog.replication.worklists import Outgoing, Worklists
 from quorumlog.types import METADATA_GROUP, RaftGroupId
 
 _ALONE_AFTER_S: Final = 1.0
 """A group flushes its own log if no other one has had batches for this time."""
 _ALONE_AFTER_FLUSHES: Final = 4
 """It also does so if no other one has had batches during this many of its flushes."""
-_SMALL_ROUND_BYTES: Final = 256 * 1024
-"""A round up to this size may be flushed in the event loop."""
 
-
-class JournalMember(Protocol):
-    """A group that has joined a round. :class:`~quorumlog.replication.persister.Persister`
-    implements and explains these methods."""
-
-    group: RaftGroupId
-
-    def batches_for_round(self) -> Sequence[Batch]: ...
-
-    def round_ended(self, *, is_durable: bool) -> None: ...
-
-    async def checkpoint(self) -> None: ...
+_Members = list[tuple[Replica, list[Outgoing]]]
+"""The groups of a round, each with the messages that wait for it."""
 
 
 @dataclass(slots=True)
@@ -65,6 +54,9 @@ class Journal:
     Attributes:
         is_allowed: whether a journal may be created. Release 0.3 would ignore it, so a node of a
             cluster waits for the feature level 0.4.
+        lone_group: the group that has written alone lately. As long as no other one writes, it
+            flushes its own log without asking.
+        is_due: :meth:`take` has to be called, even without further groups.
     """
 
     def __init__(
@@ -74,21 +66,25 @@ class Journal:
         clock: Clock,
         executor: Executor,
         round_executor: Executor,
-        place: FlushPlace,
-        latency: DiskLatency,
+        flushes: FlushRunner,
+        work: Worklists,
+        slow_s: float,
         reserve: SpaceReserve,
         write_back: Callable[[RaftGroupId], Awaitable[None]],
     ) -> None:
         """``round_executor`` flushes the rounds, and ``executor`` does the rest. ``write_back``:
-        see :class:`Checkpointer`."""
+        see :class:`Checkpointer`. ``slow_s`` is ``ReplicationConfig.slow_disk_s``."""
+        self.lone_group: RaftGroupId | None = None
+        self.is_due = False
         self.counts = JournalCounts()
         self.is_allowed: Callable[[], bool] = lambda: True
         self.preallocator = Preallocator(executor)
         self._files = files
         self._clock = clock
         self._executor = round_executor
-        self._place = place
-        self._latency = latency
+        self._flushes = flushes
+        self._worklists = work
+        self._slow_s = slow_s
         self._reserve = reserve
         self._checkpointer = Checkpointer(
             files=files,
@@ -99,10 +95,8 @@ class Journal:
             rewrite=self._request_rewrite,
             write_back=write_back,
         )
-        self._loop = asyncio.get_running_loop()
-        self._waiting: list[JournalMember] = []
+        self._waiting: list[Replica] = []
         """The members of the next round."""
-        self._is_scheduled = False
         self._is_rewrite_due = False
         self._work: asyncio.Future[Any] | None = None
         """The flush of a round, a rewrite, or the creation or removal of the journal, on the
@@ -134,36 +128,43 @@ class Journal:
     def group_opened(self) -> None:
         """Look after the journal that an earlier process has left, if there is one."""
         if self._files.log is not None:
+            self._files.log.watch_space(self._reserve.note_low)
             self._checkpointer.start()
 
-    def join(self, member: JournalMember, now_s: float) -> bool:
-        """Add ``member`` to the next round. False: it has to flush its own log.
+    def take(self, replicas: list[Replica]) -> list[Replica]:
+        """Add ``replicas`` to the next round, and begin it if the last one has ended.
 
-        A group that writes alone does that, because it is one flush either way, and the batches are
-        written only once.
+        Returns:
+            The groups that have to flush their own logs now. They may be of earlier calls.
         """
-        if member.group == self._last_group:
-            self._asked_in_a_row += 1
-        else:
-            self._last_group, self._other_asked_s = member.group, self._last_asked_s
-            self._asked_in_a_row = 1
-        self._last_asked_s = now_s
-        if (
-            self._asked_in_a_row > _ALONE_AFTER_FLUSHES
-            or now_s - self._other_asked_s > _ALONE_AFTER_S
+        self.is_due = False
+        now_s = self._clock.monotonic_s()
+        apart: list[Replica] = []
+        self.lone_group = None
+        if self._files.log is None and (
+            len(replicas) != 1 or replicas[0].group != self._last_group
         ):
-            return False
-        if not self._waiting:
-            if not self._takes_rounds():
-                return False
-            self._schedule()
-        self._waiting.append(member)
-        return True
+            # Appends that it could not take anyway are no reason to create a journal.
+            apart = [each for each in replicas if not self._new_batches(each)]
+            replicas = [each for each in replicas if self._new_batches(each)]
+        if replicas and self._writes_alone(replicas, now_s):
+            self.lone_group = self._last_group
+            apart, replicas = apart + replicas, []
+        slow_from_s = now_s + self._slow_s
+        for replica in replicas:
+            replica.persister.is_flushing = True
+            replica.persister.slow_from_s = slow_from_s
+        self._waiting += replicas
+        if self._work is None and (self._waiting or self._is_rewrite_due):
+            apart += self._begin_round(now_s)
+        return apart
 
-    async def leave(self, member: JournalMember) -> None:
-        """``member``, which has joined a round, closes. Returns when no round has its batches."""
-        if member in self._waiting:
-            self._waiting.remove(member)
+    async def leave(self, group: RaftGroupId) -> None:
+        """``group``, which is a member of a round, closes. Returns when no round has its
+        batches."""
+        others = [each for each in self._waiting if each.group != group]
+        if len(others) < len(self._waiting):
+            self._waiting = others
         elif self._work is not None:
             await asyncio.wait([self._work])
 
@@ -198,114 +199,118 @@ class Journal:
         await self._checkpointer.finish()
         self._files.close()
 
-    def _takes_rounds(self) -> bool:
-        """On a disk that is short of space, each group decides what its batches may take of the
-        reserve."""
-        files = self._files
-        if self._checkpointer.is_retired or self._reserve.is_low:
-            return False
-        return files.size_bytes < files.limit_bytes if files.is_ready else self.is_allowed()
+    def _writes_alone(self, replicas: list[Replica], now_s: float) -> bool:
+        """Such a group flushes its own log, because it is one flush either way, and the batches are
+        written only once."""
+        group = replicas[0].group if len(replicas) == 1 else None
+        if group is None:
+            self._other_asked_s, self._asked_in_a_row = now_s, 0
+        elif group == self._last_group:
+            self._asked_in_a_row += 1
+        else:
+            self._other_asked_s, self._asked_in_a_row = self._last_asked_s, 1
+        self._last_group, self._last_asked_s = group, now_s
+        return (
+            self._asked_in_a_row > _ALONE_AFTER_FLUSHES
+            or now_s - self._other_asked_s > _ALONE_AFTER_S
+        )
 
-    def _schedule(self) -> None:
-        """Not at once: the other groups of this turn join first, and their messages are sent."""
-        if not self._is_scheduled and self._work is None:
-            self._is_scheduled = True
-            self._loop.call_soon(self._begin_round)
+    def _new_batches(self, replica: Replica) -> Sequence[Batch]:
+        limits = self._files.config
+        return replica.log.deferral.begin(limits.max_append_bytes, limits.max_deferred_bytes)
 
     def _request_rewrite(self) -> None:
-        self._is_rewrite_due = True
-        self._schedule()
+        self._is_rewrite_due = self.is_due = True
+        self._worklists.wake()
 
-    def _begin_round(self) -> None:
-        self._is_scheduled = False
-        if self._work is not None:
-            return
-        if self._is_rewrite_due and not (self._checkpointer.is_retired or self._reserve.is_low):
+    def _begin_round(self, now_s: float) -> list[Replica]:
+        """Returns the groups that it leaves out."""
+        files = self._files
+        # On a disk that is short of space, each group decides what it may take of the reserve.
+        is_usable = not (self._checkpointer.is_retired or self._reserve.is_low)
+        if self._is_rewrite_due and is_usable:
             self._is_rewrite_due = False
-            self._run(self._files.rewrite, self._retire_after)
-            return
+            self._run(files.rewrite, self._retire_after)
+            return []
         if not self._waiting:
-            return
-        log = self._files.log
-        now_s = self._checkpointer.last_round_s = self._clock.monotonic_s()
-        if not self._takes_rounds():
-            members, self._waiting = self._waiting, []
-            _end_round(members, is_durable=False)
-        elif log is None or not self._files.is_ready:
-            self._run(self._files.prepare, self._prepared)
-        else:
-            self._write_round(log, now_s)
+            return []
+        if is_usable and files.log is not None and files.is_ready:
+            if files.size_bytes < files.limit_bytes:
+                return self._write_round(files.log, now_s)
+        elif is_usable and self.is_allowed():
+            self._checkpointer.last_round_s = now_s
+            self._run(files.prepare, self._prepared)
+            return []
+        waiting, self._waiting = self._waiting, []
+        return _leave_out(waiting)
 
     def _prepared(self, error: Exception | None) -> None:
         self._retire_after(error)
+        if self._files.log is not None:
+            self._files.log.watch_space(self._reserve.note_low)
         self._checkpointer.start()
 
-    def _write_round(self, log: Log, now_s: float) -> None:
+    def _write_round(self, log: Log, now_s: float) -> list[Replica]:
         waiting, self._waiting = self._waiting, []
-        builder = RoundBuilder()
-        holds = self._checkpointer.holds
-        members: list[JournalMember] = []
-        left_out: list[JournalMember] = []
-        for member in waiting:
-            if builder.size_bytes >= MAX_ROUND_BYTES:
-                self._waiting.append(member)
-            elif batches := member.batches_for_round():
-                builder.add(member.group, batches)
-                members.append(member)
-                if member.group not in holds:
-                    self._checkpointer.hold(member.group, log.next_index, member.checkpoint)
+        checkpointer, limits = self._checkpointer, self._files.config
+        members: _Members = []
+        entries, left_out, size_bytes = [], [], 0
+        for replica in waiting:
+            persister, deferral = replica.persister, replica.log.deferral
+            if size_bytes >= MAX_ROUND_BYTES:
+                self._waiting.append(replica)
+            elif (
+                replica.takes_part
+                and not persister.is_saving
+                and (batches := deferral.begin(limits.max_append_bytes, limits.max_deferred_bytes))
+            ):
+                entries.append((replica.group, batches))
+                members.append((replica, persister.messages))
+                persister.messages, persister.needs_next_flush = [], persister.is_checkpoint_due
+                size_bytes += deferral.size_bytes
+                checkpointer.last_round_s = now_s
+                if deferral.needs_space:
+                    self.preallocator.request(deferral)
+                if not persister.is_in_journal:
+                    persister.is_in_journal = True
+                    checkpointer.hold(replica.group, log.next_index, persister.checkpoint)
             else:
-                left_out.append(member)
+                left_out.append(replica)
         if members:
-            self._files.append(builder.draft())
-            self._flush(log, members, builder.size_bytes, now_s)
-        _end_round(left_out, is_durable=False)
+            self._files.append(draft_of(entries))
+            self._work = self._flushes.run(
+                log.flush,
+                partial(self._flushed, log, members),
+                self._executor,
+                is_small=log.has_only_appends,
+                log=self,
+                # All groups that had batches during the last round share this one.
+                follows_itself=True,
+            )
+        return _leave_out(left_out) if left_out else []
 
-    def _flush(self, log: Log, members: list[JournalMember], size_bytes: int, now_s: float) -> None:
-        clock, place = self._clock, self._place
-        is_small = size_bytes <= _SMALL_ROUND_BYTES and log.has_only_appends
-        # A round may follow the one before at once. All groups that had batches meanwhile share it.
-        if is_small and place.allows_loop(now_s, self):
-            began_s = clock.monotonic_s()
-            failure: Exception | None = None
-            try:
-                log.flush()
-            except Exception as error:  # any error retires the journal, as on the executor
-                failure = error
-            ended_s = clock.monotonic_s()
-            place.done_in_loop(began_s, ended_s, self)
-            self._latency.record(ended_s - began_s, ended_s)
-            self._flushed(log, members, failure)
-            return
-        took_s: float | None = None
-
-        def flush() -> None:
-            nonlocal took_s
-            began_s = clock.monotonic_s()
-            log.flush()
-            took_s = clock.monotonic_s() - began_s
-
-        def ended(error: Exception | None) -> None:
-            ended_s = clock.monotonic_s()
-            self._latency.ended(began, ended_s)
-            place.done_on_executor(took_s if is_small else None, ended_s)
-            self._flushed(log, members, error)
-
-        began = self._latency.began(now_s)
-        place.given_to_executor()
-        self._run(flush, ended)
-
-    def _flushed(self, log: Log, members: list[JournalMember], error: Exception | None) -> None:
-        if error is not None:
-            self._checkpointer.retire(error)
+    def _flushed(self, log: Log, members: _Members, outcome: Flushed | Exception) -> None:
+        work = self._worklists
+        self._work, self.is_due = None, bool(self._waiting) or self._is_rewrite_due
+        if isinstance(outcome, Exception):
+            self._checkpointer.retire(outcome)
+            for replica, messages in members:
+                replica.persister.messages[:0] = messages
+            work.to_sync |= dict.fromkeys(_leave_out([replica for replica, _ in members]))
         else:
             # Only committed segments can be deleted.
-            log.advance_commit_floor(log.durable_index)
-            if log.is_space_short:
-                self._reserve.note_low()
+            log.advance_commit_floor(outcome.last_index)
             self.counts.rounds += 1
             self.counts.members += len(members)
-        _end_round(members, is_durable=error is None)
+            for replica, messages in members:
+                persister = replica.persister
+                persister.is_flushing = persister.has_waiting_leader = False
+                persister.full_in_a_row = 0
+                work.durable.append((replica, replica.log.deferral.confirm(), messages))
+                if replica.failure is not None:
+                    persister.fence()
+        if not work.is_running:
+            work.finish()
 
     async def _remove(self) -> bool:
         """Remove the journal unless a round is waiting or running. Returns whether it did."""
@@ -333,8 +338,9 @@ class Journal:
             if error is not None and not isinstance(error, Exception):
                 raise error
             ended(error)
-            if self._waiting:
-                self._schedule()
+            if self._waiting or self._is_rewrite_due:
+                self.is_due = True
+                self._worklists.wake()
 
         work = self._work = asyncio.ensure_future(self._executor.run(function))
         work.add_done_callback(done)
@@ -351,6 +357,15 @@ def _find_loss(journal: Log) -> Exception | None:
     return None
 
 
-def _end_round(members: Sequence[JournalMember], *, is_durable: bool) -> None:
-    for member in members:
-        member.round_ended(is_durable=is_durable)
+def _leave_out(replicas: list[Replica]) -> list[Replica]:
+    """End the membership of ``replicas``. Returns those that can flush their own logs now. The
+    driver of a group whose term is being saved asks again afterwards."""
+    apart = []
+    for replica in replicas:
+        persister = replica.persister
+        persister.is_flushing = persister.needs_next_flush = False
+        if replica.failure is not None:
+            persister.fence()
+        elif replica.takes_part and not persister.is_saving:
+            apart.append(replica)
+    return apart

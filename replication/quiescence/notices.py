@@ -2,7 +2,8 @@
 
 A follower learns the commit index from the next request of its leader. If none follows soon, an
 active leader sends an empty one, which needs a timer and gets a response. A quiesced leader leaves
-that to its node. The message has the reserved group ``NOTICE_GROUP``. Little-endian:
+that to its node, which adds one message to its next frame to the follower's node, or sends it
+after ``commit_notice_s``. The message has the reserved group ``NOTICE_GROUP``. Little-endian:
 
 ======  ====  ===========  =====================================================================
 offset  size  field        meaning
@@ -19,7 +20,8 @@ A notice stays true, so it may be late or duplicated. ``protocol.py`` detects lo
 import asyncio
 import struct
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Iterable, Mapping
+from itertools import starmap
 from typing import Final
 
 from quorumlog.errors import ProtocolError
@@ -27,6 +29,7 @@ from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.replication.quiescence.heartbeat import MAX_ENTRIES, NOTICE_GROUP
 from quorumlog.replication.quiescence.protocol import QuiescenceProtocol
 from quorumlog.replication.replica import Replica
+from quorumlog.replication.worklists import Replicas, Worklists
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Buffer, Index, NodeId, RaftGroupId, Term
 
@@ -51,7 +54,7 @@ class Notices:
 
 def encode(message: Notices) -> bytes:
     head = _HEAD.pack(_VERSION, message.incarnation, message.number)
-    return head + b"".join([_NOTICE.pack(*notice) for notice in message.notices])
+    return head + b"".join(starmap(_NOTICE.pack, message.notices))
 
 
 def decode(payload: Buffer) -> Notices:
@@ -78,25 +81,49 @@ class CommitNotices:
         replicas: Mapping[RaftGroupId, Replica],
         protocol: QuiescenceProtocol,
         delay_s: float,
-        send: Callable[[NodeId, RaftGroupId, bytes], None],
+        work: Worklists,
     ) -> None:
         """``delay_s``: see ``RaftConfig.commit_notice_s``."""
         self._incarnation = incarnation
         self._replicas = replicas
         self._protocol = protocol
         self._delay_s = delay_s
-        self._send = send
-        self._due: dict[Replica, Index] = {}
-        """Leaders, each with the commit index that its followers have to know when the timer
-        fires."""
+        self._work = work
+        self.due: defaultdict[NodeId, Replicas] = defaultdict(dict)
+        """By node: the leaders whose followers there may not know their commit indexes."""
         self._timer: asyncio.TimerHandle | None = None
 
-    def committed(self, replica: Replica) -> None:
-        """Plan a notice for the quiesced leader ``replica``, in case no request follows soon."""
-        if replica not in self._due:
-            self._due[replica] = replica.core.commit_index
-            if self._timer is None:
-                self._timer = asyncio.get_running_loop().call_later(self._delay_s, self._send_due)
+    def committed(self, replicas: Iterable[Replica]) -> None:
+        """Plan notices for these quiesced leaders."""
+        due = self.due
+        for replica in replicas:
+            if (leadership := replica.core.leadership) is not None:
+                for peer in leadership.peers:
+                    due[peer][replica] = None
+        if due and self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(self._delay_s, self._send_due)
+
+    def add_to_frames(self) -> None:
+        """Add the due notices to the frames that are about to be sent."""
+        for peer, frame in self._work.frames.items():
+            notices = []
+            for replica in self.due.pop(peer, ()):
+                core = replica.core
+                if core.leadership is None or not core.replicates_quiesced:
+                    continue  # an active leader has sent requests to all followers
+                progress = core.leadership.peers.get(peer)
+                if progress is None or progress.is_left_out:
+                    continue
+                if progress.sent_commit_index < core.commit_index:
+                    progress.sent_commit_index = core.commit_index
+                    notices.append((replica.group, core.term, core.commit_index))
+            for first in range(0, len(notices), MAX_ENTRIES):
+                number = self._protocol.next_notices(peer)
+                message = Notices(self._incarnation, number, notices[first : first + MAX_ENTRIES])
+                frame.append((NOTICE_GROUP, encode(message)))
+        if not self.due and self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
 
     def receive(self, sender: NodeId, payload: memoryview) -> None:
         """Handle a message with commit notices."""
@@ -108,27 +135,16 @@ class CommitNotices:
         self._protocol.notices_arrived(sender, message.incarnation, message.number)
         for group, term, commit_index in message.notices:
             replica = self._replicas.get(group)
-            if replica is not None:
-                replica.commit_noticed(term, commit_index)
+            if replica is not None and replica.takes_part:
+                replica.core.commit_noticed(term, commit_index)
+                self._work.to_apply[replica] = None
 
     def close(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
 
     def _send_due(self) -> None:
-        due, self._due, self._timer = self._due, {}, None
-        notices_to: defaultdict[NodeId, list[Notice]] = defaultdict(list)
-        for replica, overdue_index in due.items():
-            core = replica.core
-            if core.leadership is None or not core.replicates_quiesced:
-                continue  # an active leader has sent requests to all followers
-            for peer in core.leadership.take_uninformed(overdue_index, core.commit_index):
-                notices_to[peer].append((replica.group, core.term, core.commit_index))
-            if overdue_index < core.commit_index:
-                # Under a steady load, the next request carries the newer index in time.
-                self.committed(replica)
-        for peer, notices in notices_to.items():
-            for first in range(0, len(notices), MAX_ENTRIES):
-                number = self._protocol.next_notices(peer)
-                message = Notices(self._incarnation, number, notices[first : first + MAX_ENTRIES])
-                self._send(peer, NOTICE_GROUP, encode(message))
+        self._timer = None
+        for peer in self.due:
+            self._work.frames.setdefault(peer, [])
+        self._work.finish()

@@ -28,6 +28,7 @@ from quorumlog.replication.quiescence.protocol import QuiescenceProtocol
 from quorumlog.replication.quiescence.rest import Rest
 from quorumlog.replication.quiescence.round_trips import RoundTrips
 from quorumlog.replication.replica import Replica
+from quorumlog.replication.worklists import Worklists
 from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index, NodeId, RaftGroupId, Term
@@ -40,6 +41,9 @@ MAX_QUIESCED_AT_ONCE: Final = 1024
 MAX_OVERDUE_AT_ONCE: Final = 32
 """Quiesced groups that ask for overdue responses in one heartbeat interval; the others follow. If a
 disk pauses, the responses of all groups are overdue, and more requests would not help."""
+
+_PATIENCE_DECAY: Final = 0.99
+"""The factor of the patience for each heartbeat interval in which no leader has asked in vain."""
 
 IN_USE_S: Final = 1.0
 """A group is in use if it had a request in about this time before its leader's node failed."""
@@ -77,6 +81,7 @@ class Quiescer:
         clock: Clock,
         send: Callable[[NodeId, RaftGroupId, bytes], None],
         idleness: Idleness,
+        work: Worklists,
     ) -> None:
         """``incarnation``: 64 random bits that identify this process. ``replicas``: the open ones;
         the host updates it."""
@@ -95,7 +100,7 @@ class Quiescer:
             replicas=replicas,
             protocol=self._protocol,
             delay_s=raft.commit_notice_s,
-            send=send,
+            work=work,
         )
         self._round_trips = RoundTrips(
             raft.heartbeat_s, MAX_SLACK_TIMEOUTS * raft.election_timeout_s
@@ -104,6 +109,9 @@ class Quiescer:
         self._active: dict[RaftGroupId, _ActiveGroup] = {}
         self._watched: dict[Replica, None] = {}
         """Quiesced leaders with unfinished work, in the order of their next checks."""
+        self._patience_s = 0.0
+        """How much longer these leaders wait before they ask for a response again. It doubles
+        whenever a follower was only slow, so that an overload causes no further messages."""
         self._neighbours: tuple[NodeId, ...] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
@@ -134,10 +142,6 @@ class Quiescer:
         if not self._watched:
             self.wake()
         self._watched[replica] = None
-
-    def committed(self, replica: Replica) -> None:
-        """The commit index of the quiesced leader ``replica`` has advanced."""
-        self.notices.committed(replica)
 
     def handle(self, replica: Replica, event: Event) -> None:
         """Handle an event of the core of ``replica``."""
@@ -276,14 +280,27 @@ class Quiescer:
 
     def _check_watched(self, now: float, slack_s: float) -> None:
         """Let the quiesced leaders with unfinished work make up for lost messages."""
-        overdue = 0
+        raft = self._config.raft
+        overdue, has_asked_in_vain = 0, False
         for replica in tuple(self._watched):
+            core = replica.core
             del self._watched[replica]
-            overdue += replica.check_progress(now, slack_s) >= Responses.OVERDUE
-            if replica.core.has_unfinished_work:
+            if core.leadership is not None and core.leadership.has_asked_in_vain:
+                core.leadership.has_asked_in_vain, has_asked_in_vain = False, True
+            if core.check_progress(now, slack_s, self._patience_s) >= Responses.OVERDUE:
+                replica.driver.schedule_drain()
+                overdue += 1
+            if core.has_unfinished_work:
                 self._watched[replica] = None
+                if replica.persister.is_flushing:
+                    replica.driver.check_disk()
             if overdue == MAX_OVERDUE_AT_ONCE:
-                return
+                break
+        if has_asked_in_vain:
+            most_s = MAX_SLACK_TIMEOUTS * raft.election_timeout_s
+            self._patience_s = min(2 * (self._patience_s + raft.heartbeat_s), most_s)
+        else:
+            self._patience_s *= _PATIENCE_DECAY
 
     def _quiesce_active(self, now: float) -> None:
         count = 0

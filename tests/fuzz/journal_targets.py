@@ -9,7 +9,7 @@ from fuzz.target import Target, expect
 from quorumlog.errors import ProtocolError, StorageError
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.journal.anchor import Anchor
-from quorumlog.log.journal.entries import RoundBuilder, entries_of
+from quorumlog.log.journal.entries import draft_of, entries_of
 from quorumlog.log.replica.commit_file import CommitEntry, KnownCommit, commit_path_of, load_commits
 from quorumlog.types import Index, RaftGroupId, Term
 from sim.disk import SimDisk
@@ -19,17 +19,16 @@ _CHECKED_AT: Final = 8
 
 
 def _rounds() -> list[bytes]:
-    builder = RoundBuilder()
-    builder.add(RaftGroupId(1), [Draft.of(b"first", 1).stamp(2, 1, 0, 5)])
-    builder.add(RaftGroupId(9), [Draft.of(b"", 0, Kind.COMMAND).stamp(7, 3, 4, 5)] * 2)
-    return [bytes(RoundBuilder().draft().body), bytes(builder.draft().body)]
+    entries = [
+        (RaftGroupId(1), [Draft.of(b"first", 1).stamp(2, 1, 0, 5)]),
+        (RaftGroupId(9), [Draft.of(b"", 0, Kind.COMMAND).stamp(7, 3, 4, 5)] * 2),
+    ]
+    return [bytes(draft_of([]).body), bytes(draft_of(entries).body)]
 
 
 def _check_round(data: bytes) -> None:
-    builder = RoundBuilder()
-    for entry in entries_of(data):
-        builder.add(entry.group, [entry.batch])
-    expect(builder.draft().body == data, "decoded entries encode to the same bytes")
+    draft = draft_of((entry.group, [entry.batch]) for entry in entries_of(data))
+    expect(draft.body == data, "decoded entries encode to the same bytes")
 
 
 def _anchors() -> list[bytes]:

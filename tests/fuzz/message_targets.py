@@ -4,7 +4,7 @@ from typing import Final
 
 from fuzz.repair import repair_request
 from fuzz.target import Target, expect
-from quorumlog.api.peers.frames import frame_head, split_frame
+from quorumlog.api.peers.frames import join_frame, split_frame
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
 from quorumlog.broker.metadata.commands import check_command, parse_command
@@ -88,16 +88,12 @@ def _check_members(data: bytes) -> None:
 
 
 def _check_frame(data: bytes) -> None:
-    parts = [frame_head(group, payload) + bytes(payload) for group, payload in split_frame(data)]
-    expect(b"".join(parts) == data, "the messages of a frame encode to the same frame")
+    encoded = join_frame(split_frame(data))
+    expect(encoded == data, "the messages of a frame encode to the same frame")
 
 
 def _frames() -> list[bytes]:
-    return [
-        b"".join(
-            frame_head(RaftGroupId(group), body) + body for group, body in enumerate(_messages())
-        )
-    ]
+    return [join_frame((RaftGroupId(group), body) for group, body in enumerate(_messages()))]
 
 
 # -- metadata ------------------------------------------------------------------------------------

@@ -226,7 +226,7 @@ async def test_a_leader_that_accepts_nothing_for_long_accepts_no_later_batch_eit
 @simulated
 async def test_batches_wait_until_a_full_disk_has_room():
     async with leading("a") as (brokers, wire):
-        persister = replica_of(brokers)._driver.persister
+        persister = replica_of(brokers).persister
         persister.full = DiskFull("no space")
         asyncio.get_running_loop().call_later(5, setattr, persister, "full", None)
         requests = [produce_request("t", batch_of(b"%d" % n)) for n in range(3)]
@@ -237,7 +237,7 @@ async def test_batches_wait_until_a_full_disk_has_room():
 async def test_a_batch_that_waits_while_its_replica_closes_is_known_not_to_be_stored():
     async with leading() as (brokers, wire):
         replica = replica_of(brokers)
-        replica._driver.persister.full = DiskFull("no space")
+        replica.persister.full = DiskFull("no space")
         asyncio.get_running_loop().call_later(0.01, replica.stop)
         assert (await wire.produce("t", batch_of(b"x"))).error_code == NOT_LEADER
 
@@ -246,7 +246,7 @@ async def test_a_batch_that_waits_while_its_replica_closes_is_known_not_to_be_st
 @simulated
 async def test_after_waiting_in_vain_the_node_names_the_cause_and_reads_no_further_batch():
     async with leading("a") as (brokers, wire):
-        persister = replica_of(brokers)._driver.persister
+        persister = replica_of(brokers).persister
         persister.full = DiskFull("no space")
         asyncio.get_running_loop().call_later(ROOM_WAIT_S + 1, setattr, persister, "full", None)
         request = produce_request("t", batch_of(b"x"))

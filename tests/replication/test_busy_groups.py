@@ -116,7 +116,7 @@ async def test_a_batch_costs_two_appends_two_responses_and_no_timer(traffic: Tra
     traffic.sent.clear()
     for _ in range(5):
         await asyncio.gather(*[each.propose(draft(b"x")) for each in leaders])
-        assert all(replica._driver._timer is None for replica in replicas_of(cluster))
+        assert all(replica.driver._timer is None for replica in replicas_of(cluster))
         await asyncio.sleep(0.2)
     notices = traffic.sent.pop("notices")
     assert traffic.sent == {"append": 2 * 20, "response": 2 * 20}

@@ -98,13 +98,13 @@ async def test_a_leader_without_further_requests_applies_in_the_turn_of_the_resp
 
 
 @simulated
-async def test_a_leader_with_further_requests_waits_for_the_other_inputs_of_the_turn() -> None:
+async def test_a_leader_with_further_requests_applies_in_the_turn_of_the_response_too() -> None:
     cluster = Cluster(3)
     leader, unapplied = await leader_with_watched_responses(cluster)
     first = leader.propose(draft(b"first"))
     await asyncio.sleep(cluster.wire.delay_s)
     assert await asyncio.gather(first, leader.propose(draft(b"second"))) == [0, 1]
-    assert 1 in unapplied
+    assert set(unapplied) == {0}
     await cluster.close()
 
 

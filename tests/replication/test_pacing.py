@@ -155,7 +155,7 @@ async def test_only_leaders_report_how_long_commits_take() -> None:
     await leader.propose(draft(b"first"))
     reported: dict[object, list[float]] = {}
     for node, replica in cluster.replicas.items():
-        replica._catch_up._feeder._pacer.committed = reported.setdefault(node, []).append
+        replica._catch_up._pacer.committed = reported.setdefault(node, []).append
     loop = asyncio.get_running_loop()
     waited_s = []
     for _ in range(20):

@@ -231,7 +231,7 @@ def test_progress_never_forgets_a_match_and_counts_what_is_in_flight(
             inflight.append((last_index, number * 10))
         elif action == "accept":
             match_index = min(number, progress.next_index - 1)
-            progress.acknowledged(Index(match_index))
+            progress.acknowledged(Index(match_index), progress.next_index - 1, 0.0)
             inflight = [sent for sent in inflight if sent[0] > progress.match_index]
         elif action == "refuse" and not progress.is_refusal_stale(number):
             progress.probe(max(progress.match_index, number - 2) + 1)

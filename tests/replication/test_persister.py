@@ -16,13 +16,13 @@ from quorumlog.errors import DiskFull, LogFenced
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log, LogConfig
-from quorumlog.log.writing.flusher import Flushed
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.messages import VoteResponse
 from quorumlog.replication.disk_latency import DiskLatency
-from quorumlog.replication.flush_place import FlushPlace
-from quorumlog.replication.persister import Outgoing, Persister
+from quorumlog.replication.flush_place import FlushPlace, FlushRunner
+from quorumlog.replication.persister import Persister
 from quorumlog.replication.space_reserve import SpaceReserve
+from quorumlog.replication.worklists import Outgoing, Worklists
 from quorumlog.types import NodeId, Term
 from sim.clock import SimClock
 from sim.disk import SimDisk
@@ -61,9 +61,9 @@ class Owner:
     idle: int = 0
 
     def hard_state_saved(self, messages: Sequence[Outgoing]) -> None:
-        self.durable(messages, None)
+        self.send(messages)
 
-    def durable(self, messages: Sequence[Outgoing], flushed: Flushed | None) -> None:
+    def send(self, messages: Sequence[Outgoing]) -> None:
         saved = self.disk.saved[-1] if self.disk.saved else None
         self.left += [(message, saved) for message in messages]
 
@@ -85,6 +85,16 @@ def state(term: int) -> HardState:
     return HardState(Term(term), A)
 
 
+def flushes_at(place: FlushPlace) -> FlushRunner:
+    return FlushRunner(place, DiskLatency(0.05), SimClock(asyncio.get_running_loop()))
+
+
+def write(persister: Persister) -> None:
+    """Do what the driver and the pipeline do."""
+    if persister.start() and not persister.is_flushing:
+        persister.flush()
+
+
 def make() -> tuple[Persister, Disk, Owner]:
     disk = Disk()
     owner = Owner(disk)
@@ -92,19 +102,20 @@ def make() -> tuple[Persister, Disk, Owner]:
         log=cast(Log, disk),
         hard_state_file=cast(HardStateFile, disk),
         executor=Inline(),
-        place=FlushPlace(0.0),
-        latency=DiskLatency(0.05),
+        flushes=flushes_at(FlushPlace(0.0)),
         reserve=SpaceReserve(SimDisk(Random(1)), "reserve", 0),
         config=ReplicationConfig(),
         clock=SimClock(asyncio.get_running_loop()),
         driver=owner,
+        work=Worklists(),
+        replica=None,
     )
     return persister, disk, owner
 
 
 async def retried(persister: Persister) -> None:
     await asyncio.sleep(2 * ReplicationConfig().disk_full_retry_s)
-    persister.start()
+    write(persister)
     await asyncio.sleep(0.01)
 
 
@@ -113,7 +124,7 @@ async def test_a_vote_refused_by_a_full_disk_is_sent_once_it_is_saved() -> None:
     persister, disk, owner = make()
     disk.is_full = True
     persister.enqueue(state(2), (), [vote(2)])
-    persister.start()
+    write(persister)
     await asyncio.sleep(0.01)
     assert (owner.left, persister.full is None) == ([], False)
     disk.is_full = False
@@ -127,7 +138,7 @@ async def test_after_a_full_disk_the_newest_state_is_saved_before_all_votes_are_
     persister, disk, owner = make()
     disk.is_full = True
     persister.enqueue(state(2), (), [vote(2)])
-    persister.start()
+    write(persister)
     persister.enqueue(state(3), (), [vote(3)])
     await asyncio.sleep(0.01)
     disk.is_full = False
@@ -147,12 +158,13 @@ async def last_index_after_close(*, usable: bool) -> int:
         log=log,
         hard_state_file=HardStateFile(disk, "data/hard-state"),
         executor=Inline(),
-        place=FlushPlace(0.0),
-        latency=DiskLatency(0.05),
+        flushes=flushes_at(FlushPlace(0.0)),
         reserve=SpaceReserve(SimDisk(Random(1)), "reserve", 0),
         config=ReplicationConfig(),
         clock=SimClock(asyncio.get_running_loop()),
         driver=Owner(Disk()),
+        work=Worklists(),
+        replica=None,
     )
     persister.enqueue(state(1), ())
     disk.fail_at(1)
@@ -196,11 +208,15 @@ class Steps:
     failed: list[Exception] = field(default_factory=list)
     full: list[DiskFull] = field(default_factory=list)
     left: list[Outgoing] = field(default_factory=list)
+    idle: int = 0
 
     def hard_state_saved(self, messages: Sequence[Outgoing]) -> None:
         self.left += messages
 
-    def durable(self, messages: Sequence[Outgoing], flushed: Flushed | None) -> None:
+    send = hard_state_saved
+
+    def acknowledge(self, work: Worklists) -> None:
+        _, flushed, messages = work.durable.pop()
         self.left += messages
         if flushed is not None:
             self.flushed.append(flushed.last_index)
@@ -209,7 +225,7 @@ class Steps:
         self.full.append(error)
 
     def disk_idle(self) -> None:
-        pass
+        self.idle += 1
 
     def disk_failed(self, error: Exception) -> None:
         self.failed.append(error)
@@ -227,16 +243,19 @@ class Quick:
         self.place = FlushPlace(limit_s)
         self.place.given_to_executor()
         self.place.done_on_executor(0.0, 0.0)
+        work = Worklists()
+        work.finish = partial(self.owner.acknowledge, work)
         self.persister = Persister(
             log=self.log,
             hard_state_file=HardStateFile(self.disk, "data/hard-state"),
             executor=self.executor,
-            place=self.place,
-            latency=DiskLatency(0.05),
+            flushes=flushes_at(self.place),
             reserve=SpaceReserve(self.disk, "reserve", 0),
             config=ReplicationConfig(),
             clock=clock,
             driver=self.owner,
+            work=work,
+            replica=None,
         )
 
     def append(self, size_bytes: int = 0, term: int = 1) -> None:
@@ -246,12 +265,10 @@ class Quick:
 
 
 @simulated
-async def test_a_small_batch_is_flushed_in_the_loop_after_the_messages_are_sent() -> None:
+async def test_a_small_batch_is_flushed_in_the_loop() -> None:
     quick = Quick()
     quick.append()
-    quick.persister.start()
-    assert (quick.owner.flushed, quick.executor.given) == ([], [])
-    await asyncio.sleep(0)
+    write(quick.persister)
     assert (quick.owner.flushed, quick.executor.given) == ([1], [])
     quick.disk.crash()
     assert Log.open(quick.disk, "data", LogConfig(), FixedClock()).last_index == 1
@@ -261,17 +278,17 @@ async def test_a_small_batch_is_flushed_in_the_loop_after_the_messages_are_sent(
 async def test_a_vote_does_not_wait_for_a_flush_that_hangs() -> None:
     slow = Quick(limit_s=0.0)
     slow.append()
-    slow.persister.start()
+    write(slow.persister)
     (flush,) = slow.executor.given
     slow.executor.given.clear()
     slow.persister.enqueue(state(2), (), [vote(2)])
     slow.append()
-    slow.persister.start()
+    write(slow.persister)
     assert slow.persister.is_saving
     await slow.executor.work()
     assert (slow.owner.left, slow.owner.flushed) == ([vote(2)], [])
     slow.persister.enqueue(None, (), [vote(3)])
-    slow.persister.start()
+    write(slow.persister)
     assert slow.owner.left == [vote(2), vote(3)]
     flush()
     await asyncio.sleep(0)
@@ -285,7 +302,7 @@ async def test_a_truncated_and_repeated_batch_is_not_durable_by_the_earlier_flus
     slow = Quick(limit_s=0.0)
     slow.append()
     slow.append()
-    slow.persister.start()
+    write(slow.persister)
     (flush,) = slow.executor.given
     slow.executor.given.clear()
     flush()
@@ -295,24 +312,26 @@ async def test_a_truncated_and_repeated_batch_is_not_durable_by_the_earlier_flus
         slow.append(term=term)
     await asyncio.sleep(0)
     assert slow.owner.flushed == []
-    slow.persister.start()
+    write(slow.persister)
     await slow.executor.work()
     assert slow.owner.flushed == [2]
 
 
 @simulated
-async def test_no_interval_sync_is_due_while_a_term_is_being_saved() -> None:
-    """A timer for it would fire again and again without any effect."""
+async def test_an_interval_sync_waits_for_a_term_without_a_timer_that_fires_in_vain() -> None:
     quick = Quick(log_config=LogConfig(fsync="interval", fsync_interval_s=1.0))
     quick.append()
-    quick.persister.start()
-    await asyncio.sleep(2.0)
-    assert quick.persister.sync_due_s is not None
+    write(quick.persister)
     quick.persister.enqueue(state(2), ())
-    quick.persister.start()
-    assert quick.persister.sync_due_s is None
+    write(quick.persister)
+    await asyncio.sleep(2.0)
+    write(quick.persister)
+    await asyncio.sleep(2.0)
+    assert (quick.owner.idle, quick.owner.flushed) == (1, [1])
     await quick.executor.work()
-    assert quick.persister.sync_due_s is not None
+    write(quick.persister)
+    await quick.executor.work()
+    assert (quick.owner.flushed, quick.log.sync_due_s) == ([1, 1], None)
 
 
 @simulated
@@ -320,40 +339,25 @@ async def test_no_flush_begins_while_a_term_is_being_saved() -> None:
     slow = Quick(limit_s=0.0)
     slow.persister.enqueue(state(2), ())
     slow.append()
-    slow.persister.start()
+    write(slow.persister)
     assert len(slow.executor.given) == 1
     await slow.executor.work()
     assert slow.owner.flushed == []
-    slow.persister.start()
+    write(slow.persister)
     await slow.executor.work()
     assert slow.owner.flushed == [1]
-
-
-@simulated
-async def test_a_flush_in_the_loop_waits_for_a_term_that_came_before_it_began() -> None:
-    quick = Quick()
-    quick.append()
-    quick.persister.start()
-    quick.persister.enqueue(state(2), ())
-    quick.persister.start()
-    await asyncio.sleep(0)
-    assert (quick.owner.flushed, len(quick.executor.given)) == ([], 1)
-    await quick.executor.work()
-    quick.persister.start()
-    await asyncio.sleep(0)
-    assert quick.owner.flushed == [1]
 
 
 @simulated
 async def test_a_vote_that_is_requested_twice_is_not_sent_before_it_is_saved() -> None:
     slow = Quick(limit_s=0.0)
     slow.persister.enqueue(state(2), (), [vote(2)])
-    slow.persister.start()
+    write(slow.persister)
     slow.persister.enqueue(None, (), [vote(2)])
-    slow.persister.start()
+    write(slow.persister)
     assert slow.owner.left == []
     await slow.executor.work()
-    slow.persister.start()
+    write(slow.persister)
     assert slow.owner.left == [vote(2), vote(2)]
 
 
@@ -369,14 +373,14 @@ async def flush_on_the_executor(case: str) -> None:
         quick.append()
     if case == "a term":
         quick.persister.enqueue(state(1), ())
-    quick.persister.start()
+    write(quick.persister)
     await asyncio.sleep(0)
     assert (quick.owner.flushed, len(quick.executor.given)) == ([], 1)
     await quick.executor.work()
     if case == "a term":
         # The term is saved first. Then the batch waits only for the disk.
         assert quick.owner.flushed == []
-        quick.persister.start()
+        write(quick.persister)
         await asyncio.sleep(0)
         assert quick.executor.given == []
     assert quick.owner.flushed == [quick.log.last_index]
@@ -389,12 +393,12 @@ async def test_the_loop_writes_between_interval_syncs_and_the_executor_syncs_wha
     quick = Quick(log_config=LogConfig(fsync="interval", fsync_interval_s=1.0))
     for expected in ([1], [1, 2]):
         quick.append()
-        quick.persister.start()
+        write(quick.persister)
         await asyncio.sleep(0)
         assert (quick.owner.flushed, quick.executor.given) == (expected, [])
     await asyncio.sleep(1.0)
     quick.append()
-    quick.persister.start()
+    write(quick.persister)
     await asyncio.sleep(0)
     assert (quick.owner.flushed, len(quick.executor.given)) == ([1, 2], 1)
     await quick.executor.work()
@@ -402,24 +406,11 @@ async def test_the_loop_writes_between_interval_syncs_and_the_executor_syncs_wha
 
 
 @simulated
-async def test_batches_that_arrive_before_a_flush_in_the_loop_move_it_to_the_executor() -> None:
-    quick = Quick()
-    quick.append()
-    quick.persister.start()
-    quick.append()
-    quick.persister.start()
-    await asyncio.sleep(0)
-    assert (quick.owner.flushed, len(quick.executor.given)) == ([], 1)
-    await quick.executor.work()
-    assert quick.owner.flushed == [2]
-
-
-@simulated
 async def test_a_disk_error_in_the_loop_fences_the_replica() -> None:
     quick = Quick()
     quick.append()
     quick.disk.fail_at(1)
-    quick.persister.start()
+    write(quick.persister)
     await asyncio.sleep(0)
     assert quick.owner.flushed == []
     assert [type(error) for error in quick.owner.failed] == [LogFenced]
@@ -431,20 +422,7 @@ async def test_a_full_disk_in_the_loop_holds_messages_back() -> None:
     quick.append()
     quick.persister.enqueue(None, [vote(1)])
     quick.disk.fail_at(1, errno.ENOSPC)
-    quick.persister.start()
+    write(quick.persister)
     await asyncio.sleep(0)
     assert (quick.owner.flushed, len(quick.owner.full)) == ([], 1)
     assert quick.persister.full is quick.owner.full[0]
-
-
-@simulated
-async def test_a_replica_that_closes_before_a_flush_in_the_loop_flushes_once() -> None:
-    quick = Quick()
-    quick.append()
-    closing = asyncio.create_task(quick.persister.close(usable=True))
-    quick.persister.start()
-    await asyncio.sleep(0)
-    await quick.executor.work()
-    await closing
-    assert (quick.owner.flushed, quick.owner.failed) == ([], [])
-    assert Log.open(quick.disk, "data", LogConfig(), FixedClock()).last_index == 1

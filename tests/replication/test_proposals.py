@@ -69,5 +69,5 @@ async def test_callers_that_give_up_a_proposal_do_not_accumulate() -> None:
     proposals.add(batch).cancel()
     for _ in range(10):
         proposals.follow(1).cancel()
-    assert len(proposals._waiting) == 1
+    assert len(proposals.waiting) == 1
     assert proposals.pending_bytes == batch.header.size_bytes

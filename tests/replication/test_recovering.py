@@ -251,13 +251,18 @@ async def test_a_failed_replica_acknowledges_nothing() -> None:
     cluster.wire.handlers[A] = lambda sender, group, payload: received_from.append(sender)
     cluster.wire.processes[A] = cluster.wire.processes[node]
     acknowledgement = (A, AppendResponse(Term(1), True, Index(1)))
-    replica._driver.durable([acknowledgement], None)
+
+    def release() -> None:
+        replica.driver.send([acknowledgement])
+        replica._work.durable.append((replica, None, [acknowledgement]))
+
+    release()
     await asyncio.sleep(0.01)
-    assert received_from == [node]
+    assert received_from == [node, node]
     replica.fail(LogFenced("the disk is gone"))
-    replica._driver.durable([acknowledgement], None)
+    release()
     await asyncio.sleep(0.01)
-    assert received_from == [node]
+    assert received_from == [node, node]
     await cluster.close()
 
 

@@ -23,7 +23,6 @@ from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import AppendRequest
 from quorumlog.replication.core.role import Role
-from quorumlog.replication.wire import encode
 from quorumlog.types import Index, NodeId, RaftGroupId, Term
 from support.replica_cluster import GROUP, Cluster, Machine, draft, values_of
 from support.virtual_time import simulated
@@ -197,7 +196,7 @@ async def test_a_replica_that_closes_with_its_first_batch_saves_the_term() -> No
     await cluster.open_node(node)
     batch = Draft.of(b"", kind=Kind.NOOP).stamp(1, 1, 0, 0)
     request = AppendRequest(Term(1), Index(0), Term(0), Index(0), (batch,), 1)
-    cluster.replicas[node].receive(leader, memoryview(encode(request)))
+    cluster.replicas[node].receive(leader, request)
     await cluster.close()
     await cluster.open_node(node)
     reopened = cluster.replicas[node]
@@ -211,7 +210,7 @@ async def test_invalid_messages_of_a_peer_are_ignored() -> None:
     await cluster.open()
     leader = await cluster.leader()
     for payload in (b"", b"\xff", b"\x03" + bytes(20), bytes(100)):
-        leader.receive(NodeId("n9"), memoryview(payload))
+        cluster.wire.handlers[cluster.node_of(leader)](NodeId("n9"), GROUP, memoryview(payload))
     assert await leader.propose(draft(b"fine")) == 0
     await cluster.close()
 
@@ -275,7 +274,7 @@ async def test_messages_that_wait_for_a_full_disk_have_a_limit() -> None:
         await leader.propose(draft(bytes(900_000)))
     await asyncio.sleep(30)
     assert leader.serving
-    assert len(cluster.replicas[follower]._driver.persister._messages) <= 100
+    assert len(cluster.replicas[follower].persister.messages) <= 100
     cluster.disks[follower].capacity_bytes = None
     await until(lambda: cluster.replicas[follower].high_watermark.value >= 5, 10)
     await cluster.close()

@@ -116,5 +116,5 @@ async def test_a_new_replica_appends_and_applies_without_a_call_for_each_batch()
         assert added.host.replicas[group].high_watermark.value == 1000
         old, new = (node.controller.partitions[group] for node in cluster.nodes.values())
         assert old.snapshot() == new.snapshot()
-        for name in "Layout._make_place", "Applier._apply_batch", "ProducerTable.applied":
+        for name in "Layout._make_place", "PartitionMachine.apply", "ProducerTable.applied":
             assert 0 < calls[name] < 50, name

@@ -386,7 +386,7 @@ async def test_a_fenced_replica_saves_no_state_when_it_closes() -> None:
 @simulated
 async def test_on_a_full_disk_two_states_with_durable_batches_are_kept() -> None:
     cluster = Cluster(3)
-    await cluster.open(EVERY_BATCH)
+    await cluster.open(replace(EVERY_BATCH, disk_full_retry_s=60.0))
     leader = await cluster.leader()
     await produce(leader, b"1", b"2", b"3")
     await asyncio.sleep(0.2)

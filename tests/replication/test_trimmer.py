@@ -100,7 +100,7 @@ async def test_segments_that_the_core_does_not_know_as_durable_stay() -> None:
     cluster, leader = await cluster_with(1, 13)
     await trim(leader, 12, 12)
     # This is the time between the end of a flush and the next turn of the event loop.
-    leader.core._durable_index = Index(5)
+    leader.core.durable_index = Index(5)
     assert await leader.trimmer.remove_deleted(1 << 40) == 1
     assert leader.log.start_index <= 5
     await cluster.close()

@@ -34,7 +34,7 @@ def check_bounds(
         name, "pending bytes", pending_bytes, config.max_pending_bytes, MAX_BODY_BYTES + HEADER_SIZE
     )
     # A flush that fails on a full disk returns its messages to the queue.
-    waiting = len(replica._driver.persister._messages)
+    waiting = len(replica.persister.messages)
     _within(name, "messages that wait for the disk", waiting, 2 * config.max_waiting_messages)
 
 

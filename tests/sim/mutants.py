@@ -36,7 +36,7 @@ from quorumlog.runtime.logger import Logger
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import Index
 from sim.faults import QUIET_LINK
-from sim.mutant import Mutant
+from sim.mutant import Edit, Mutant
 from sim.mutants_of_compaction import COMPACTION_MUTANTS
 from sim.mutants_of_coordination import COORDINATION_MUTANTS
 from sim.mutants_of_groups import GROUP_MUTANTS
@@ -46,6 +46,7 @@ from sim.mutants_of_keys import KEY_MUTANTS
 from sim.mutants_of_machines import MACHINE_MUTANTS
 from sim.mutants_of_members import MEMBER_MUTANTS
 from sim.mutants_of_restores import RESTORE_MUTANTS
+from sim.mutants_of_rounds import ROUND_MUTANTS
 from sim.mutants_of_states import STATE_MUTANTS
 from sim.mutants_of_tiering import TIERING_MUTANTS
 from sim.mutants_of_transactions import TRANSACTION_MUTANTS
@@ -69,10 +70,10 @@ def _term_not_saved(save: Any) -> Any:
 
 
 def _answers_before_flush(start: Any) -> Any:
-    def mutant(self: Persister) -> None:
-        messages, self._messages = self._messages, []
-        self._driver.durable(messages, None)
-        start(self)
+    def mutant(self: Persister) -> Any:
+        messages, self.messages = self.messages, []
+        self._driver.send(messages)
+        return start(self)
 
     return mutant
 
@@ -88,22 +89,6 @@ def _with_interval(drawn: Swarm) -> Swarm:
     """Use topics with ``fsync=interval``. Then no node loses power before the end."""
     faults = tuple(fault for fault in drawn.faults if fault != "power")
     return replace(drawn, fsync=FSYNC_INTERVAL, faults=faults)
-
-
-def _interval_never_due(is_sync_due: Any) -> Any:
-    def mutant(self: Flusher) -> bool:
-        due: bool = is_sync_due(self)
-        return due and self._state.config.fsync != FSYNC_INTERVAL
-
-    return mutant
-
-
-def _interval_skipped(sync_if_due: Any) -> Any:
-    def mutant(self: Flusher, floor: Index, sync: bool) -> None:
-        if sync or self._state.config.fsync != FSYNC_INTERVAL:
-            sync_if_due(self, floor, sync)
-
-    return mutant
 
 
 def _counts_unflushed(quorum_match: Any) -> Any:
@@ -149,7 +134,7 @@ def _commits_old_terms(advance: Any) -> Any:
     def mutant(self: RaftCore, now: float) -> None:
         leadership = self.leadership
         if leadership is not None:
-            index = leadership.quorum_match(self._durable_index)
+            index = leadership.quorum_match(self.durable_index)
             if index > self.commit_index:
                 self._set_commit_index(index)
                 leadership.commit_advanced(index, now)
@@ -390,16 +375,24 @@ MUTANTS: Final = (
     Mutant(
         "interval sync never due",
         Flusher,
-        "_is_sync_due",
-        _interval_never_due,
+        "_is_interval_over",
+        Edit("return now_s >= self.sync_due_s", "return False"),
         10,
         shape=_with_interval,
     ),
     Mutant(
         "interval sync skipped",
         Flusher,
-        "_sync_if_due",
-        _interval_skipped,
+        "_is_interval_over",
+        Edit("config.fsync != FSYNC_INTERVAL", "True"),
+        10,
+        shape=_with_interval,
+    ),
+    Mutant(
+        "no timer for the interval sync",
+        Persister,
+        "_await_interval",
+        Edit("due_s is not None", "False"),
         10,
         shape=_with_interval,
     ),
@@ -474,6 +467,7 @@ MUTANTS: Final = (
         shape=_with_recreated_topic,
     ),
     *JOURNAL_MUTANTS,
+    *ROUND_MUTANTS,
     *KEY_MUTANTS,
     *COMPACTION_MUTANTS,
     *COORDINATION_MUTANTS,

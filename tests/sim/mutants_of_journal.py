@@ -7,7 +7,7 @@ The simulator must find ``JOURNAL_MUTANTS``. The others need a rare history, whi
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.log.config import FSYNC_ALWAYS, FSYNC_NEVER
+from quorumlog.log.config import FSYNC_ALWAYS
 from quorumlog.log.format.batch import Batch
 from quorumlog.log.log import Log
 from quorumlog.replication.journal import files as files_module
@@ -21,7 +21,7 @@ from sim.swarm import Swarm
 def _journal_not_synced(open_log: Any) -> Any:
     def mutant(self: JournalFiles) -> Log:
         log: Log = open_log(self)
-        log._state.config = replace(log._state.config, fsync=FSYNC_NEVER)
+        log._flusher._syncs_always = False
         return log
 
     return mutant

@@ -17,7 +17,7 @@ from quorumlog.log.cleaning.compaction_plan import Order, PurgeOrder
 from quorumlog.log.reading.aborted import AbortedRanges
 from quorumlog.protocol.transaction_keys import ENDING
 from sim.kafka.seeds import COMPACTED, KEPT
-from sim.mutant import Mutant
+from sim.mutant import Edit, Mutant
 from sim.mutants_of_kafka import returns, returns_at_once, with_only
 from sim.swarm import Swarm
 from sim.transactions.seeds import COMMITTED, COPIER, NATIVE, STRAGGLER, WRITER_1, WRITER_2
@@ -34,10 +34,6 @@ def _with(
     shape = with_only(kinds, *faults, topic=topic, transactions=True, **more)
     # Without faults, the time of the faults would end at once.
     return lambda drawn: replace(shape(drawn), faults=faults or ("clock_jump",))
-
-
-def _up_to_the_high_watermark(end_for: Any) -> Any:
-    return lambda isolation, replica: replica.high_watermark.value
 
 
 def _without_endings(rows_of: Any) -> Any:
@@ -108,9 +104,9 @@ TRANSACTION_MUTANTS: Final = (
     ),
     Mutant(
         "native readers pass the stable offset",
-        broker,
-        "_end_for",
-        _up_to_the_high_watermark,
+        broker.Broker,
+        "_range_around",
+        Edit("stable_offset_of(replica) if isolation is _STABLE else committed", "committed"),
         _FEW,
         _with((*_WRITERS, NATIVE)),
     ),

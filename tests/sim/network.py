@@ -4,7 +4,7 @@ Messages are bytes, and are handled in the process of their receiver. So process
 """
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 
@@ -18,7 +18,8 @@ from sim.trace import Trace
 FIRST_RESERVED_GROUP = RaftGroupId((1 << 64) - 16)
 """Messages other than those of Raft have reserved group numbers from this one on."""
 
-MessageHandler = Callable[[NodeId, RaftGroupId, memoryview], None]
+Frame = Sequence[tuple[RaftGroupId, Buffer]]
+FrameHandler = Callable[[NodeId, Frame], None]
 Tap = Callable[[str, str, RaftGroupId, bytes], None]
 
 
@@ -100,41 +101,45 @@ class SimNetwork:
         """Call ``tap(source, target, group, payload)`` for every message, including lost ones."""
         self._taps.append(tap)
 
-    def send(self, source: NodeId, target: NodeId, group: RaftGroupId, payload: Buffer) -> None:
-        self.sent += 1
-        raw = bytes(payload)
+    def send(self, source: NodeId, target: NodeId, messages: Frame) -> None:
+        self.sent += len(messages)
+        frame = [(group, bytes(payload)) for group, payload in messages]
         for tap in self._taps:
-            tap(source, target, group, raw)
-        self._transmit(source, target, group, raw)
+            for group, raw in frame:
+                tap(source, target, group, raw)
+        self._transmit(source, target, frame)
 
-    def _transmit(self, source: NodeId, target: NodeId, group: RaftGroupId, raw: bytes) -> None:
-        is_clock = group in (CLOCK_GROUP, SPACE_GROUP)
+    def _transmit(self, source: NodeId, target: NodeId, frame: Frame) -> None:
+        """Each message may be lost by itself, as in a full queue. The others arrive together."""
+        is_clock = frame[0][0] in (CLOCK_GROUP, SPACE_GROUP)
         quality, rng = self.quality, self._clock_rng if is_clock else self.rng
-        if self.is_cut(source, target) or (quality.loss and rng.random() < quality.loss):
+        if self.is_cut(source, target):
+            return
+        frame = [each for each in frame if not (quality.loss and rng.random() < quality.loss)]
+        if not frame:
             return
         copies = 2 if quality.duplicate and rng.random() < quality.duplicate else 1
         for _ in range(copies):
             when_s = self.loop.time() + self.delay_s(rng)
             if not quality.reorder and not is_clock:
                 when_s = self.in_order((source, target), when_s)
-            self._deliver_at(when_s, source, target, group, raw)
+            self._deliver_at(when_s, source, target, frame)
 
-    def _deliver_at(
-        self, when_s: float, source: NodeId, target: NodeId, group: RaftGroupId, raw: bytes
-    ) -> None:
+    def _deliver_at(self, when_s: float, source: NodeId, target: NodeId, frame: Frame) -> None:
         transport = self._transports.get(target)
         if transport is not None and transport.process.alive:
             context = transport.process.context()
-            self.loop.call_at(when_s, self._deliver, source, target, group, raw, context=context)
+            self.loop.call_at(when_s, self._deliver, source, target, frame, context=context)
 
-    def _deliver(self, source: NodeId, target: NodeId, group: RaftGroupId, raw: bytes) -> None:
-        self.delivered += 1
-        self.trace.add(f"{target} < {source} group {group} type {raw[0]} bytes {len(raw)}")
+    def _deliver(self, source: NodeId, target: NodeId, frame: Frame) -> None:
+        self.delivered += len(frame)
+        for group, raw in frame:
+            self.trace.add(f"{target} < {source} group {group} type {raw[0]} bytes {len(raw)}")
         transport = self._transports[target]
         if transport.refuses(source):
             self._refuse(transport, source)
         else:
-            transport.handler(source, group, memoryview(raw))
+            transport.handler(source, [(group, memoryview(raw)) for group, raw in frame])
 
     def _refuse(self, transport: "SimTransport", source: NodeId) -> None:
         """Tell ``source`` that it was refused, if the network allows it."""
@@ -148,17 +153,17 @@ def _refuse_nobody(node: NodeId) -> bool:
     return False
 
 
-def _ignore(sender: NodeId, group: RaftGroupId, payload: memoryview) -> None:
-    """Drop a message that arrives before there is a handler."""
+def _ignore(sender: NodeId, frame: Frame) -> None:
+    """Drop a frame that arrives before there is a handler."""
 
 
 class SimTransport:
-    """A ``PeerTransport`` that may also reorder and duplicate messages."""
+    """A ``FrameTransport`` that may also reorder and duplicate frames."""
 
     def __init__(self, network: SimNetwork, node_id: NodeId, process: Process) -> None:
         self.process = process
         self.node_id = node_id
-        self.handler: MessageHandler = _ignore
+        self.handler: FrameHandler = _ignore
         self.refuses: Callable[[NodeId], bool] = _refuse_nobody
         """Whether messages of a node are refused, because it was removed from the cluster."""
         self.on_refused: Callable[[], None] = lambda: None
@@ -166,7 +171,11 @@ class SimTransport:
         self._network = network
 
     def send(self, peer: NodeId, group: RaftGroupId, payload: Buffer) -> None:
-        self._network.send(self.node_id, peer, group, payload)
+        self._network.send(self.node_id, peer, [(group, payload)])
 
-    def on_message(self, handler: MessageHandler) -> None:
+    def send_frame(self, peer: NodeId, messages: Frame) -> bool:
+        self._network.send(self.node_id, peer, messages)
+        return True
+
+    def on_frame(self, handler: FrameHandler) -> None:
         self.handler = handler

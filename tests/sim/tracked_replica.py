@@ -15,7 +15,7 @@ class TrackedReplica:
         self.replica = replica
         self.checked_state: tuple[object, ...] = ()
         self._core = replica.core
-        self._applier = replica._applier
+        self._applier = replica.applier
         self._log_state = replica.log._state
         self._layout = replica.log._layout
 

@@ -251,7 +251,7 @@ class HookedCluster:
                 core._become_follower(core.term, None, now)
             elif not replica.serving:
                 core._start_election(now, force=True)
-            replica._driver.schedule_drain()
+            replica.driver.schedule_drain()
 
         for address, replica in self.replicas(group).items():
             if leader in (None, address):

@@ -208,9 +208,11 @@ class _MortalExecutor(SimExecutor):
         return super().run(run_or_end)
 
 
-async def three_nodes(groups: int = 3, loop_flush_s: float = 0.0) -> list[Node]:
+async def three_nodes(
+    groups: int = 3, loop_flush_s: float = 0.0, wire: Wire | None = None
+) -> list[Node]:
     """Three running nodes, of which the first leads all groups."""
-    names, wire = ("n0", "n1", "n2"), Wire()
+    names, wire = ("n0", "n1", "n2"), wire or Wire()
     nodes = [Node(name, groups=groups, voters=names, wire=wire) for name in names]
     for node in nodes:
         node.leader, node.acknowledged = nodes[0], nodes[0].acknowledged

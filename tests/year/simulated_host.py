@@ -281,17 +281,20 @@ class _Peers(GrpcPeers):
         self._transport = process.host.fabric.network.attach(self._node_id, process)
         self._transport.refuses = lambda node: self.is_removed(node)
         self._transport.on_refused = lambda: self.on_removed("this node was removed")
-        self._transport.on_message(self._receive)
+        self._transport.on_frame(self._receive)
 
     def send(self, peer: Any, group: Any, payload: Any) -> None:
         self._transport.send(peer, group, payload)
 
+    def send_frame(self, peer: Any, messages: Any) -> bool:
+        return self._transport.send_frame(peer, messages)
+
     def set_peers(self, peers: object) -> None:
         pass
 
-    def _receive(self, sender: Any, group: Any, payload: memoryview) -> None:
+    def _receive(self, sender: Any, frame: Any) -> None:
         if self.cluster_id and not self._closed:
-            self._handler(sender, group, payload)
+            self._handler(sender, frame)
 
 
 class _PeerCalls(GrpcPeerCalls):

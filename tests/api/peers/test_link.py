@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from quorumlog.api.peers.frames import frame_head, split_frame
+from quorumlog.api.peers.frames import join_frame, split_frame
 from quorumlog.api.peers.link import MAX_FRAME_BYTES, PeerLink
 from quorumlog.types import NodeId, RaftGroupId
 from support.virtual_time import simulated
@@ -40,7 +40,7 @@ class Stream:
             link.run(
                 "process",
                 self,
-                lambda sender, group, payload: received.append(bytes(payload)),
+                lambda sender, frame: received.extend(bytes(payload) for _, payload in frame),
             )
         )
 
@@ -93,9 +93,7 @@ async def test_messages_of_a_frame_arrive_in_order_until_the_stream_ends() -> No
     link, stream, received = PeerLink(PEER), Stream(), list[bytes]()
     run = stream.run(link, received)
     payloads = [b"one", b"two", bytes(1000)]
-    stream.incoming.put_nowait(
-        b"".join(part for each in payloads for part in (frame_head(RaftGroupId(1), each), each))
-    )
+    stream.incoming.put_nowait(join_frame((RaftGroupId(1), each) for each in payloads))
     stream.incoming.put_nowait(None)
     await asyncio.wait_for(run, 5)
     assert received == payloads
@@ -140,9 +138,7 @@ async def test_full_frames_are_sent_without_a_pause_while_messages_are_delayed()
 
 def test_a_small_message_does_not_keep_its_large_frame_in_memory() -> None:
     sizes = (10, 100_000, 20)
-    frame = b"".join(
-        part for size in sizes for part in (frame_head(RaftGroupId(1), bytes(size)), bytes(size))
-    )
+    frame = join_frame((RaftGroupId(1), bytes(size)) for size in sizes)
     kept = [payload.obj for _, payload in split_frame(frame)]
     assert [obj is frame for obj in kept] == [False, True, False]
     assert [len(obj) for obj in kept] == [10, len(frame), 20]
@@ -172,7 +168,7 @@ async def test_a_message_leaves_in_the_next_turn_and_wakes_no_task() -> None:
         link.send(RaftGroupId(1), b"request")
         await asyncio.sleep(0)
         assert stream.frames() == [[b"request"]] * count
-        stream.incoming.put_nowait(frame_head(RaftGroupId(1), b"response") + b"response")
+        stream.incoming.put_nowait(join_frame([(RaftGroupId(1), b"response")]))
         await settle()
     assert not waiter.done()
     run.cancel()
@@ -200,7 +196,7 @@ async def test_a_response_does_not_pass_a_queued_message(is_full: bool) -> None:
     )
     await settle()
     # So the frame is read before the task that writes has its turn.
-    stream.incoming.put_nowait(frame_head(RaftGroupId(1), b"request") + b"request")
+    stream.incoming.put_nowait(join_frame([(RaftGroupId(1), b"request")]))
     stream.is_full = is_full
     link.send(RaftGroupId(1), b"a")
     link.send(RaftGroupId(1), b"b")

@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from quorumlog.api.peers import streams as peers
-from quorumlog.api.peers.frames import frame_head, split_frame
+from quorumlog.api.peers.frames import join_frame, split_frame
 from quorumlog.api.peers.streams import GrpcPeers
 from quorumlog.errors import DuplicateNode, ProtocolError, WrongCluster
 from quorumlog.types import NodeId, RaftGroupId
@@ -206,9 +206,7 @@ async def test_a_full_queue_drops_messages() -> None:
 
 @pytest.mark.parametrize("cut", range(1, 30))
 def test_a_truncated_frame_is_a_protocol_error(cut: int) -> None:
-    frame = b"".join(
-        [frame_head(RaftGroupId(1), b"first"), b"first", frame_head(RaftGroupId(2), b"x"), b"x"]
-    )
+    frame = join_frame([(RaftGroupId(1), b"first"), (RaftGroupId(2), b"x")])
     assert [bytes(payload) for _, payload in split_frame(frame)] == [b"first", b"x"]
     complete = {0, 17, 30}
     if cut not in complete:

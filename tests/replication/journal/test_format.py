@@ -8,7 +8,7 @@ import pytest
 from quorumlog.errors import Corrupt, StorageError
 from quorumlog.log.config import LogConfig
 from quorumlog.log.format.batch import Draft, Kind
-from quorumlog.log.journal.entries import RoundBuilder
+from quorumlog.log.journal.entries import draft_of
 from quorumlog.log.journal.reading import read_journal
 from quorumlog.log.log import Log
 from quorumlog.log.segments.paths import segment_name
@@ -37,11 +37,10 @@ def write_journal(body: bytes | None = None) -> SimDisk:
     disk.make_directory("groups")
     files = JournalFiles(disk, "groups", clock, GroupList(disk, "groups"), None, JournalConfig())
     files.prepare()
-    builder = RoundBuilder()
     for group in (SEVEN, EIGHT):
-        builder.add(group, BATCHES)
         files.note_entries(group)
-    files.append(builder.draft() if body is None else Draft.of(body, kind=Kind.COMMAND))
+    draft = draft_of([(SEVEN, BATCHES), (EIGHT, BATCHES)])
+    files.append(draft if body is None else Draft.of(body, kind=Kind.COMMAND))
     assert files.log is not None
     files.log.flush()
     files.replay(EIGHT, Log.open(disk, "groups/8", LogConfig(), clock))

@@ -24,7 +24,7 @@ from sim.raft.memory_log import MemoryLog
 
 def has_ready(core: RaftCore) -> bool:
     """Whether ``take_ready`` would return anything, even only a new commit index."""
-    return core.has_outputs or core._outbox.taken_commit_index != core.commit_index
+    return core.has_outputs or core.outbox.taken_commit_index != core.commit_index
 
 
 @dataclass(slots=True)

@@ -18,6 +18,7 @@ class MemoryLog:
         start_offset: int = 0,
     ) -> None:
         self.batches: list[Batch] = []
+        self.end = self
         self.changes = 0
         self._start_index = start_index
         self._prev_term = prev_term

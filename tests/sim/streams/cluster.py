@@ -6,10 +6,10 @@ from contextlib import AbstractContextManager
 from dataclasses import replace
 from typing import Final
 
-from quorumlog.types import NodeId, RaftGroupId
+from quorumlog.types import NodeId
 from sim.loop import SimLoop
 from sim.machine_faults import FIRST_SEED
-from sim.network import LinkQuality, SimNetwork, SimTransport
+from sim.network import Frame, LinkQuality, SimNetwork, SimTransport
 from sim.process import Process
 from sim.streams.hosts import Hosts, Server
 from sim.streams.route import Medium
@@ -50,14 +50,12 @@ class StreamNetwork(SimNetwork):
         server = self._hosts.add_server(process)
         server.peers.is_removed = lambda node: transport.refuses(node)
         server.peers.on_removed = lambda message: transport.on_refused()
-        server.peers.on_message(
-            lambda sender, group, payload: self._deliver(sender, node_id, group, bytes(payload))
-        )
+        server.peers.on_frame(lambda sender, frame: self._deliver(sender, node_id, frame))
         self.loop.spawn(process, self._follow_members(server), "peers")
         return transport
 
-    def _transmit(self, source: NodeId, target: NodeId, group: RaftGroupId, raw: bytes) -> None:
-        self._hosts.servers[source].peers.send(target, group, raw)
+    def _transmit(self, source: NodeId, target: NodeId, frame: Frame) -> None:
+        self._hosts.servers[source].peers.send_frame(target, frame)
 
     async def _follow_members(self, server: Server) -> None:
         while True:

@@ -161,7 +161,9 @@ MUTANTS: Final = (
         "send_now overtakes the queue", PeerLink, "_send_queued", _overtakes_the_queue, 20, _wide
     ),
     Mutant("queue outlives its stream", PeerLink, "_forget_stream", _keeps_the_queue, 20, _narrow),
-    Mutant("queue without a limit", PeerLink, "send", _setting("_queued_bytes", 0), 20, _narrow),
+    Mutant(
+        "queue without a limit", PeerLink, "_enqueue", _setting("_queued_bytes", 0), 20, _narrow
+    ),
     Mutant(
         "no pause of reading",
         TcpConnection,

@@ -118,7 +118,11 @@ class Node:
         if not link.connected:
             return
         stream, dropped = self._stream_of(link), link.dropped
-        self.server.peers.send(peer, _GROUP, ledger.next_message(stream))
+        message = ledger.next_message(stream)
+        if self._world.rng.random() < 0.5:
+            self.server.peers.send(peer, _GROUP, message)
+        else:
+            self.server.peers.send_frame(peer, [(_GROUP, message)])
         if link.dropped > dropped:  # the queue is full
             ledger.sent[stream].pop()
 

@@ -82,5 +82,5 @@ def test_a_learner_has_not_caught_up_before_it_answered_a_new_leader() -> None:
     core: Any = SimpleNamespace(commit_index=26, members_index=0)
     leadership: Any = SimpleNamespace(first_index=27, progress_of=lambda node: progress)
     assert not has_caught_up(core, leadership, NODES[0])
-    progress.acknowledged(Index(27))
+    progress.acknowledged(Index(27), 27, 0.0)
     assert has_caught_up(core, leadership, NODES[0])

@@ -1,0 +1,297 @@
+"""The write path of a node: a few stages, each of which takes all Raft groups that have work.
+
+A *round* is one run of the stages. It takes the inputs of a turn of the event loop, or all that
+arrived while the last flush ran. So under load the rounds grow, and their number does not.
+
+=============  ==============================================================================
+stage          what it does
+=============  ==============================================================================
+receive        appends the batches of a frame, and counts its acknowledgements
+drive          lets each driver handle what is unusual: votes, refusals, members, timers
+send           one frame to each node, with the new batches of all groups that this one leads
+sync           one flush for all groups (``journal/``), or one for each (``persister.py``)
+acknowledge    one frame to each leader; a leader counts its own disk
+apply          passes committed batches to the state machines, and so answers the producers
+=============  ==============================================================================
+
+A group is *steady* while it is quiesced, or has no other member. Then the stages call its core and
+its applier directly. Any other group also passes through its driver after each change.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Protocol, runtime_checkable
+
+from quorumlog.errors import ProtocolError
+from quorumlog.ports import Clock, PeerTransport
+from quorumlog.replication.catch_up.messages import FIRST_TYPE
+from quorumlog.replication.catch_up.pacing import CommitTimer
+from quorumlog.replication.commit_publisher import CommitPublisher
+from quorumlog.replication.core.messages import AppendRequest, AppendResponse
+from quorumlog.replication.journal.journal import Journal
+from quorumlog.replication.quiescence.notices import CommitNotices
+from quorumlog.replication.replica import Replica
+from quorumlog.replication.wire import decode, encode
+from quorumlog.replication.worklists import Worklists
+from quorumlog.runtime.logger import get_logger
+from quorumlog.types import Buffer, NodeId, RaftGroupId
+
+Frame = Sequence[tuple[RaftGroupId, memoryview]]
+"""Messages that have arrived together, each with its group."""
+
+_log = get_logger(__name__)
+
+
+@runtime_checkable
+class FrameTransport(Protocol):
+    """A :class:`~quorumlog.ports.PeerTransport` that also takes and delivers lists of messages."""
+
+    def send_frame(self, peer: NodeId, messages: Sequence[tuple[RaftGroupId, Buffer]]) -> bool:
+        """As ``send`` for each message, but at once if possible. False: some have to wait."""
+        ...
+
+    def on_frame(self, handler: Callable[[NodeId, Frame], None]) -> None:
+        """As ``on_message``, with the messages that arrive together."""
+        ...
+
+
+class _MessageByMessage:
+    """The :class:`FrameTransport` for a program's own transport, which knows no frames."""
+
+    def __init__(self, transport: PeerTransport) -> None:
+        self._transport = transport
+
+    def send_frame(self, peer: NodeId, messages: Sequence[tuple[RaftGroupId, Buffer]]) -> bool:
+        for group, payload in messages:
+            self._transport.send(peer, group, payload)
+        return False
+
+    def on_frame(self, handler: Callable[[NodeId, Frame], None]) -> None:
+        self._transport.on_message(lambda peer, group, payload: handler(peer, [(group, payload)]))
+
+
+class Pipeline:
+    """The stages of one node. Called in its event loop. An exception fences the replica that it
+    concerns, and the round continues with the others."""
+
+    def __init__(
+        self,
+        *,
+        work: Worklists,
+        replicas: dict[RaftGroupId, Replica],
+        transport: PeerTransport,
+        clock: Clock,
+        journal: Journal,
+        notices: CommitNotices,
+        publisher: CommitPublisher,
+        commit_timer: CommitTimer,
+        receive_other: Callable[[NodeId, RaftGroupId, memoryview], None],
+    ) -> None:
+        """``receive_other`` gets the messages that are not for a Raft core."""
+        self._work = work
+        self._replicas = replicas
+        self._transport = (
+            transport if isinstance(transport, FrameTransport) else _MessageByMessage(transport)
+        )
+        self._clock = clock
+        self._journal = journal
+        self._notices = notices
+        self._publisher = publisher
+        self._commit_timer = commit_timer
+        self._receive_other = receive_other
+        self._is_sync_late = False
+        """The last round has left its flush to this one."""
+        work.run, work.finish = self._run, self._finish
+        self._transport.on_frame(self._receive)
+
+    def _receive(self, sender: NodeId, frame: Frame) -> None:
+        """Pass each message to its group. A group that refuses one does not hold up the others."""
+        work, replicas, now = self._work, self._replicas, self._clock.monotonic_s()
+        answerable = []
+        for group, payload in frame:
+            replica = replicas.get(group)
+            if replica is None or (payload and payload[0] >= FIRST_TYPE):
+                self._receive_other(sender, group, payload)
+                continue
+            if not replica.takes_part:
+                continue
+            try:
+                message = decode(payload)
+            except ProtocolError as error:
+                _log.warning("peer_message_refused", group=group, peer=sender, error=str(error))
+                continue
+            core = replica.core
+            commit_index = core.commit_index
+            try:
+                if not core.quiesced:
+                    replica.receive(sender, message)
+                elif isinstance(message, AppendResponse) and core.count(sender, message, now):
+                    if core.commit_index > commit_index or core.outbox.events:
+                        answerable.append(replica)
+                    if core.leadership is not None and core.leadership.due:
+                        work.to_send[replica] = None
+                elif (
+                    isinstance(message, AppendRequest)
+                    and not replica.persister.messages  # only the driver limits their number
+                    and (response := core.extend(sender, message, now))
+                ):
+                    replica.persister.messages.append((sender, response))
+                    work.to_sync[replica] = None
+                    if core.commit_index > commit_index:
+                        work.to_apply[replica] = None
+                else:
+                    replica.receive(sender, message)
+            except Exception as error:
+                replica.fail(error)
+        # Producers and readers wait for these commits, and no later input can add to them.
+        if answerable:
+            self._apply(answerable)
+        if not work.is_awake and (work.to_sync or work.to_send or work.to_apply):
+            work.wake()
+
+    def _run(self) -> None:
+        """Run a round."""
+        work = self._work
+        work.is_running = True
+        try:
+            if work.to_drive:
+                self._drive()
+            if work.to_send:
+                self._send()
+            has_sent_all = not work.frames or self._post()
+            if work.to_sync or self._journal.is_due:
+                # A flush in the event loop must not delay frames that leave in its next turn.
+                self._is_sync_late = not (has_sent_all or self._is_sync_late)
+                if not self._is_sync_late:
+                    self._sync()
+        finally:
+            work.is_running = work.is_awake = False
+        self._finish()
+
+    def _finish(self) -> None:
+        """Run the stages that follow a flush."""
+        work = self._work
+        work.is_running = True
+        try:
+            if work.durable:
+                self._acknowledge()
+            if work.frames:
+                self._post()
+            if work.to_apply or work.committed:
+                to_apply, work.to_apply = work.to_apply, {}
+                self._apply(to_apply)
+        finally:
+            work.is_running = False
+        if work.to_sync or work.to_send or work.to_drive or self._journal.is_due:
+            work.wake()
+
+    def _drive(self) -> None:
+        to_drive, self._work.to_drive = self._work.to_drive, {}
+        for replica in to_drive:
+            replica.driver.drain()
+        if self._commit_timer.core is None:
+            self._commit_timer.start(to_drive)
+
+    def _send(self) -> None:
+        work = self._work
+        frames = work.frames
+        to_send, work.to_send = work.to_send, {}
+        for replica in to_send:
+            core = replica.core
+            leadership = core.leadership
+            if leadership is None or not leadership.due or not replica.takes_part:
+                continue
+            try:
+                shared = None
+                for peer, request in leadership.collect(core.commit_index, core.durable_index):
+                    if request is not shared:
+                        shared, entry = request, (replica.group, encode(request))
+                    frames[peer].append(entry)
+            except Exception as error:
+                replica.fail(error)
+            if leadership.cold_reads:
+                replica.driver.schedule_drain()
+        if self._commit_timer.core is None:
+            self._commit_timer.start(to_send)
+
+    def _post(self) -> bool:
+        """Send the frames. Returns whether all have left."""
+        if self._notices.due:
+            self._notices.add_to_frames()
+        frames = self._work.frames
+        has_sent_all = True
+        while frames:
+            peer, messages = frames.popitem()
+            if messages:
+                has_sent_all &= self._transport.send_frame(peer, messages)
+        return has_sent_all
+
+    def _sync(self) -> None:
+        work, journal = self._work, self._journal
+        to_sync, work.to_sync = work.to_sync, {}
+        together: list[Replica] = []
+        apart: list[Replica] = []
+        for replica in to_sync:
+            persister = replica.persister
+            if persister.is_flushing:
+                persister.needs_next_flush = True
+            elif persister.is_saving or persister.full or replica in work.to_drive:
+                pass  # its driver asks again when the term is saved, or the disk may have space
+            elif replica.takes_part:
+                is_alone = replica.group == journal.lone_group and len(to_sync) == 1
+                is_apart = is_alone or persister.journal is None or persister.is_checkpoint_due
+                (apart if is_apart else together).append(replica)
+        if together or journal.is_due:
+            apart += journal.take(together)
+        for replica in apart:
+            try:
+                replica.persister.flush()
+            except Exception as error:
+                replica.fail(error)
+
+    def _acknowledge(self) -> None:
+        work, now = self._work, self._clock.monotonic_s()
+        frames = work.frames
+        durable, work.durable = work.durable, []
+        for replica, flushed, messages in durable:
+            if replica.failure is not None:
+                continue
+            core, persister = replica.core, replica.persister
+            try:
+                for peer, message in messages:
+                    frames[peer].append((replica.group, encode(message)))
+                commit_index = core.commit_index
+                if flushed is not None and replica.takes_part:
+                    core.persisted(flushed.last_index, flushed.last_term, now)
+            except Exception as error:
+                replica.fail(error)
+                continue
+            if core.commit_index > commit_index or not core.quiesced:
+                work.to_apply[replica] = None
+            if persister.needs_next_flush:
+                persister.needs_next_flush = False
+                work.to_sync[replica] = None
+
+    def _apply(self, replicas: Iterable[Replica]) -> None:
+        work = self._work
+        for replica in replicas:
+            core = replica.core
+            if not replica.takes_part:
+                continue
+            if core.outbox.events or not (core.quiesced or core.leads_alone):
+                replica.driver.drain()
+            elif core.commit_index > replica.applier.applied_index:
+                work.committed[replica] = None
+                if core.replicates_quiesced:
+                    work.to_notify[replica] = None
+                try:
+                    replica.applier.apply()
+                except Exception as error:
+                    replica.fail(error)
+        if work.to_notify:
+            to_notify, work.to_notify = work.to_notify, {}
+            self._notices.committed(to_notify)
+        if work.committed:
+            committed, work.committed = work.committed, {}
+            self._publisher.committed(committed)
+            if self._commit_timer.core is not None:
+                self._commit_timer.check()

@@ -1,0 +1,124 @@
+"""Known bugs of the pipeline, in which the batches of many Raft groups share frames and flushes."""
+
+from dataclasses import replace
+from typing import Any, Final
+
+from quorumlog.log.config import FSYNC_ALWAYS
+from quorumlog.log.writing.deferral import Deferral
+from quorumlog.log.writing.flusher import Flushed
+from quorumlog.replication.core.leadership import Leadership
+from quorumlog.replication.core.raft import RaftCore
+from quorumlog.replication.journal import journal as journal_module
+from quorumlog.replication.journal.config import JournalConfig
+from quorumlog.replication.pipeline import Pipeline
+from quorumlog.types import Index
+from sim.mutant import Edit, Mutant
+from sim.swarm import Swarm
+
+
+def _with_rounds(drawn: Swarm, **changes: Any) -> Swarm:
+    """Several partitions get many small batches, and some that are too large for the journal."""
+    return replace(
+        drawn,
+        fsync=FSYNC_ALWAYS,
+        partitions=3,
+        segment_bytes=1 << 20,
+        records_per_producer=100,
+        burst=3,
+        journal=JournalConfig(max_append_bytes=600, max_deferred_bytes=8192),
+        **changes,
+    )
+
+
+def _with_lost_requests(drawn: Swarm) -> Swarm:
+    return _with_rounds(drawn, coalesce_bytes=0, link=replace(drawn.link, loss=0.1))
+
+
+def _with_late_frames(drawn: Swarm) -> Swarm:
+    link = replace(drawn.link, slow_chance=0.1, slow_s=0.05, duplicate=0.5, reorder=True)
+    return _with_rounds(drawn, link=link)
+
+
+def _acknowledges_left_out(leave_out: Any) -> Any:
+    def mutant(replicas: Any) -> Any:
+        for replica in replicas:
+            messages, replica.persister.messages = replica.persister.messages, []
+            replica.driver.send(messages)
+        return leave_out(replicas)
+
+    return mutant
+
+
+def _confirms_whole_log(confirm: Any) -> Any:
+    def mutant(self: Deferral) -> Any:
+        self._reach = Flushed(Index(self._layout.next_index - 1), self._layout.last_term)
+        return confirm(self)
+
+    return mutant
+
+
+def _counts_all_that_was_sent(handle_response: Any) -> Any:
+    def mutant(self: Leadership, peer: Any, response: Any, now: float) -> None:
+        """As if a response meant the newest round, and not the batches that it names."""
+        progress = self.peers.get(peer)
+        if response.success and progress is not None and not progress.probing:
+            response = replace(response, match_index=progress.next_index - 1)
+        handle_response(self, peer, response, now)
+
+    return mutant
+
+
+ROUND_MUTANTS: Final = (
+    Mutant(
+        "a request that does not continue the log is accepted with its round",
+        RaftCore,
+        "extend",
+        Edit("or request.prev_index != end.next_index - 1", ""),
+        10,
+        shape=_with_lost_requests,
+    ),
+    Mutant(
+        "a group that a round leaves out is acknowledged with it",
+        journal_module,
+        "_leave_out",
+        _acknowledges_left_out,
+        10,
+        shape=_with_rounds,
+    ),
+    Mutant(
+        "a late acknowledgement counts for the newest round",
+        Leadership,
+        "handle_response",
+        _counts_all_that_was_sent,
+        10,
+        shape=_with_late_frames,
+    ),
+    Mutant(
+        "a group with a slow flush is acknowledged with the fast ones",
+        Pipeline,
+        "_sync",
+        Edit(
+            "persister.needs_next_flush = True",
+            "persister.needs_next_flush = True; "
+            "work.durable += [(replica, None, persister.messages)]",
+        ),
+        10,
+        shape=_with_rounds,
+    ),
+    Mutant(
+        "batches that arrive during a round count as durable",
+        Deferral,
+        "confirm",
+        _confirms_whole_log,
+        30,
+        shape=lambda drawn: _with_rounds(drawn, faults=("power",), coalesce_bytes=0),
+    ),
+    Mutant(
+        "a group misses the round after its own flush",
+        Pipeline,
+        "_acknowledge",
+        Edit("work.to_sync[replica] = None", "pass"),
+        10,
+        shape=_with_rounds,
+    ),
+)
