@@ -319,6 +319,28 @@ async def test_a_connection_works_if_grpc_changes_its_private_channel_class(
     await connection.close()
 
 
+class MethodRecorder(grpc.aio.UnaryUnaryClientInterceptor):
+    def __init__(self) -> None:
+        self.methods: list[bytes] = []
+
+    async def intercept_unary_unary(self, proceed: Any, details: Any, request: Any) -> Any:
+        self.methods.append(details.method)
+        return await proceed(details, request)
+
+
+async def test_a_tool_that_wraps_the_channel_functions_of_grpc_sees_the_calls(
+    server: tuple[grpc.aio.Server, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The gRPC instrumentation of OpenTelemetry works like this."""
+    recorder = MethodRecorder()
+    wrapped = partial(grpc.aio.insecure_channel, interceptors=[recorder])  # noqa: TID251 - a tool
+    monkeypatch.setattr(grpc.aio, "insecure_channel", wrapped)
+    connection = GrpcConnector().connect(server[1])
+    await init_producer(connection)
+    await connection.close()
+    assert recorder.methods == [f"{LOG_SERVICE}InitProducer".encode()]
+
+
 async def init_producer(connection: Connection) -> pb.InitProducerResponse:
     return await connection.unary(
         LOG_SERVICE + "InitProducer", pb.InitProducerRequest(), pb.InitProducerResponse, 5.0

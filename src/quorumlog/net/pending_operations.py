@@ -15,6 +15,8 @@ from functools import cache
 from typing import Any, Final
 from weakref import WeakSet
 
+import grpc.aio
+
 _COMPLETION_S: Final = 1.0
 """Timeout for the completions of cancelled calls. They do not depend on the network, and usually
 arrive within a millisecond."""
@@ -31,13 +33,17 @@ class PendingOperations:
     def open_channel(self, target: str, options: Any, credentials: Any) -> Any | None:
         """Return a ``grpc.aio.Channel``, with clear text if ``credentials`` is None.
 
-        This needs a private class of gRPC. If a release of gRPC has changed it, the result is None,
-        and the caller opens a channel that is not tracked.
+        This needs a private class of gRPC, because the loop of an existing channel cannot be
+        replaced. The result is None if a release of gRPC has changed that class, or if a tool such
+        as OpenTelemetry has wrapped gRPC's public functions. The caller then opens a channel with
+        these functions, and it is not tracked.
         """
         try:
+            if _is_instrumented():
+                return None
             core_credentials = None if credentials is None else credentials._credentials
             return _tracked_channel_type()(self._futures, target, options, core_credentials)
-        except (ImportError, AttributeError, TypeError):
+        except (AttributeError, TypeError):
             return None
 
     async def wait(self) -> None:
@@ -84,11 +90,17 @@ class _LoopProxy:
             self._loop.call_soon_threadsafe(complete, *arguments)
 
 
+def _is_instrumented() -> bool:
+    public, private = grpc.aio, grpc.aio._channel
+    return (
+        public.insecure_channel is not private.insecure_channel
+        or public.secure_channel is not private.secure_channel
+    )
+
+
 @cache
 def _tracked_channel_type() -> Any:
-    from grpc.aio._channel import Channel
-
-    class TrackedChannel(Channel):  # type: ignore[misc]
+    class TrackedChannel(grpc.aio._channel.Channel):  # type: ignore[misc]
         """``Channel.__init__`` assigns ``_loop``, and then passes it to the core."""
 
         def __init__(

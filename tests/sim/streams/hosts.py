@@ -14,7 +14,6 @@ from unittest.mock import patch
 import grpc
 
 from quorumlog.api.peers.streams import GrpcPeers
-from quorumlog.net.pending_operations import PendingOperations
 from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.types import NodeId
 from sim.process import PROCESS, Process
@@ -55,7 +54,6 @@ class Hosts:
         """In the block, the product opens its channels and connections here."""
         with (
             patch.object(grpc.aio, "insecure_channel", lambda to, options: _Channel(self, to)),
-            patch.object(PendingOperations, "open_channel", lambda *_: None),
             patch.object(self.medium.network.loop, "create_connection", self._connect),
         ):
             yield
