@@ -263,7 +263,9 @@ def count_pending_operations() -> int:
     loop = asyncio.get_running_loop()
     operations = [each for each in gc.get_objects() if type(each) is cygrpc.CallbackWrapper]
     parts = gc.get_referents(*operations)
-    return sum(isinstance(each, asyncio.Future) and each.get_loop() is loop for each in parts)
+    ours = [each for each in parts if isinstance(each, asyncio.Future) and each.get_loop() is loop]
+    # A future with a result is complete, even if the thread that passed it on still refers to it.
+    return sum(each.cancelled() or not each.done() for each in ours)
 
 
 @pytest.mark.parametrize("use", ["running", "cancelled", "unread"])
