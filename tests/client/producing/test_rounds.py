@@ -8,6 +8,7 @@ from statistics import median
 
 import pytest
 
+from quorumlog.client.producing.link import HOLD_S
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import simulated
@@ -150,3 +151,17 @@ async def test_a_round_of_only_slow_partitions_holds_the_others_for_a_limited_ti
         began_s = now_s()
         await producer.send(b"c", partition=0)
         assert now_s() - began_s == pytest.approx(0.5, abs=0.01)
+
+
+@simulated
+async def test_a_hold_is_short_if_the_node_answers_a_request_behind_the_slow_ones():
+    node = TimedNode(round_trip_s=0.02, slow_partitions=range(2, 200))
+    now_s = asyncio.get_running_loop().time
+    async with client_of(cluster_with(node, 200)) as client, client.producer("t") as producer:
+        await asyncio.gather(*(producer.send(b"a", partition=n) for n in range(200)))
+        for partition in (*node.slow_partitions, 1):
+            await producer.produce(b"b", partition=partition)
+        await asyncio.sleep(TICK_S)
+        began_s = now_s()
+        await producer.send(b"c", partition=0)
+        assert now_s() - began_s == pytest.approx(HOLD_S + node.round_trip_s, abs=0.005)

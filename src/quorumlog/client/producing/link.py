@@ -114,9 +114,9 @@ class ProduceLink:
         elif batch.body:
             self._end_hold()
         elif self._hold_timer is None:
-            backlog = self._next_request_id - 1 - self._newest_answered_id
-            timeout_s = min(max(HOLD_S, backlog * HOLD_PER_REQUEST_S), MAX_HOLD_S)
-            self._hold_timer = self._loop.call_later(timeout_s, self._end_hold)
+            self._hold_timer = self._loop.call_later(
+                HOLD_S, self._check_hold, self._loop.time(), HOLD_S
+            )
 
     def withdraw(self, sender: Sender) -> None:
         """Forget the offer of ``sender``, if there is one."""
@@ -142,6 +142,17 @@ class ProduceLink:
 
     def _on_cancelled(self) -> None:
         self.break_off(OutcomeUnknown("the program has cancelled the tasks of the produce stream"))
+
+    def _check_hold(self, began_s: float, held_s: float) -> None:
+        """End the hold at its timeout. Answers shorten that, so this runs every ``HOLD_S``."""
+        backlog = self._next_request_id - 1 - self._newest_answered_id
+        next_s = min(backlog * HOLD_PER_REQUEST_S, MAX_HOLD_S, held_s + HOLD_S)
+        if next_s > held_s:
+            self._hold_timer = self._loop.call_at(
+                began_s + next_s, self._check_hold, began_s, next_s
+            )
+        else:
+            self._end_hold()
 
     def _end_hold(self) -> None:
         self._is_holding = False
