@@ -2,10 +2,12 @@
 
 import asyncio
 from collections.abc import Iterator
+from unittest.mock import patch
 
 import pytest
 
 from quorumlog.client.models import RunMetadata
+from quorumlog.client.producing import accumulator
 from quorumlog.client.producing.accumulator import ProducerBatch, ProducerIdentity
 from quorumlog.client.producing.batch_queue import MAX_IN_FLIGHT, BatchQueue
 from quorumlog.errors import InvalidBatch, OutcomeUnknown, QuorumlogError, Unavailable
@@ -111,3 +113,16 @@ def test_failing_all_batches_distinguishes_those_that_may_be_in_the_log(
         (6, InvalidBatch),
     ]
     assert queue.empty
+
+
+def test_a_batch_keeps_its_records_if_its_compression_is_interrupted() -> None:
+    queue = BatchQueue(compression_level=1)
+    batch = queue.open = ProducerBatch(deadline_s=10.0, limit_bytes=100, number=1)
+    batch.add_record(b"record", print)
+    with (
+        patch.object(accumulator, "shrink", side_effect=KeyboardInterrupt),
+        pytest.raises(KeyboardInterrupt),
+    ):
+        queue.seal()
+    queue.seal()
+    assert batch.body == b"record"

@@ -111,12 +111,11 @@ class ProducerBatch:
 
     def seal(self, compression_level: int | None) -> None:
         """Make the body. It is compressed if there is a level and the result is smaller."""
-        body = b"".join(self._parts)
-        self._parts.clear()
+        body, codec = b"".join(self._parts), CODEC_NONE
         if compression_level is not None:
-            body, self.codec = shrink(body, compression_level)
-        self.body = body
-        self.body_crc = crc32c(body)
+            body, codec = shrink(body, compression_level)
+        # After all calls, so that an exception of a signal handler leaves the batch open and whole.
+        self.body, self.codec, self.body_crc, self._parts = body, codec, crc32c(body), []
 
     def split(self) -> "list[ProducerBatch]":
         """Return two batches with the same records, or this one if all were submitted together.
