@@ -31,6 +31,7 @@ _WARM_UP_ROUNDS: Final = 5
 _SETTLE_S: Final = 12.0
 """By then the nodes have emptied their journals, and the partitions are quiescent."""
 _IDLE_S: Final = 5.0
+"""For this long, the calls of idle nodes are counted."""
 _POLL_S: Final = 0.01
 _LIMIT_S: Final = 400.0
 _SETTINGS: Final = {"QUORUMLOG_ELECTION_TIMEOUT_MS": "3000"}

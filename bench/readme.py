@@ -95,7 +95,7 @@ def _replay(reading: str) -> _Row:
 
 
 def _command(directory: str) -> _Row:
-    """The first such row is that of one process."""
+    """The first such row measures one process."""
     row = next(row for row in first_table(directory) if row["what"] == "`execute` of an aggregate")
     ours, theirs = row["measured"], row["compared"].partition("SQLite (")[2]
     figures = {_OURS: ours.partition(";")[0], "SQLite": theirs.partition(";")[0]}

@@ -391,7 +391,7 @@ class TailReadings:
     ) -> list[Call]:
         """Give ``response``, whose batches have ``size_bytes``, to all members, and move the offset
         past it. Returns the calls that have no room for more. The broker has counted the traffic of
-        one reader, so this adds that of the others."""
+        one member, so this counts the other members."""
         others = len(reading.members) - 1
         if others > 0 and size_bytes:
             source = reading.source

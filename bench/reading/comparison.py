@@ -46,7 +46,7 @@ _BROKER: Final = {"replica.fetch.min.bytes": 2**20}
 
 _KAFKA: Final = "Kafka"
 _UNPUBLISHED_READERS: Final = ("`async for`", "`for`, with a checkpoint")
-"""Their rates are close to those of a plain ``for``, so only their goals are printed."""
+"""They are about as fast as a plain ``for``, so only their goals are printed."""
 _SHARE_OF_KAFKA: Final = 0.5
 _SHARE_AT_PORT: Final = 0.8
 

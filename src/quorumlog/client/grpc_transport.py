@@ -74,7 +74,7 @@ class GrpcConnector:
         self, tls: Tls | Certificates | None = None, metadata: Callable[[], Metadata] = tuple
     ) -> None:
         """Without ``tls``, they use clear text. Raises ConfigError if its files cannot be used.
-        ``metadata`` returns that of a call."""
+        ``metadata`` returns the metadata for each call."""
         self._certificates = Certificates(tls) if isinstance(tls, Tls) else tls
         self._metadata = metadata
 
@@ -83,7 +83,7 @@ class GrpcConnector:
 
 
 class GrpcConnection:
-    """The ``Connection`` to one node. It turns gRPC's errors into those of ``quorumlog.errors``."""
+    """The ``Connection`` to one node. It maps gRPC's errors to ``quorumlog.errors``."""
 
     def __init__(
         self,

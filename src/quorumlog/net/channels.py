@@ -294,7 +294,7 @@ class NodeChannel:
     certificates have changed.
 
     gRPC resolves a host name again only after 30 s, and after up to 120 s if the name did not exist
-    meanwhile, as that of a restarted Kubernetes pod. A new channel resolves it immediately, so this
+    meanwhile, as when a Kubernetes pod restarts. A new channel resolves it immediately, so this
     class replaces a channel that cannot connect. A channel also keeps its certificates, so it is
     replaced after a change of their files, but only while it has no connection.
     """

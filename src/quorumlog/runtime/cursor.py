@@ -148,7 +148,7 @@ class Cursor(Stoppable, Generic[T, P]):
         self._pages: deque[P] = deque()
 
     def fill(self, pages: Iterable[P]) -> None:
-        """Replace the pages. Those of one position must begin with its first unfinished one."""
+        """Replace the pages. The pages of one position must begin with its first unfinished one."""
         self._pages = deque(pages)
 
     def clear(self) -> None:

@@ -187,7 +187,7 @@ class Member(Generic[V]):
         """Assigned, and not shown to the program yet."""
         self._owned: dict[TopicPartition, _Owned] = {}
         self._recalled: dict[TopicPartition, None] = {}
-        """Those of ``_owned`` that have to be revoked."""
+        """The partitions in ``_owned`` that have to be revoked."""
         self._lost: list[TopicPartition] = []
         """Given up without a commit, and the program has not been told yet."""
         self._rebalance: Rebalance | None = None

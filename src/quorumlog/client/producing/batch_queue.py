@@ -28,7 +28,7 @@ class BatchQueue:
     records."""
 
     def __init__(self, compression_level: int | None = None) -> None:
-        """``compression_level`` is that of zstd. None: batches are not compressed."""
+        """``compression_level`` is a zstd level. None: batches are not compressed."""
         self.identity: ProducerIdentity | None = None
         self.open: ProducerBatch | None = None
         self.waiting: deque[ProducerBatch] = deque()

@@ -24,7 +24,7 @@ _MASK: Final = 0xFFFFFFFF
 def murmur2_partition(key: bytes | str, partition_count: int) -> int:
     """Return the partition that Kafka's Java client chooses for ``key``.
 
-    The constants and shifts are those of 32-bit MurmurHash2. Kafka drops the sign bit.
+    The constants and shifts come from 32-bit MurmurHash2. Kafka drops the sign bit.
     """
     data = key if type(key) is bytes else as_bytes("a key", key)
     words = len(data) // 4

@@ -547,7 +547,7 @@ class Producer(KeepsFormerNames, Generic[V]):
             await self._settle(LAST_DELIVERY_S)
 
     async def _close_after_error(self) -> None:
-        """Close without raising the error of a record, which would hide that of the program."""
+        """Close without raising the error of a record, which would hide the program's error."""
         self._refuse()
         await self._deliver()
         self._give_up("the producer was closed")
