@@ -71,9 +71,10 @@ class Layout:
         self._max_end = DATA_START + config.segment_bytes
         self._usual_end = 0
         """A batch of the last term that ends at or before this byte position needs no entry in the
-        sparse index, and no new segment before ``_old_at_s``. 0: it is not known."""
-        self._old_at_s: float | None = None
-        """The monotonic time at which the last segment reaches its maximum age, if it has one."""
+        sparse index, and no new segment before ``_old_at``. 0: it is not known."""
+        self._old_at: tuple[float, float] | None = None
+        """When the last segment reaches its maximum age, if it has one: in monotonic seconds, and
+        as the timestamp of a batch. Only the timestamp advances while the machine sleeps."""
         self._max_tail_bytes = config.tail_cache_bytes + config.tail_cache_bytes // 8
         """Eviction waits for some excess, because it copies the remaining references."""
         self.segments = segments
@@ -138,8 +139,10 @@ class Layout:
         work = pending[-1] if pending else None
         first_bound = bound = tail.bounds[-1]
         overhead_bytes = 0 if self._key_id is None else ENCRYPTION_OVERHEAD_BYTES
-        if self._old_at_s is not None and clock.monotonic_s() >= self._old_at_s:
-            self._usual_end = 0
+        if self._old_at is not None and batches:
+            old_at_s, old_at_ms = self._old_at
+            if clock.monotonic_s() >= old_at_s or batches[-1].header.timestamp_ms >= old_at_ms:
+                self._usual_end = 0
         try:
             for batch in batches:
                 header = batch.header
@@ -205,7 +208,8 @@ class Layout:
             self.tail.gaps_end = header.next_index
         self._usual_end = min(index.due_byte_position, self._max_end)
         if self._config.segment_age_s is not None:
-            self._old_at_s = clock.monotonic_s() + self._time_left_ms(segment, now_ms) / 1000
+            left_ms = self._time_left_ms(segment, now_ms)
+            self._old_at = clock.monotonic_s() + left_ms / 1000, now_ms + left_ms
         return segment.end + size_bytes
 
     def truncate(self, before: BatchHeader, byte_position: int, index: SparseIndex) -> None:

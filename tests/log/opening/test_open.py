@@ -124,3 +124,14 @@ def test_a_segment_is_sealed_at_its_maximum_age() -> None:
     log.append([next_batch(log)])
     log.flush()
     assert [info.first_index for info in log.segments()] == [1, 3]
+
+
+def test_the_age_of_a_segment_includes_the_sleep_of_the_machine(monkeypatch) -> None:
+    clock = MovingClock()
+    monkeypatch.setattr(clock, "monotonic_s", lambda: 0.0)  # it stands still during a sleep
+    log = Log.open(SimDisk(Random(1)), DIRECTORY, LogConfig(segment_age_s=60), clock)
+    for now_s in 0.0, 59.0, 60.0:
+        clock.now_s = now_s
+        log.append([next_batch(log, timestamp_ms=clock.wall_ms())])
+    log.flush()
+    assert [info.first_index for info in log.segments()] == [1, 3]
