@@ -182,6 +182,9 @@ def observe_durations(durations: Histogram, answered: Iterable[Submission]) -> N
 def refused(error: QuorumlogError) -> Outcome:
     """The outcome of a request that has failed at once."""
     outcome: Outcome = asyncio.get_running_loop().create_future()
+    # A traceback leads to the frame that has this outcome. That cycle would keep the whole message
+    # in memory until a garbage collection.
+    error.__traceback__ = error.__cause__ = error.__context__ = None
     outcome.set_exception(error)
     outcome.exception()  # retrieved, so that asyncio does not log it if the stream ends first
     return outcome

@@ -1,6 +1,8 @@
 """Several requests and several responses in one message of a produce stream."""
 
 import asyncio
+import gc
+import weakref
 from collections.abc import AsyncIterator
 
 import pytest
@@ -9,7 +11,7 @@ from fastcrc.crc32 import iscsi as crc32c
 from quorumlog.api.log_service import LogService
 from quorumlog.broker.access.callers import LOCAL_CALLER, Caller
 from quorumlog.broker.limits import Limits
-from quorumlog.errors import InvalidArgument
+from quorumlog.errors import InvalidArgument, Overloaded
 from quorumlog.log.format.batch import CODEC_ZSTD
 from quorumlog.log.format.compression import compress
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
@@ -249,3 +251,34 @@ async def test_the_limit_of_unanswered_bytes_includes_topic_names(cluster: Broke
     await settle()
     assert read == [0, 1, 2]
     assert len([answer async for answer in answers]) == 9
+
+
+@pytest.mark.parametrize("has_cause", [False, True])
+async def test_a_refused_request_is_freed_without_the_garbage_collector(
+    cluster: Brokers, service: LogService, monkeypatch: pytest.MonkeyPatch, has_cause: bool
+) -> None:
+    """An overloaded node refuses megabytes at a time, and puts full collections off."""
+    errors: weakref.WeakSet[Overloaded] = weakref.WeakSet()
+
+    def noted(error: Overloaded) -> Overloaded:
+        errors.add(error)
+        return error
+
+    def refuse(*_: object) -> None:
+        if not has_cause:
+            raise noted(Overloaded("no room"))
+        try:
+            raise MemoryError
+        except MemoryError as cause:
+            raise noted(Overloaded("no room")) from cause
+
+    monkeypatch.setattr(cluster.broker, "produce", refuse)
+    stream = Stream(service)
+    gc.disable()
+    try:
+        await stream.send(produce(b"a"))
+        await stream.finish()
+        assert [message.error.reason for message in stream.messages] == [Overloaded.reason]
+        assert not errors
+    finally:
+        gc.enable()
