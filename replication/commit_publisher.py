@@ -11,7 +11,7 @@ from contextlib import closing
 from functools import partial
 from typing import Final
 
-from quorumlog.log.replica.commit_file import KnownCommit, commit_path_of, load_commits
+from quorumlog.log.replica.commit_file import commit_path_of, encode_commit, load_commits
 from quorumlog.log.segments.paths import parent_of
 from quorumlog.ports import Disk, Executor
 from quorumlog.replication.replica import Replica
@@ -99,7 +99,7 @@ class CommitPublisher:
         for group, replica in changed.items():
             core, term = replica.core, replica.log.end.last_term
             is_alone = core.leadership is not None and _is_alone(replica)
-            self._entries[group] = KnownCommit(group, core.commit_index, term, is_alone).encode()
+            self._entries[group] = encode_commit(group, core.commit_index, term, is_alone)
             if not is_alone:
                 self._alone_terms.pop(group, None)
             elif self._alone_terms.get(group) != term:
@@ -129,7 +129,7 @@ class CommitPublisher:
         disk, groups = self._disk, self._groups_directory
         if self._inherited is None:
             self._inherited = {
-                each.group: each.encode()
+                each.group: encode_commit(*each)
                 for each in load_commits(disk, groups)
                 if disk.exists(f"{groups}/{each.group}")
             }

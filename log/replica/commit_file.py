@@ -53,10 +53,11 @@ class KnownCommit(NamedTuple):
     term: Term
     is_alone: bool
 
-    def encode(self) -> bytes:
-        kind = _ALONE if self.is_alone else _WITH_PEERS
-        fields = _FIELDS.pack(_MAGIC, kind, self.group, self.commit_index, self.term)
-        return fields + _CRC.pack(crc32c(fields))
+
+def encode_commit(group: RaftGroupId, commit_index: Index, term: Term, is_alone: bool) -> bytes:
+    """The entry with these fields of a :class:`KnownCommit`."""
+    fields = _FIELDS.pack(_MAGIC, _ALONE if is_alone else _WITH_PEERS, group, commit_index, term)
+    return fields + _CRC.pack(crc32c(fields))
 
 
 def commit_path_of(groups_directory: str) -> str:

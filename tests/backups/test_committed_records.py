@@ -13,7 +13,12 @@ from quorumlog.embedded.following import LogFollower
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.format.records import encode_body
 from quorumlog.log.inspection.dump import dump
-from quorumlog.log.replica.commit_file import KnownCommit, commit_path_of, load_commits
+from quorumlog.log.replica.commit_file import (
+    KnownCommit,
+    commit_path_of,
+    encode_commit,
+    load_commits,
+)
 from quorumlog.log.replica.following import follow_log
 from quorumlog.log.replica.reader import ReplicaReader
 from quorumlog.log.replica.single_node import is_single_node
@@ -176,6 +181,6 @@ def test_a_torn_entry_of_the_commit_file_is_ignored():
     disk = SimDisk(Random(1))
     entries = [KnownCommit(group, 5, 2, is_alone=False) for group in (1, 2)]
     disk.make_directory(DATA)
-    replace_file(disk, commit_path_of(GROUPS), b"".join(each.encode() for each in entries))
+    replace_file(disk, commit_path_of(GROUPS), b"".join(encode_commit(*each) for each in entries))
     disk.flip_bit(commit_path_of(GROUPS), 14, 0)
     assert load_commits(disk, GROUPS) == entries[1:]

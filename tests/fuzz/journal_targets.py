@@ -10,7 +10,13 @@ from quorumlog.errors import ProtocolError, StorageError
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.journal.anchor import Anchor
 from quorumlog.log.journal.entries import draft_of, entries_of
-from quorumlog.log.replica.commit_file import CommitEntry, KnownCommit, commit_path_of, load_commits
+from quorumlog.log.replica.commit_file import (
+    CommitEntry,
+    KnownCommit,
+    commit_path_of,
+    encode_commit,
+    load_commits,
+)
 from quorumlog.types import Index, RaftGroupId, Term
 from sim.disk import SimDisk
 
@@ -48,7 +54,7 @@ def _repair_anchor(data: bytes) -> bytes:
 
 def _commit_files() -> list[bytes]:
     commits = [KnownCommit(RaftGroupId(n), Index(9 * n), Term(2), n == 1) for n in range(3)]
-    return [b"".join(each.encode() for each in commits)]
+    return [b"".join(encode_commit(*each) for each in commits)]
 
 
 def _check_commit_file(data: bytes) -> None:
@@ -56,7 +62,7 @@ def _check_commit_file(data: bytes) -> None:
     disk.make_directory("data")
     disk.open(commit_path_of("data/groups"), create=True).write_at(0, [data])
     commits = load_commits(disk, "data/groups")
-    expect(all(each.encode() in data for each in commits), "only whole entries count")
+    expect(all(encode_commit(*each) in data for each in commits), "only whole entries count")
     first = next((each for each in commits if each.group == 1), None)
     found = CommitEntry(disk, "data/groups", RaftGroupId(1)).load()
     expect(found == first, "the reader of one entry agrees with the reader of all")
