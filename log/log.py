@@ -296,10 +296,6 @@ class Log(ReadableLog):
         with self._state.lock:
             self._layout.expire_before(index)
 
-    def find_committed_offset(self) -> Offset:
-        """The offset after the last committed record. May read a header from disk."""
-        return self.committed_offset()
-
     def roll(self) -> bool:
         """Append to a new segment from now on. The next flush seals the last one.
 

@@ -138,7 +138,7 @@ class Trimmer:
         """
         if self._state_machine.needs_saved_state:
             return 0
-        self._advance_start(min(start.offset, self._log.find_committed_offset()))
+        self._advance_start(min(start.offset, self._log.committed_offset()))
         return await self._remove(start.free_index)
 
     async def compact(

@@ -380,7 +380,7 @@ class LogView:
         return Offset(min(end_offset, self._layout.end_offset))
 
     def committed_offset(self) -> Offset:
-        """The offset after the last committed record."""
+        """The offset after the last committed record. May read a header from disk."""
         while True:
             # Repeated if the commit floor has advanced in the meantime, and the batch was deleted.
             with suppress(IndexOutOfRange):

@@ -23,7 +23,7 @@ class Deferral:
 
     Attributes:
         size_bytes: the size of the batches that :meth:`begin` has returned.
-        needs_space: it will soon return none without :meth:`reserve_space`.
+        needs_space: :meth:`begin` will soon return no batches without :meth:`reserve_space`.
     """
 
     def __init__(self, state: LogState, writer: SegmentWriter, flusher: Flusher) -> None:

@@ -51,7 +51,7 @@ class SegmentListUpdater:
     def flushed(self) -> None:
         """Record a new segment in the list, once it has batches that must not be lost."""
         last = self._state.layout.segments[-1]
-        if last is self.noted or self._writer.synced_index < last.first_index:
+        if self._writer.synced_index < last.first_index:
             return
         durable_index = self._durable_index()
         if durable_index < last.first_index:

@@ -118,7 +118,7 @@ def open_log(disk, directory):
 
 async def test_the_survivor_serves_all_that_it_had_and_no_number_goes_back(disaster, data):
     with open_log(SystemDisk(), data / f"groups/{disaster.orders}") as log:
-        assert log.find_committed_offset() < log.end_offset == len(ORDERS)
+        assert log.committed_offset() < log.end_offset == len(ORDERS)
 
     result = succeed_json([], "cluster", "recover", "--data-dir", str(data), "--yes")
 

@@ -161,7 +161,7 @@ class History:
         self.topic: Topic = moment.metadata.topic_of(group)
         self.outline = Outline(Place(log.next_index, log.end_offset), log.end_offset)
         is_idle = log.last_timestamp_ms + _IDLE_MS < (copy.point_ms or copy.created_ms)
-        self.committed_end: int = log.end_offset if is_idle else log.find_committed_offset()
+        self.committed_end: int = log.end_offset if is_idle else log.committed_offset()
         self.received: dict[int, int] = {}
         self.sent: dict[tuple[int, int], int] = {}
         self.earlier_checkpoints: dict[str, int] = {}

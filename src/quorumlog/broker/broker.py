@@ -267,6 +267,7 @@ class Broker:
         producer that the partition does not know can begin at any of them."""
         led = self.led(topic, partition)
         next_sequence = led.machine.pending.next_sequence(draft.producer_id, draft.producer_epoch)
+        # A batch of an unknown producer, or the next one of a known producer, is no repetition.
         if next_sequence is None or next_sequence == draft.sequence != 0:
             return self._append_records(led, draft, 0)
         sequence = unwrapped(draft.sequence, next_sequence)

@@ -184,7 +184,7 @@ class FetchSession:
         """Its part of the partitions in ``_shared``."""
         self._id = _NO_SESSION
         self._epoch = 0
-        """That of the last request."""
+        """The epoch of the last request."""
         self._uses_ids = False
         self._last_rank = 0
         self._has_long_name = False

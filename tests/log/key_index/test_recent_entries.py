@@ -51,7 +51,7 @@ class Leader:
         elif choice < 0.9:
             self.index.advance(rng.randint(0, log.commit_floor))
         elif choice < 0.96:
-            log.advance_start(max(log.find_committed_offset() - rng.randint(0, 3), 0))
+            log.advance_start(max(log.committed_offset() - rng.randint(0, 3), 0))
         elif (truncation := self.current.truncation(rng.choice(KEYS), MAX_VERSION)) is not None:
             self.append(truncation.draft())
 
@@ -66,7 +66,7 @@ def compare_entries(seed: int) -> int:
     found_early = 0
     for _ in range(100):
         leader.step(rng)
-        end = leader.log.find_committed_offset()
+        end = leader.log.committed_offset()
         versions = (0, rng.randint(0, 20), MAX_VERSION)
         for key, version, reverse in product(KEYS, versions, (False, True)):
             limit, start = rng.choice((1, 3, 100)), rng.choice((0, rng.randint(0, end + 1)))
