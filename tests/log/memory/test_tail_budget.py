@@ -136,4 +136,4 @@ def test_a_usual_batch_is_appended_and_read_with_few_calls() -> None:
         assert log.slice(2, 1000) == [batch]
         assert log.term_at(2) == batch.header.term
     of_log = [name for name in calls.elements() if name.startswith(("Log", "Layout", "Tail"))]
-    assert len(of_log) == 5, calls
+    assert len(of_log) == 4, calls
