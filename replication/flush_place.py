@@ -4,9 +4,9 @@ The executor costs two switches between threads. On a busy machine, that is seve
 small write takes on a fast disk. But a flush in the event loop blocks all Raft groups of the node.
 
 Only a *small* flush may run in the event loop: it has at most 32 KiB to write and nothing else to
-do. That must be a single batch, unless the Raft group has no other member. Every round of the
-journal is small. Small flushes on the executor are measured too, so they return to the event loop
-when the disk is fast again.
+do. That must be a single batch, unless the Raft group has no other member. A round of the journal
+is small too, unless it begins a file. Small flushes on the executor are measured, so they return to
+the event loop when the disk is fast again.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ _FASTEST_WEIGHT: Final = 1 / 64
 _BUSY_FACTOR: Final = 4
 """On a busy machine a flush also waits for a CPU, and on the executor for the interpreter. The
 executor would only add to that, so the average may be this many times the limit."""
-_OUTLIER_FACTOR: Final = 8 * _BUSY_FACTOR
+_OUTLIER_FACTOR: Final = 9 * _BUSY_FACTOR
 """A flush counts in the average as at most this many times the limit. So a slow one sends only
 the next few to the executor, not the next hundred. On a busy machine even the fastest disks have
 such flushes."""
@@ -111,7 +111,7 @@ class FlushPlace:
 
 
 class FlushRunner:
-    """Runs and measures every flush of a node: those of its journal, and those of single logs."""
+    """Runs and measures every flush of a node, for its journal and for single logs."""
 
     def __init__(self, place: FlushPlace, latency: DiskLatency, clock: Clock) -> None:
         self.latency = latency
