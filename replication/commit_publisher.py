@@ -21,8 +21,8 @@ from quorumlog.types import RaftGroupId, Term
 _DELAY_S: Final = 0.05
 """From a commit to the write."""
 _DELAY_PER_GROUP_S: Final = 0.002
-"""With many busy groups the delay is longer, so that their entries take about a thousandth of
-the event loop's time."""
+"""With many busy groups the delay is longer, up to ``_SLOW_DELAY_S``, so that their entries take
+about a thousandth of the event loop's time."""
 _SLOW_DELAY_S: Final = 1.0
 """The delay after an error, and if readers already know that the group has no other member."""
 

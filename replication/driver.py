@@ -153,8 +153,8 @@ class CoreDriver:
         try:
             if core.has_outputs:
                 self._take_ready()
-            leadership = core.leadership
-            self.persister.is_only_member = leadership is not None and not leadership.has_peers
+            # The stages ask this, not the core: the commit that leaves a leader alone has outputs.
+            self.persister.is_only_member = core.leads_alone
             if replica.takes_part:
                 replica.outputs_handled()
             if replica.takes_part and self.persister.start():

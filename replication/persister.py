@@ -80,7 +80,7 @@ class Persister:
         full_in_a_row: the number of such errors since the last flush that has succeeded.
         has_waiting_leader: the leader has a command for this replica that follows batches which are
             not written yet.
-        is_only_member: this node leads the group, and has no other member to send batches to.
+        is_only_member: ``RaftCore.leads_alone`` when the driver last took the outputs of the core.
     """
 
     # With 30 attributes or more, each object would get a large dictionary of its own.
@@ -264,8 +264,8 @@ class Persister:
             await asyncio.wait([self._flush])
 
     def fence(self) -> None:
-        """The replica is fenced, so it flushes nothing any more. Called again at the end of a round
-        of the journal that has its batches."""
+        """The replica is fenced, so it flushes nothing any more. If it is a member of a round, the
+        journal calls this again when that ends."""
         if self._sync_timer is not None:
             self._sync_timer.cancel()
         if self._flush is not None or not self.is_flushing:

@@ -14,8 +14,9 @@ acknowledge    one frame to each leader; a leader counts its own disk
 apply          passes committed batches to the state machines, and so answers the producers
 =============  ==============================================================================
 
-A group is *steady* while it is quiesced, or has no other member. Then the stages call its core and
-its applier directly. Any other group also passes through its driver after each change.
+A group is *steady* while it is quiesced, or once its driver has found that it has no other member.
+Then the stages call its core and its applier directly. Any other group also passes through its
+driver after each change.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -57,12 +58,18 @@ class FrameTransport(Protocol):
 class _MessageByMessage:
     """The :class:`FrameTransport` for a program's own transport, which knows no frames."""
 
-    def __init__(self, transport: PeerTransport) -> None:
+    def __init__(self, transport: PeerTransport, replicas: dict[RaftGroupId, Replica]) -> None:
         self._transport = transport
+        self._replicas = replicas
 
     def send_frame(self, peer: NodeId, messages: Sequence[tuple[RaftGroupId, Buffer]]) -> bool:
         for group, payload in messages:
-            self._transport.send(peer, group, payload)
+            try:
+                self._transport.send(peer, group, payload)
+            except Exception as error:
+                # Otherwise it is a commit notice, which may be lost.
+                if group in self._replicas:
+                    self._replicas[group].fail(error)
         return False
 
     def on_frame(self, handler: Callable[[NodeId, Frame], None]) -> None:
@@ -90,7 +97,9 @@ class Pipeline:
         self._work = work
         self._replicas = replicas
         self._transport = (
-            transport if isinstance(transport, FrameTransport) else _MessageByMessage(transport)
+            transport
+            if isinstance(transport, FrameTransport)
+            else _MessageByMessage(transport, replicas)
         )
         self._clock = clock
         self._journal = journal
@@ -104,13 +113,20 @@ class Pipeline:
         self._transport.on_frame(self._receive)
 
     def _receive(self, sender: NodeId, frame: Frame) -> None:
-        """Pass each message to its group. A group that refuses one does not hold up the others."""
+        """Pass each message to its group. A group that refuses one does not hold up the others.
+
+        Raises what ``receive_other`` raises, after the rest of the frame.
+        """
         work, replicas, now = self._work, self._replicas, self._clock.monotonic_s()
         answerable = []
+        failure: Exception | None = None
         for group, payload in frame:
             replica = replicas.get(group)
             if replica is None or (payload and payload[0] >= FIRST_TYPE):
-                self._receive_other(sender, group, payload)
+                try:
+                    self._receive_other(sender, group, payload)
+                except Exception as error:
+                    failure = error
                 continue
             if not replica.takes_part:
                 continue
@@ -147,6 +163,8 @@ class Pipeline:
             self._apply(answerable)
         if not work.is_awake and (work.to_sync or work.to_send or work.to_apply):
             work.wake()
+        if failure is not None:
+            raise failure
 
     def _run(self) -> None:
         """Run a round."""
@@ -234,7 +252,7 @@ class Pipeline:
             persister = replica.persister
             if persister.is_flushing:
                 persister.needs_next_flush = True
-            elif persister.is_saving or persister.full or replica in work.to_drive:
+            elif persister.is_saving or persister.full or replica.core.outbox.hard_state_changed:
                 pass  # its driver asks again when the term is saved, or the disk may have space
             elif replica.takes_part:
                 is_alone = replica.group == journal.lone_group and len(to_sync) == 1
@@ -277,7 +295,7 @@ class Pipeline:
             core = replica.core
             if not replica.takes_part:
                 continue
-            if core.outbox.events or not (core.quiesced or core.leads_alone):
+            if core.outbox.events or not (core.quiesced or replica.persister.is_only_member):
                 replica.driver.drain()
             elif core.commit_index > replica.applier.applied_index:
                 work.committed[replica] = None

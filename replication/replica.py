@@ -611,7 +611,7 @@ class Replica:
             self._timers.watch(self)
         outcome = self._proposals.add(batch)
         self.state_machine.appended(batch.header)
-        if core.outbox.events or not (core.quiesced or core.leads_alone):
+        if core.outbox.events or not (core.quiesced or self.persister.is_only_member):
             work.to_drive[self] = None
         else:
             work.to_send[self] = work.to_sync[self] = None

@@ -5,7 +5,7 @@ state, is a file with that state and the index of its last batch. A start applie
 batches after the snapshot. If none is valid, or none can be saved, the start applies the log from
 its beginning.
 
-:class:`StateSaver` hears of each applied batch, and saves a snapshot from time to time.
+:class:`StateSaver` saves a snapshot when enough was applied since the last one.
 :func:`find_states` runs when a replica is opened. It may also find a *pending* state: one that came
 from another replica and is ahead of the log, and takes effect when the log has caught up.
 """
@@ -78,7 +78,7 @@ class StateSaver:
 
         Args:
             restored: the state that ``state_machine`` already has.
-            durable_index: that of the log. The committed and applied index may be ahead of it.
+            durable_index: gives the log's. The committed and applied index may be ahead of it.
         """
         self._group = group
         self._disk = disk
@@ -203,7 +203,7 @@ class StateSaver:
             await self._save(self.last)
 
     def _save(self, header: BatchHeader) -> Coroutine[Any, Any, None]:
-        """Save the state as it is at this call. ``header`` is that of the last applied batch."""
+        """Save the state as it is at this call. ``header`` belongs to the last applied batch."""
         self._taken, self.unsaved_bytes = header, 0
         return self._write(self._take(header), _parts_of(self._state_machine))
 

@@ -9,7 +9,6 @@ then calls :meth:`Deferral.confirm`. No flush of the log may run from the first 
 """
 
 from quorumlog.log.format.batch import HEADER_SIZE, Batch
-from quorumlog.log.memory.pending import AppendWork
 from quorumlog.log.memory.state import LogState
 from quorumlog.log.segments.segment import DATA_START, PREALLOCATION_STEP_BYTES
 from quorumlog.log.writing.flusher import Flushed, Flusher
@@ -33,8 +32,6 @@ class Deferral:
         self._layout = state.layout
         self._writer = writer
         self._flusher = flusher
-        self._work: AppendWork | None = None
-        """The pending write with the batches that ``begin`` has returned."""
         self._reach = Flushed(Index(0), Term(0))
         """The last batch that ``begin`` has returned, or the last one that a truncation has
         left."""
@@ -79,7 +76,6 @@ class Deferral:
             size_bytes += HEADER_SIZE + len(batch.body)
         if size_bytes > max_new_bytes:
             return []
-        self._work = work
         self._reach = Flushed(Index(last_index), layout.last_term)
         self.size_bytes = size_bytes
         is_near_end = end + PREALLOCATION_STEP_BYTES // 2 > writer.allocated_bytes
@@ -89,9 +85,10 @@ class Deferral:
     def confirm(self) -> Flushed:
         """The batches of :meth:`begin` are on stable storage. Returns the last one that is still in
         the log."""
-        self._layout.journaled_index = self._reach.last_index
-        if self._work is not None:
-            self._work.is_deferred, self._work = True, None
+        layout = self._layout
+        layout.journaled_index = self._reach.last_index
+        if layout.only_append is not None:
+            layout.only_append.is_deferred = True
         return self._reach
 
     def truncated(self, last_index: Index, last_term: Term) -> None:

@@ -110,7 +110,7 @@ class CommitTimer:
         self._since_s = 0.0
 
     def start(self, replicas: Iterable[Owner]) -> None:
-        """Time the last batch of the first leader among ``replicas``, which have new batches."""
+        """Time the last batch of the first leader among ``replicas`` with uncommitted batches."""
         for replica in replicas:
             core, last_index = replica.core, replica.log.end.next_index - 1
             if core.leadership is not None and core.commit_index < last_index:

@@ -107,7 +107,7 @@ class Leadership:
         """No follower has acknowledged a later batch, so none is on a majority. Infinite if this
         node is the only voter."""
         self.has_asked_in_vain = False
-        """A follower that was asked for an overdue response was only slow. The driver resets it."""
+        """A follower that was asked for an overdue response was only slow. The node resets it."""
         self.has_peers = members.all_nodes != (node_id,)
         """Whether this leader sends messages to any other node."""
         # Most followers have all batches before the no-op, so it is sent to all of them without a
@@ -199,15 +199,17 @@ class Leadership:
         if response.round > progress.confirmed_round:
             self._note_round(peer, progress, response.round)
         last_index = self._end.next_index - 1
+        if progress.is_asked:
+            progress.is_asked = False
+            # A refusal shows a lost request, and a higher index a lost response.
+            if response.success and response.match_index <= progress.match_index:
+                self.has_asked_in_vain = True
         if response.success:
             if response.match_index > last_index:
                 raise InvariantViolation(
                     f"{peer} has batch {response.match_index} of term {self._term}, "
                     f"its leader's log ends at {last_index}"
                 )
-            if progress.is_asked:
-                progress.is_asked = False
-                self.has_asked_in_vain |= response.match_index <= progress.match_index
             progress.acknowledged(response.match_index, last_index, now)
             if response.match_index > self.commit_bound:
                 self.commit_bound = response.match_index

@@ -223,7 +223,7 @@ class RaftCore:
 
     @property
     def leads_alone(self) -> bool:
-        """Whether it leads a group that has no other member, and so needs no timer."""
+        """Whether it leads a group whose committed configuration has no other member."""
         leadership = self.leadership
         return not (leadership is None or leadership.has_peers or leadership.is_changing_members)
 
@@ -1005,7 +1005,7 @@ class RaftCore:
 
     def check_progress(self, now: float, slack_s: float, patience_s: float = 0.0) -> Responses:
         """Make up for lost messages. Call this once per heartbeat interval while
-        ``has_unfinished_work``. The arguments are those of :meth:`Leadership.check_responses`.
+        ``has_unfinished_work``. For the arguments, see :meth:`Leadership.check_responses`.
 
         Unquiesces if a follower does not respond, because the leader may have lost its majority.
         """

@@ -104,7 +104,7 @@ class Journal:
         self._last_group: RaftGroupId | None = None
         self._last_asked_s = -inf
         self._other_asked_s = -inf
-        """When a group other than ``_last_group`` last asked to join."""
+        """When a group other than ``_last_group`` last had batches for a round."""
         self._asked_in_a_row = 0
 
     @property
@@ -277,16 +277,20 @@ class Journal:
             else:
                 left_out.append(replica)
         if members:
-            self._files.append(draft_of(entries))
-            self._work = self._flushes.run(
-                log.flush,
-                partial(self._flushed, log, members),
-                self._executor,
-                is_small=log.has_only_appends,
-                log=self,
-                # All groups that had batches during the last round share this one.
-                follows_itself=True,
-            )
+            try:
+                self._files.append(draft_of(entries))
+            except Exception as error:  # work on the executor may have fenced the log
+                self._flushed(log, members, error)
+            else:
+                self._work = self._flushes.run(
+                    log.flush,
+                    partial(self._flushed, log, members),
+                    self._executor,
+                    is_small=log.has_only_appends,
+                    log=self,
+                    # All groups that had batches during the last round share this one.
+                    follows_itself=True,
+                )
         return _leave_out(left_out) if left_out else []
 
     def _flushed(self, log: Log, members: _Members, outcome: Flushed | Exception) -> None:

@@ -10,7 +10,7 @@ offset  size  field        meaning
 ======  ====  ===========  =====================================================================
 0       1     version      1
 1       8     incarnation  of the sender's process, as in its heartbeats
-9       8     number       of this message among those of that process to the receiver, from 0
+9       8     number       of this message among all that the process sent the receiver, from 0
 17      24    notices      each: group u64, term u64, commit_index u64. At least one
 ======  ====  ===========  =====================================================================
 

@@ -7,15 +7,16 @@ from dataclasses import replace
 import pytest
 
 from quorumlog.errors import OutcomeUnknown
+from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import AppendRequest, AppendResponse
 from quorumlog.replication.journal.config import JournalConfig
-from quorumlog.replication.quiescence.heartbeat import NOTICE_GROUP
+from quorumlog.replication.quiescence.heartbeat import HEARTBEAT_GROUP, NOTICE_GROUP
 from quorumlog.replication.wire import decode, encode
 from sim.executor import ExecutorSpeed
 from sim.network import FIRST_RESERVED_GROUP
 from support.call_counts import counted_calls
-from support.journal_nodes import three_nodes
-from support.replica_cluster import Wire, draft, machine_of, values_of
+from support.journal_nodes import Node, three_nodes
+from support.replica_cluster import Port, Wire, draft, machine_of, values_of
 from support.virtual_time import simulated
 from support.waiting import until
 
@@ -196,6 +197,37 @@ async def test_a_damaged_message_does_not_take_the_rest_of_its_frame_with_it():
     await asyncio.wait_for(nodes[0].write(), 0.02)
 
 
+@simulated
+async def test_a_transport_that_raises_fences_only_the_group_of_that_message(monkeypatch):
+    nodes = await three_nodes()
+    await nodes[0].write_together()
+    send = Port.send
+
+    def send_or_raise(port, peer, group, payload):
+        if group == 1:
+            raise ValueError("not this one")
+        send(port, peer, group, payload)
+
+    monkeypatch.setattr(Port, "send", send_or_raise)
+    first, *others = propose(nodes[0], [1, 2, 3])
+    await asyncio.wait_for(asyncio.gather(*others), 0.02)
+    with pytest.raises(OutcomeUnknown):
+        await first
+
+
+@simulated
+async def test_an_error_in_a_message_between_nodes_does_not_take_its_frame_with_it(monkeypatch):
+    nodes, wire = await steady_nodes(3)
+    wire.change = lambda sender, receiver, messages: messages if sender == "n0" else []
+    outcomes = propose(nodes[0], nodes[0].groups)
+    await asyncio.sleep(0.01)
+    first, *others = next(messages for sender, _, messages in wire.frames if sender == "n1")
+    monkeypatch.setattr(nodes[0].host._quiescer, "receive", lambda sender, payload: 1 // 0)
+    with pytest.raises(ZeroDivisionError):
+        wire.deliver("n1", "n0", [first, (HEARTBEAT_GROUP, b""), *others])
+    assert all(each.done() for each in outcomes)
+
+
 # -- late acknowledgements -------------------------------------------------------------------------
 
 
@@ -258,3 +290,64 @@ async def test_batches_that_arrive_during_a_round_wait_for_the_next_one():
     await asyncio.sleep(0.03)
     assert log.durable_index == log.last_index
     await asyncio.gather(*outcomes)
+
+
+@simulated
+async def test_a_group_is_flushed_while_it_applies_a_long_log():
+    node = Node(groups=1)
+    node.config = replace(node.config, loop_flush_s=0.001, apply_chunk_bytes=1)
+    await node.start()
+    await node.write()
+    replica = node.replica(1)
+    *_, last = propose(node, [1] * 200)
+    while replica.core.commit_index < replica.log.last_index:
+        await asyncio.sleep(0.0001 if replica.persister.is_flushing else 0)
+    (late,) = propose(node, [1])
+    for _ in range(10):
+        await asyncio.sleep(0)
+    assert not last.done()
+    assert replica.persister.is_flushing or not replica.log.dirty
+    await late
+
+
+# -- groups of one member --------------------------------------------------------------------------
+
+
+@simulated
+async def test_a_group_of_one_quiesces_although_it_never_had_a_proposal():
+    node = Node(groups=1)
+    await node.start()
+    await node.wait(10)
+    assert node.host.is_quiesced
+
+
+@simulated
+async def test_the_last_other_member_learns_that_its_removal_is_committed():
+    nodes, _ = await steady_nodes(2)
+    leader, removed = nodes[0].replica(1), nodes[1].replica(1)
+    slow_down(nodes[0], 0.01)  # so that its own flush commits the change
+    await leader.change_members(Members(("n0",)))
+    await asyncio.sleep(0.1)
+    assert leader.core.members == Members(("n0",))
+    assert removed.core.commit_index == leader.core.commit_index
+
+
+# -- patience --------------------------------------------------------------------------------------
+
+
+@simulated
+async def test_a_lost_request_does_not_make_the_leader_wait_longer_for_the_next_one():
+    nodes, wire = await steady_nodes(2)
+
+    async def time_with_lost_request():
+        wire.change = lambda sender, receiver, messages: []
+        began_s = asyncio.get_running_loop().time()
+        (outcome,) = propose(nodes[0], [1])
+        await asyncio.sleep(0.002)
+        wire.change = lambda sender, receiver, messages: messages
+        await outcome
+        return asyncio.get_running_loop().time() - began_s
+
+    for _ in range(4):
+        assert await time_with_lost_request() < 0.2
+        await until(lambda: all(node.host.is_quiesced for node in nodes))

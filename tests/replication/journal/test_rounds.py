@@ -8,6 +8,7 @@ import pytest
 
 from quorumlog.errors import DiskFull
 from quorumlog.log.config import LogConfig
+from quorumlog.log.memory.pending import AppendWork
 from quorumlog.log.segments.paths import first_indexes_of
 from quorumlog.replication.journal.config import JournalConfig
 from quorumlog.types import RaftGroupId
@@ -225,6 +226,19 @@ async def test_a_failed_sync_of_the_journal_is_not_repeated_and_acknowledges_not
 
 @pytest.mark.long
 @simulated
+async def test_groups_flush_their_own_logs_if_the_journal_was_fenced_between_two_rounds():
+    """The check of its files does that on a thread, before the event loop hears of it."""
+    node = Node()
+    await node.start()
+    await node.write_together()
+    node.host.journal._files.log._state.fence("its segment is lost")
+    await asyncio.wait_for(node.write(), 1)
+    node.crash()
+    await node.start()
+    node.check_complete()
+
+
+@simulated
 async def test_a_fenced_group_keeps_its_batches_in_the_journal():
     node = Node()
     await node.start()
@@ -273,6 +287,16 @@ async def test_a_group_that_cannot_write_its_batches_does_not_fill_the_journal(c
         move(node, "away", "groups/1")
     await node.start()
     node.check_complete()
+
+
+@simulated
+async def test_a_group_that_flushes_its_own_log_keeps_no_written_batches_for_the_journal():
+    node = Node()
+    await node.start()
+    await node.write([1])
+    assert not node.has_journal
+    kept = vars(node.replica(1).log.deferral).values()
+    assert not any(isinstance(each, AppendWork) for each in kept)
 
 
 @simulated
