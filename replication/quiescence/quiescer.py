@@ -91,6 +91,7 @@ class Quiescer:
         self._clock = clock
         self._send = send
         self._idleness = idleness
+        self._work = work
         raft = config.raft
         self._protocol = QuiescenceProtocol(
             incarnation, raft.election_timeout_s, self, replicates=config.quiesce_after_s < inf
@@ -264,6 +265,8 @@ class Quiescer:
         self._send_heartbeats(self._protocol.nodes_in_contact() if leaderless else ())
 
     def _send_heartbeats(self, others: Iterable[NodeId] = ()) -> None:
+        if self._work.frames:
+            self._work.finish()  # a heartbeat that quiesces a group must follow its requests
         for peer in dict.fromkeys((*self.neighbours(), *others)):
             sequence = self._protocol.next_sequence(peer)
             echo = self._round_trips.heartbeat_sent(peer, sequence, self._clock.monotonic_s())

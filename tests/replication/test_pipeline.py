@@ -228,7 +228,7 @@ async def test_an_error_in_a_message_between_nodes_does_not_take_its_frame_with_
     assert all(each.done() for each in outcomes)
 
 
-# -- late acknowledgements -------------------------------------------------------------------------
+# -- late messages ---------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("origin", ["an earlier round", "an earlier term"])
@@ -251,6 +251,19 @@ async def test_a_late_acknowledgement_commits_nothing(origin):
     assert not any(each.done() for each in outcomes)
     wire.change = lambda sender, receiver, messages: messages
     await asyncio.gather(*outcomes)
+
+
+@simulated
+async def test_a_heartbeat_does_not_overtake_requests_that_wait_for_their_frame(monkeypatch):
+    """It may quiesce their group. A follower of release 0.3 would be unquiesced by them again."""
+    nodes, wire = await steady_nodes(2)
+    sent = []
+    monkeypatch.setattr(wire, "send", lambda _, peer, each: sent.append((peer, each[0][0])))
+    nodes[0].replica(1).unquiesce(None)
+    nodes[0].replica(1).driver.drain()  # as its timer does
+    nodes[0].host._quiescer._on_interval()
+    await asyncio.sleep(0)
+    assert [group for peer, group in sent if peer == "n1"] == [1, HEARTBEAT_GROUP]
 
 
 # -- one slow group among fast ones ----------------------------------------------------------------
