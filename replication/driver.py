@@ -7,13 +7,15 @@ depends on durable data is sent after the save or the flush of that data.
 import asyncio
 from collections.abc import Callable, Sequence
 from math import ceil, inf
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final, Protocol
 
 from quorumlog.errors import DiskFull
 from quorumlog.log.hard_state import HardStateFile
+from quorumlog.log.log import Log
 from quorumlog.ports import Clock, Executor
 from quorumlog.replication.config import ReplicationConfig
-from quorumlog.replication.core.raft import Role
+from quorumlog.replication.core.raft import RaftCore, Role
+from quorumlog.replication.core.ready import Event
 from quorumlog.replication.disk_latency import MAX_SLACK_S, SLOW_S, DiskLatencyMonitor
 from quorumlog.replication.flush_place import FlushRunner
 from quorumlog.replication.persister import TIMER_STEP_S, Persister, SharedJournal
@@ -21,10 +23,7 @@ from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.wire import encode
 from quorumlog.replication.worklists import Outgoing, Worklists
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import Index, NodeId
-
-if TYPE_CHECKING:
-    from quorumlog.replication.replica import Replica
+from quorumlog.types import Index, NodeId, RaftGroupId
 
 _MIN_SPEEDUP: Final = 8
 """Leadership moves from one slow disk to another only if the other is faster by this factor.
@@ -39,6 +38,28 @@ even the commands that free space."""
 _log = get_logger(__name__)
 
 
+class DrivenReplica(Protocol):
+    """What a driver needs from the :class:`~quorumlog.replication.replica.Replica` that owns it."""
+
+    group: RaftGroupId
+    core: RaftCore
+    log: Log
+    takes_part: bool
+    failure: Exception | None
+
+    @property
+    def serving(self) -> bool: ...
+
+    @property
+    def transferring(self) -> bool: ...
+
+    def handle(self, event: Event) -> None: ...
+
+    def outputs_handled(self) -> None: ...
+
+    def fail(self, error: Exception) -> None: ...
+
+
 class CoreDriver:
     """The part of a replica that sends the messages of its Raft core, has its data written, and
     runs its timer. It is created and closed with its replica, and called in the event loop.
@@ -48,7 +69,7 @@ class CoreDriver:
 
     def __init__(
         self,
-        replica: "Replica",
+        replica: DrivenReplica,
         *,
         hard_state_file: HardStateFile,
         config: ReplicationConfig,
@@ -59,7 +80,7 @@ class CoreDriver:
         disk: DiskLatencyMonitor,
         space: SpaceMonitor,
         timeout_slack_s: Callable[[], float],
-        work: Worklists,
+        work: Worklists[Any],
         hard_state_executor: Executor | None = None,
     ) -> None:
         """``replica`` already has its group, core and log.

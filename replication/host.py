@@ -130,7 +130,7 @@ class GroupHost:
         """Differs between two runs of a node, and between nodes."""
         self.idleness = Idleness()
         """It ends when a quiesced group gets work."""
-        work = Worklists()
+        work: Worklists[Replica] = Worklists()
         self._quiescer = Quiescer(
             node_id=node_id,
             incarnation=self.incarnation,

@@ -68,7 +68,7 @@ class Opener:
         config: ReplicationConfig,
         pacer: CatchUpPacer,
         flushes: FlushRunner,
-        work: Worklists,
+        work: Worklists[Replica],
         journal: Journal,
         timers: NodeTimers,
         disk_monitor: DiskLatencyMonitor,

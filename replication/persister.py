@@ -12,7 +12,7 @@ pipeline flushes: with the journal while several groups of the node write, and o
 import asyncio
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 from quorumlog.errors import DiskFull
 from quorumlog.log.config import FSYNC_INTERVAL
@@ -26,9 +26,6 @@ from quorumlog.replication.flush_place import FlushRunner
 from quorumlog.replication.space_reserve import Purpose, SpaceReserve
 from quorumlog.replication.worklists import Outgoing, Worklists
 from quorumlog.types import METADATA_GROUP, RaftGroupId
-
-if TYPE_CHECKING:
-    from quorumlog.replication.replica import Replica
 
 TIMER_STEP_S: Final = 0.001
 """uvloop rounds delays to milliseconds. A shorter timer would fire at once, again and again, until
@@ -130,8 +127,8 @@ class Persister:
         config: ReplicationConfig,
         clock: Clock,
         driver: WriteListener,
-        work: Worklists,
-        replica: "Replica",
+        work: Worklists[Any],
+        replica: object,
         hard_state_executor: Executor | None = None,
         journal: SharedJournal | None = None,
         group: RaftGroupId = METADATA_GROUP,

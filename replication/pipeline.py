@@ -83,7 +83,7 @@ class Pipeline:
     def __init__(
         self,
         *,
-        work: Worklists,
+        work: Worklists[Replica],
         replicas: dict[RaftGroupId, Replica],
         transport: PeerTransport,
         clock: Clock,

@@ -143,7 +143,7 @@ class Replica:
         send: Callable[[NodeId, RaftGroupId, bytes], None],
         on_event: Callable[["Replica", Event], None],
         timers: NodeTimers,
-        work: Worklists,
+        work: "Worklists[Replica]",
         catch_up: Callable[["Replica"], CatchUp],
         on_damage: Callable[["Replica", Corrupt], None],
         hard_state_executor: Executor | None = None,

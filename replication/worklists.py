@@ -7,24 +7,22 @@ asks all replicas whether they have work. ``pipeline.py`` has the stages.
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import Generic, TypeVar
 
 from quorumlog.log.writing.flusher import Flushed
 from quorumlog.replication.core.messages import Message
 from quorumlog.types import Buffer, NodeId, RaftGroupId
 
-if TYPE_CHECKING:
-    from quorumlog.replication.replica import Replica
+Group = TypeVar("Group")
+"""A replica. Its parts use the lists too, so they cannot name its class."""
 
 Outgoing = tuple[NodeId, Message]
 """A message with the node that is to receive it."""
 
-Replicas = dict["Replica", None]
-"""A set that keeps its order, so that the simulator can repeat a run."""
 
-
-class Worklists:
-    """The work that waits for the pipeline of one node. Used in its event loop.
+class Worklists(Generic[Group]):
+    """The work that waits for the pipeline of one node. Used in its event loop. The dictionaries
+    are sets that keep their order, so that the simulator can repeat a run.
 
     Attributes:
         to_drive: their cores may have any kind of output.
@@ -46,13 +44,13 @@ class Worklists:
         """Runs all stages. The pipeline sets this and ``finish``."""
         self.finish: Callable[[], None] = lambda: None
         """Runs the stages that follow a flush, at once."""
-        self.to_drive: Replicas = {}
-        self.to_send: Replicas = {}
-        self.to_sync: Replicas = {}
-        self.durable: list[tuple[Replica, Flushed | None, Sequence[Outgoing]]] = []
-        self.to_apply: Replicas = {}
-        self.committed: Replicas = {}
-        self.to_notify: Replicas = {}
+        self.to_drive: dict[Group, None] = {}
+        self.to_send: dict[Group, None] = {}
+        self.to_sync: dict[Group, None] = {}
+        self.durable: list[tuple[Group, Flushed | None, Sequence[Outgoing]]] = []
+        self.to_apply: dict[Group, None] = {}
+        self.committed: dict[Group, None] = {}
+        self.to_notify: dict[Group, None] = {}
         self.frames: defaultdict[NodeId, list[tuple[RaftGroupId, Buffer]]] = defaultdict(list)
         self.is_awake = self.is_running = False
 

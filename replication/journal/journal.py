@@ -67,7 +67,7 @@ class Journal:
         executor: Executor,
         round_executor: Executor,
         flushes: FlushRunner,
-        work: Worklists,
+        work: Worklists[Replica],
         slow_s: float,
         reserve: SpaceReserve,
         write_back: Callable[[RaftGroupId], Awaitable[None]],

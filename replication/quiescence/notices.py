@@ -29,7 +29,7 @@ from quorumlog.log.format.fast_dataclass import fast_dataclass
 from quorumlog.replication.quiescence.heartbeat import MAX_ENTRIES, NOTICE_GROUP
 from quorumlog.replication.quiescence.protocol import QuiescenceProtocol
 from quorumlog.replication.replica import Replica
-from quorumlog.replication.worklists import Replicas, Worklists
+from quorumlog.replication.worklists import Worklists
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Buffer, Index, NodeId, RaftGroupId, Term
 
@@ -81,7 +81,7 @@ class CommitNotices:
         replicas: Mapping[RaftGroupId, Replica],
         protocol: QuiescenceProtocol,
         delay_s: float,
-        work: Worklists,
+        work: Worklists[Replica],
     ) -> None:
         """``delay_s``: see ``RaftConfig.commit_notice_s``."""
         self._incarnation = incarnation
@@ -89,7 +89,7 @@ class CommitNotices:
         self._protocol = protocol
         self._delay_s = delay_s
         self._work = work
-        self.due: defaultdict[NodeId, Replicas] = defaultdict(dict)
+        self.due: defaultdict[NodeId, dict[Replica, None]] = defaultdict(dict)
         """By node: the leaders whose followers there may not know their commit indexes."""
         self._timer: asyncio.TimerHandle | None = None
 

@@ -81,7 +81,7 @@ class Quiescer:
         clock: Clock,
         send: Callable[[NodeId, RaftGroupId, bytes], None],
         idleness: Idleness,
-        work: Worklists,
+        work: Worklists[Replica],
     ) -> None:
         """``incarnation``: 64 random bits that identify this process. ``replicas``: the open ones;
         the host updates it."""

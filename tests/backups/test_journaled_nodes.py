@@ -87,7 +87,7 @@ def run(scenario: Scenario, keys: KeyRing | None = None) -> None:
 async def publish_commits(cluster: MovingCluster, node: SimNode) -> None:
     """A real node does this from its start, and a simulated one not at all."""
     node.host.commits.start()
-    node.process.context().run(node.host.commits.committed, cluster.replica(node, GROUP))
+    node.process.context().run(node.host.commits.committed, [cluster.replica(node, GROUP)])
     await asyncio.sleep(0.1)
 
 

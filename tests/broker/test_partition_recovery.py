@@ -104,14 +104,16 @@ def test_a_reader_of_lost_records_misses_no_new_one_and_a_producer_continues():
             cluster.cut(["n1"], ["n4", "n5"])
             await asyncio.sleep(2.0)
             await producer.send_many(LOST)
+            # Its first attempt goes to the lost leader, and gets no response.
+            in_doubt = asyncio.create_task(producer.send(b"in doubt"))
+            await asyncio.sleep(0)
             await cluster.lose("n4", "n5")
             cluster.network.heal()
             (step,) = await cluster.recover()
             assert (step.node, step.loss, step.end_offset) == ("n1", "newest", RECORDS + 1)
             new = [b"new %d" % number for number in range(10)]
-            # Its first attempt goes to the lost leader, and gets no response.
             with pytest.raises(OutcomeUnknown):
-                await producer.send(b"in doubt")
+                await in_doubt
             await producer.send_many(new)
         assert await cluster.values(start=RECORDS + 1 + len(LOST)) == new
         await cluster.until_regrown()

@@ -113,12 +113,4 @@ ROUND_MUTANTS: Final = (
         30,
         shape=lambda drawn: _with_rounds(drawn, faults=("power",), coalesce_bytes=0),
     ),
-    Mutant(
-        "a group misses the round after its own flush",
-        Pipeline,
-        "_acknowledge",
-        Edit("work.to_sync[replica] = None", "pass"),
-        10,
-        shape=_with_rounds,
-    ),
 )

@@ -4,6 +4,7 @@ import random
 from collections.abc import Callable
 from dataclasses import replace
 from itertools import islice
+from typing import Any
 
 import pytest
 
@@ -11,6 +12,7 @@ from quorumlog.errors import Corrupt
 from quorumlog.log.format.batch import Draft, Kind
 from quorumlog.log.format.records import encode_body
 from quorumlog.log.segments.paths import segment_name
+from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.group_list import GroupList, list_path_of
 from quorumlog.types import RecordData
 from sim.corruption import Corruption
@@ -92,8 +94,10 @@ def test_a_new_node_has_a_complete_list_of_groups_before_its_first_vote() -> Non
         assert GroupList(node.disk, DATA_DIRECTORY).is_complete
 
 
-def test_a_batch_counts_as_durable_on_a_replica_that_fails_right_after_acknowledging_it() -> None:
-    """A follower flushes, responds and applies in one turn, and applying can find damage."""
+def test_a_batch_counts_as_durable_on_a_replica_that_fails_right_after_acknowledging_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A follower flushes and responds in one round, whose later stages can find damage."""
 
     async def scenario(cluster: MovingCluster) -> None:
         await cluster.start("n1", "n2", "n3")
@@ -101,15 +105,15 @@ def test_a_batch_counts_as_durable_on_a_replica_that_fails_right_after_acknowled
         cluster.crash(other)
         await cluster.until(lambda: not other.up)
         replica, follower = (cluster.replica(each, cluster.group) for each in (leader, damaged))
-        index, apply = replica.log.last_index + 1, follower.outputs_handled
+        index, persisted = replica.log.last_index + 1, RaftCore.persisted
 
-        def find_damage() -> None:
-            if follower.log.durable_index == index:
+        def find_damage(core: RaftCore, *arguments: Any) -> None:
+            if core is follower.core and follower.log.durable_index == index:
                 raise Corrupt("a segment", 0, "a batch", "something else")
-            apply()
+            persisted(core, *arguments)
 
         damaged.was_corrupted = True
-        follower.outputs_handled = find_damage
+        monkeypatch.setattr(RaftCore, "persisted", find_damage)
         draft = Draft.of(encode_body([RecordData(b"last")]), 1, Kind.RECORDS)
         await leader.process.context().run(replica.propose, draft)
         assert isinstance(follower.failure, Corrupt)
