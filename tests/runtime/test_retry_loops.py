@@ -14,6 +14,7 @@ NOT_RETRIED = {
     "src/quorumlog/broker/leader_relay.py",
     "src/quorumlog/client/consuming/reader.py",
     "src/quorumlog/client/routing/leader_calls.py",
+    "src/quorumlog/kafka/appending.py",
     "src/quorumlog/kafka/unanswered.py",
     # The leader is asked instead.
     "src/quorumlog/client/consuming/follower_reads.py",

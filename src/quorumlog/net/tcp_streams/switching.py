@@ -81,7 +81,7 @@ class SwitchingStream:
         """Send a message if that is possible without waiting. Returns whether it was. Do not call
         this during :meth:`send`."""
         connection = self._sending
-        if connection is None or len(message) > MAX_MESSAGE_BYTES:
+        if connection is None or self._is_closed or len(message) > MAX_MESSAGE_BYTES:
             return False
         return connection.send_now(message)
 
