@@ -69,12 +69,14 @@ class Flusher:
     def flush(self, *, sync: bool = False) -> Flushed:
         """See :meth:`quorumlog.log.log.Log.flush`. With ``sync``, fdatasync is called in any
         case."""
-        state, layout = self._state, self._state.layout
+        state, layout, limits = self._state, self._state.layout, self._limits
         with self._lock:
             with state.lock:
                 if state.is_closed or state.fence_reason is not None:
                     state.check_usable()
-                self._take_work()
+                self._reach = Flushed(Index(layout.next_index - 1), layout.last_term)
+                limits.commit_floor, limits.start_offset = state.commit_floor, state.start_offset
+                layout.take_work()
             if state.clock.monotonic_s() >= self.presence.due_s:
                 self._guarded(Presence.check, self.presence)
             self._guarded(self._perform, sync or self._syncs_always)
@@ -107,7 +109,8 @@ class Flusher:
                 if self._state.is_closed:
                     return
                 self._state.is_closed = True
-                self._take_work()
+                self._limits = Limits(self._state.commit_floor, self._state.start_offset)
+                self._state.layout.take_work()
             try:
                 if self._state.fence_reason is not None:
                     self._writer.abandon()
@@ -148,13 +151,6 @@ class Flusher:
                 # The flush that needs the space tries again, and reports the error.
                 with IgnoredOSErrors():
                     self._writer.extend(end)
-
-    def _take_work(self) -> None:
-        """Take all pending work, to perform it now. The caller holds the lock of the state."""
-        state, layout, limits = self._state, self._state.layout, self._limits
-        self._reach = Flushed(Index(layout.next_index - 1), layout.last_term)
-        limits.commit_floor, limits.start_offset = state.commit_floor, state.start_offset
-        layout.take_work()
 
     def _finish(self, limits: Limits) -> None:
         try:
