@@ -24,13 +24,13 @@ from quorumlog.errors import (
     NodeTooOld,
     OutcomeUnknown,
     Overloaded,
-    PermissionDenied,
     ProtocolError,
     QuorumlogError,
 )
 from quorumlog.local.files.watch import DirectoryWatch
 from quorumlog.net import local_calls as calls
 from quorumlog.net.local_calls import Link, Messages
+from quorumlog.protocol.advice import read_only_refusal
 from quorumlog.runtime.logger import error_text, get_logger
 
 _log = get_logger(__name__)
@@ -173,10 +173,7 @@ class Session(Link):
                 "it with `kill`, and the next one runs the installed release"
             )
         if not (self._may_write or rule_of(path).only_reads):
-            raise PermissionDenied(
-                f"{path.rpartition('/')[2]} changes data, and this client can only read: connect "
-                "without mode=ro, as a user who can write to the directory and its files"
-            )
+            raise read_only_refusal(path)
         if len(self._tasks) > MAX_CALLS:
             raise Overloaded(f"a client may have {MAX_CALLS} open calls")
         return method

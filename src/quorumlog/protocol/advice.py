@@ -8,7 +8,14 @@ the messages that would confuse a user without a cluster.
 
 from typing import Final, TypeVar
 
-from quorumlog.errors import KeyMissing, NotLeader, QuorumlogError, Unavailable, WrongKey
+from quorumlog.errors import (
+    KeyMissing,
+    NotLeader,
+    PermissionDenied,
+    QuorumlogError,
+    Unavailable,
+    WrongKey,
+)
 from quorumlog.protocol.wire_errors import SHUTTING_DOWN
 
 Error = TypeVar("Error", bound=QuorumlogError)
@@ -20,6 +27,35 @@ SLOW_COMMIT: Final = (
 """The advice when a write is not committed in time."""
 
 _NAME_THE_KEY_FILE: Final = ". To name that file, set keys in the quorumlog.toml of the directory"
+
+_ACTIONS: Final = {
+    "append events": ("AppendKeyed AppendKeyedStream AppendKeyedGroup AppendKeyedGroupStream"),
+    "delete events": "TruncateKey",
+    "produce records": "InitProducer Produce ProduceAt ProduceStream",
+    "delete records": "DeleteBefore",
+    "fence a partition": "Fence",
+    "change a checkpoint": "SetCheckpoint SetFencedCheckpoint ForgetCheckpoint",
+    "create a topic, event store, table, group or queue": "CreateTopic CreateSharedGroup",
+    "delete a topic, event store, table, group or queue": (
+        "DeleteTopic PurgeTopic DeleteSharedGroup"
+    ),
+    "change a topic": "AlterTopic UndeleteTopic",
+    "change a table, lock, group or queue": "Write WriteStream",
+    "take messages from a queue": "Receive Settle",
+    "restore a topic": "StageTopic WriteLog ActivateTopic",
+}
+"""What a program does, and the methods that a client calls for it. The others are for operators."""
+
+
+def read_only_refusal(method: str) -> PermissionDenied:
+    """Return the error for a read-only client that has called ``method``, a path like
+    ``/package.Service/Name``."""
+    name = method.rpartition("/")[2]
+    actions = (action for action, names in _ACTIONS.items() if name in names.split())
+    return PermissionDenied(
+        f"this client is read-only, so it cannot {next(actions, 'administer the store')}: connect "
+        "without mode=ro, as a user who can write to the directory and its files"
+    )
 
 
 def advise_locally(error: Error) -> Error:

@@ -212,6 +212,30 @@ def test_a_reader_changes_nothing_and_follows_a_writer_of_its_process(path):
                 append(reader)
 
 
+def test_a_reader_is_told_what_it_cannot_do(path):
+    with connect(path) as writer:
+        writer.event_store("shop").append("order", NewEvent({}, "placed"))
+        writer.table("config").put("mode", b"fast")
+        writer.create_topic("clicks")
+
+    def produce():
+        with reader.producer("clicks") as producer:
+            producer.send(b"click")
+
+    with connect(path, mode="ro") as reader:
+        store = reader.event_store("shop")
+        attempts = {
+            "append events": lambda: store.append("order", NewEvent({}, "paid")),
+            "produce records": produce,
+            "change a table": lambda: reader.table("config").put("mode", b"slow"),
+            "create a topic": lambda: reader.create_topic("views"),
+            "delete a topic": lambda: reader.delete_topic("clicks"),
+        }
+        for action, attempt in attempts.items():
+            with pytest.raises(PermissionDenied, match=f"read-only, so it cannot {action}"):
+                attempt()
+
+
 def test_a_start_that_fails_leaves_the_directory_free(path):
     path.mkdir()
     settings = path / "quorumlog.toml"
