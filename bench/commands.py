@@ -1,25 +1,23 @@
-"""The same commands on a directory and on an SQLite file, from one process or several.
+"""The same commands on a directory, on an SQLite file, and with the library ``eventsourcing``.
 
 A command deposits an amount in an account, whose events are a stream. It appends one event of about
-100 bytes of JSON with a new id and an expected version, and returns when the event is durable. Each
-process has its own accounts, and visits them in turn until each has 20 events. Several
-processes repeat this with new accounts, so that each runs as many commands as a single one does.
-SQLite's writers sleep for up to 100 ms while they wait. In a shorter round, the pauses after each
-process has finished would lower its rate.
+100 bytes of JSON with an expected version, and returns when the event is durable. Each process has
+its own accounts, and visits them in turn until their streams are full. It repeats this with new
+accounts until the time is over.
 
 ===============  ===================================  =============================================
 work             quorumlog                            SQLite
 ===============  ===================================  =============================================
-append           `append`; the program knows the      one INSERT, which a unique index on stream
-                 version                              and version makes conditional
-execute          `execute` with its defaults, so it   the same INSERT; the program keeps the states
-                 also stores snapshots                in a dict, and stores no snapshots
+execute          `execute` with its defaults, so it   one INSERT, which a unique index on stream
+                 also stores snapshots                and version makes conditional; the program
+                                                      keeps the states in a dict
 load and append  `load`, the fold, `append`           one SELECT, decoding, the fold, the INSERT
 ===============  ===================================  =============================================
 
 SQLite has WAL and ``synchronous=FULL``, a connection that stays open, prepared statements and no
-explicit transaction. Its WAL file stays between the rounds, as the node does. Connecting and a
-first account are not measured on either side.
+explicit transaction. Its WAL file stays between the rounds, as the node does. ``eventsourcing``
+loads and appends with ``repository.get`` and ``save``, on SQLite with the same two settings.
+Connecting and a first account are not measured on any side.
 """
 
 import json
@@ -27,7 +25,7 @@ import os
 import sqlite3
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor
 from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass
@@ -35,13 +33,15 @@ from enum import Enum
 from pathlib import Path
 from threading import Barrier
 from typing import Final
-from uuid import uuid4
+from uuid import UUID, uuid4
+
+from eventsourcing.application import AggregateNotFoundError, Application
+from eventsourcing.domain import Aggregate, triggers
 
 import quorumlog
 from bench.partitions import process_usage
-from quorumlog.eventstore import Event, EventTypes, Expected
+from quorumlog.eventstore import Event, EventTypes
 
-EVENTS_OF_ACCOUNT: Final = 20
 SCHEMA: Final = (
     "CREATE TABLE IF NOT EXISTS events (position INTEGER PRIMARY KEY, id BLOB UNIQUE, "
     "stream TEXT, version INTEGER, type TEXT, time_ms INTEGER, data TEXT, UNIQUE (stream, version))"
@@ -51,13 +51,17 @@ _WAIT_S: Final = 60.0
 
 
 class Work(Enum):
-    APPEND = "append"
     EXECUTE = "execute"
     LOAD_AND_APPEND = "load and append"
 
+    @property
+    def events(self) -> int:
+        """The length of a full stream. ``execute`` stores its first snapshot after 16 events."""
+        return 20 if self is Work.EXECUTE else 10
+
 
 Command = Callable[[str], object]
-"""Runs a command on a stream."""
+"""Runs a command on a stream, whose name is a UUID in hexadecimal."""
 Opener = Callable[[Path, Work], AbstractContextManager[Command]]
 
 _types = EventTypes()
@@ -82,15 +86,10 @@ class _Account:
 
 
 @contextmanager
-def on_directory(path: Path, work: Work) -> Iterator[Command]:
-    with quorumlog.connect(path) as client:
+def on_directory(path: Path, work: Work, *, exclusive: bool = False) -> Iterator[Command]:
+    with quorumlog.connect(path, exclusive=exclusive) as client:
         store = client.event_store("accounts", types=_types)
         accounts = store.aggregates(_Account, _Account.apply)
-        versions: dict[str, Expected] = {}
-
-        def append(stream: str) -> None:
-            expected = versions.get(stream, quorumlog.ABSENT)
-            versions[stream] = store.append(stream, _Account().deposit(), expected=expected).version
 
         def execute(stream: str) -> None:
             accounts.execute(stream, _Account.deposit)
@@ -101,12 +100,39 @@ def on_directory(path: Path, work: Work) -> Iterator[Command]:
                 account.apply(event)
             store.append(stream, account.deposit(), expected=loaded.version)
 
-        commands = {
-            Work.APPEND: append,
-            Work.EXECUTE: execute,
-            Work.LOAD_AND_APPEND: load_and_append,
-        }
-        yield commands[work]
+        yield execute if work is Work.EXECUTE else load_and_append
+
+
+class _LibraryAccount(Aggregate):
+    """The account for ``eventsourcing``. Its first event is a deposit too."""
+
+    def __init__(self, id: UUID, amount: int, note: str) -> None:
+        self._id = id
+        self.balance = amount
+
+    @triggers("Deposited")
+    def deposit(self, amount: int, note: str) -> None:
+        self.balance += amount
+
+
+@contextmanager
+def on_eventsourcing(path: Path, work: Work) -> Iterator[Command]:
+    if work is not Work.LOAD_AND_APPEND:
+        raise ValueError(f"eventsourcing is not compared for {work.value}")
+    settings = {"PERSISTENCE_MODULE": "eventsourcing.sqlite", "SQLITE_DBNAME": str(path)}
+    with closing(Application[UUID](settings)) as application:
+
+        def load_and_save(stream: str) -> None:
+            account_id = UUID(stream)
+            try:
+                account: _LibraryAccount = application.repository.get(account_id)
+            except AggregateNotFoundError:
+                account = _LibraryAccount(account_id, 100, _NOTE)
+            else:
+                account.deposit(100, _NOTE)
+            application.save(account)
+
+        yield load_and_save
 
 
 def create_database(path: Path) -> None:
@@ -154,26 +180,46 @@ class Cost:
 
 @dataclass(frozen=True)
 class _Reading:
-    """The clocks that one process sees at one moment."""
+    """The clocks that one process sees at one moment, and the commands that it has run."""
 
+    commands: int
     time_s: float
     program_cpu_s: float
     node_cpu_s: float
 
     @classmethod
-    def now(cls, node: int | None) -> "_Reading":
+    def now(cls, commands: int, node: int | None = None) -> "_Reading":
         node_cpu_s = 0.0 if node is None else process_usage(node).cpu_s
-        return cls(time.monotonic(), time.process_time(), node_cpu_s)
+        return cls(commands, time.monotonic(), time.process_time(), node_cpu_s)
+
+
+def _cost(befores: Sequence[_Reading], afters: Sequence[_Reading]) -> Cost:
+    elapsed_s = max(each.time_s for each in afters) - min(each.time_s for each in befores)
+    node_s = max(each.node_cpu_s for each in afters) - min(each.node_cpu_s for each in befores)
+    programs_s = sum(each.program_cpu_s for each in afters)
+    programs_s -= sum(each.program_cpu_s for each in befores)
+    commands = sum(each.commands for each in afters)
+    return Cost(commands / elapsed_s, programs_s / commands, node_s / commands)
+
+
+def new_streams(count: int) -> list[str]:
+    return [uuid4().hex for _ in range(count)]
+
+
+def run_commands(command: Command, streams: Iterable[str]) -> None:
+    for stream in streams:
+        command(stream)
 
 
 @dataclass(frozen=True)
 class Round:
-    """One measurement.
+    """One measurement of streams that were used recently.
 
     Attributes:
         start: has a party for each process, and can be sent to them.
         accounts: those that each process visits in turn.
-        node: the id of the node's process. None for SQLite.
+        duration_s: after this time, a process takes no new accounts.
+        node: the id of the node's process, if it has one.
     """
 
     opener: Opener
@@ -181,38 +227,48 @@ class Round:
     work: Work
     start: Barrier
     accounts: int
+    duration_s: float
     node: int | None = None
 
     def run(self, pool: Executor) -> Cost:
-        processes = self.start.parties
-        running = [pool.submit(self._run_in_process) for _ in range(processes)]
-        befores, afters = zip(*(each.result() for each in running), strict=True)
-        elapsed_s = max(each.time_s for each in afters) - min(each.time_s for each in befores)
-        node_s = max(each.node_cpu_s for each in afters) - min(each.node_cpu_s for each in befores)
-        programs_s = sum(each.program_cpu_s for each in afters)
-        programs_s -= sum(each.program_cpu_s for each in befores)
-        commands = processes * self._passes * self.accounts * EVENTS_OF_ACCOUNT
-        return Cost(commands / elapsed_s, programs_s / commands, node_s / commands)
-
-    @property
-    def _passes(self) -> int:
-        """How often each process takes new accounts."""
-        return self.start.parties
+        running = [pool.submit(self._run_in_process) for _ in range(self.start.parties)]
+        return _cost(*zip(*(each.result() for each in running), strict=True))
 
     def _run_in_process(self) -> tuple[_Reading, _Reading]:
         """Return the clocks before and after the commands."""
-        visits: list[str] = []
-        for _ in range(self._passes):
-            visits += [uuid4().hex for _ in range(self.accounts)] * EVENTS_OF_ACCOUNT
         with self.opener(self.path, self.work) as command:
-            first = uuid4().hex
-            for _ in range(EVENTS_OF_ACCOUNT):
-                command(first)
+            run_commands(command, new_streams(1) * self.work.events)
             self.start.wait(_WAIT_S)
-            before = _Reading.now(self.node)
-            for stream in visits:
-                command(stream)
-            after = _Reading.now(self.node)
+            before = after = _Reading.now(0, self.node)
+            while after.time_s < before.time_s + self.duration_s:
+                visits = new_streams(self.accounts) * self.work.events
+                run_commands(command, visits)
+                after = _Reading.now(after.commands + len(visits), self.node)
             # Closing costs CPU time, which a process that still works would lack.
             self.start.wait(_WAIT_S)
         return before, after
+
+
+@dataclass(frozen=True)
+class ColdRound:
+    """One measurement of streams that are in no cache but the operating system's: it opens the
+    store, and loads and appends to each of ``streams`` once. All happens in one process."""
+
+    opener: Opener
+    path: Path
+    streams: Sequence[str]
+
+    def fill(self, rounds: int) -> None:
+        """Give the streams different lengths, the longest of which is full after ``rounds``."""
+        lengths = max(Work.LOAD_AND_APPEND.events - rounds, 0) + 1
+        with self.opener(self.path, Work.LOAD_AND_APPEND) as command:
+            for version in range(lengths):
+                numbered = enumerate(self.streams)
+                run_commands(command, [each for n, each in numbered if n % lengths > version])
+
+    def run(self) -> Cost:
+        with self.opener(self.path, Work.LOAD_AND_APPEND) as command:
+            run_commands(command, new_streams(1) * Work.LOAD_AND_APPEND.events)
+            before = _Reading.now(0)
+            run_commands(command, self.streams)
+            return _cost([before], [_Reading.now(len(self.streams))])

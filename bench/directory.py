@@ -1,4 +1,4 @@
-"""Processes that share a directory, against processes that share an SQLite file.
+"""An event store in a directory, against SQLite by hand and with the library ``eventsourcing``.
 
 ``python -m bench.directory ROW...`` measures single rows once, and publishes nothing.
 """
@@ -11,7 +11,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from functools import partial
@@ -21,13 +21,17 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 import quorumlog
+from bench.command_calls import count_command
 from bench.commands import (
-    EVENTS_OF_ACCOUNT,
     SCHEMA,
+    ColdRound,
+    Cost,
     Round,
     Work,
     create_database,
+    new_streams,
     on_directory,
+    on_eventsourcing,
     on_sqlite,
 )
 from bench.figures import Figure, Scale, in_turns, latency_percentiles, median_ratio, microseconds
@@ -37,13 +41,17 @@ from quorumlog.protocol.shared_directory import Signature, signature
 
 _ACCOUNTS: Final = 100
 """Those that all processes together visit in turn."""
+_COLD_STREAMS: Final = 3000
+_DURATION_S: Final = 3.0
+_SCRIPT_RUNS: Final = 3
+"""Runs of a script for each round, because one takes only about a second."""
+_ON_EXCLUSIVE: Final = partial(on_directory, exclusive=True)
 _DATA: Final = {"amount": 100, "note": "x" * 64}
 _SPAWN: Final = multiprocessing.get_context("spawn")
 
 _TITLES: Final = {
     Work.EXECUTE: "`execute` of an aggregate",
     Work.LOAD_AND_APPEND: "Load a stream, append an event",
-    Work.APPEND: "Append an event with an expected version",
 }
 _SCRIPT: Final = f"""
 import sys, quorumlog
@@ -71,12 +79,14 @@ def measure_directory(directory: Path, scale: Scale) -> list[Figure]:
 
 def _rows() -> dict[str, Callable[[Path, Scale], Figure]]:
     return {
+        "exclusive": _exclusive,
+        "exclusive-cold": _exclusive_cold,
+        "calls": _calls,
         "execute-1": partial(_commands, Work.EXECUTE, 1, "0.6 x"),
         "execute-4": partial(_commands, Work.EXECUTE, 4, "1 x"),
         "load-1": partial(_commands, Work.LOAD_AND_APPEND, 1, "0.33 x"),
         "load-4": partial(_commands, Work.LOAD_AND_APPEND, 4, "0.6 x"),
-        "append-4": partial(_commands, Work.APPEND, 4, "1 x"),
-        "script-shared": partial(_script, "", "it starts a node", "at most 10 x"),
+        "script-shared": partial(_script, "", "it starts a node", "at most 8 x"),
         "script-exclusive": partial(_script, "?exclusive=1", "exclusive", "at most 6 x"),
         "script-second": _second_script,
         "subscription": _subscription,
@@ -84,6 +94,59 @@ def _rows() -> dict[str, Callable[[Path, Scale], Figure]]:
         "kill-both": partial(_failover, kills_both=True),
         "memory": lambda path, scale: _memory(),
     }
+
+
+def _exclusive(path: Path, scale: Scale) -> Figure:
+    work, accounts = Work.LOAD_AND_APPEND, scale.count(_ACCOUNTS)
+    with _SPAWN.Manager() as manager, ProcessPoolExecutor(1, _SPAWN) as pool:
+        size = manager.Barrier(1), accounts, _DURATION_S * scale.factor
+        on_node = Round(_ON_EXCLUSIVE, path, work, *size)
+        on_file = Round(on_eventsourcing, path.with_suffix(".db"), work, *size)
+        own, peer = in_turns(scale.repeats, partial(on_node.run, pool), partial(on_file.run, pool))
+    return _against_eventsourcing("recently used", own, peer)
+
+
+def _exclusive_cold(path: Path, scale: Scale) -> Figure:
+    streams = new_streams(scale.count(_COLD_STREAMS))
+    on_node = ColdRound(_ON_EXCLUSIVE, path, streams)
+    on_file = ColdRound(on_eventsourcing, path.with_suffix(".db"), streams)
+    with ProcessPoolExecutor(1, _SPAWN) as pool:
+        for each in (on_node, on_file):
+            pool.submit(each.fill, scale.repeats).result()
+        own, peer = in_turns(
+            scale.repeats,
+            lambda: pool.submit(on_node.run).result(),
+            lambda: pool.submit(on_file.run).result(),
+        )
+    return _against_eventsourcing("in no cache", own, peer)
+
+
+def _against_eventsourcing(streams: str, own: Sequence[Cost], peer: Sequence[Cost]) -> Figure:
+    work = Work.LOAD_AND_APPEND
+    own_rates = [each.commands_per_s for each in own]
+    peer_rates = [each.commands_per_s for each in peer]
+    own_cpu_s = [each.program_cpu_s for each in own]
+    peer_cpu_s = [each.program_cpu_s for each in peer]
+    return Figure(
+        _TITLES[work],
+        f"exclusive; streams of up to {work.events} events, {streams}",
+        f"{median(own_rates):,.0f}/s; CPU time: {microseconds(median(own_cpu_s))}",
+        f"{median_ratio(own_rates, peer_rates):.2f} x `eventsourcing` on SQLite "
+        f"({median(peer_rates):,.0f}/s; CPU time: {microseconds(median(peer_cpu_s))}); "
+        f"{median_ratio(own_cpu_s, peer_cpu_s):.2f} x its CPU time",
+        "at most 0.8 x its CPU time",
+    )
+
+
+def _calls(path: Path, scale: Scale) -> Figure:
+    with ProcessPoolExecutor(1, _SPAWN) as pool:
+        counts = pool.submit(count_command, path, scale.count(_ACCOUNTS // 2)).result()
+    return Figure(
+        "Python calls and thread changes of a load and an append",
+        "exclusive",
+        counts.summary(),
+        is_published=False,
+    )
 
 
 def _commands(work: Work, processes: int, goal: str, path: Path, scale: Scale) -> Figure:
@@ -98,9 +161,9 @@ def _commands(work: Work, processes: int, goal: str, path: Path, scale: Scale) -
     ):
         client.list_topics()  # starts the node, which then serves all rounds
         command("open")  # otherwise the last connection of each round would delete the WAL file
-        start = manager.Barrier(processes)
-        on_node = Round(on_directory, path, work, start, accounts, _serving(path).process)
-        on_file = Round(on_sqlite, database, work, start, accounts)
+        size = manager.Barrier(processes), accounts, _DURATION_S * scale.factor
+        on_node = Round(on_directory, path, work, *size, _serving(path).process)
+        on_file = Round(on_sqlite, database, work, *size)
         own, peer = in_turns(scale.repeats, partial(on_node.run, pool), partial(on_file.run, pool))
     own_rates = [each.commands_per_s for each in own]
     peer_rates = [each.commands_per_s for each in peer]
@@ -109,7 +172,7 @@ def _commands(work: Work, processes: int, goal: str, path: Path, scale: Scale) -
     peer_cpu = microseconds(median(each.program_cpu_s for each in peer))
     return Figure(
         _TITLES[work],
-        f"{processes} process{'es' * (processes > 1)}; streams of up to {EVENTS_OF_ACCOUNT} events",
+        f"{processes} process{'es' * (processes > 1)}; streams of up to {work.events} events",
         f"{median(own_rates):,.0f}/s; CPU time: client {client_cpu}, node {node_cpu}",
         f"{median_ratio(own_rates, peer_rates):.2f} x SQLite "
         f"({median(peer_rates):,.0f}/s; CPU time: {peer_cpu})",
@@ -121,7 +184,7 @@ def _script(options: str, situation: str, goal: str, path: Path, scale: Scale) -
     run_own = partial(_run_script, _SCRIPT, f"file:{path}{options}")
     run_peer = partial(_run_script, _SQLITE_SCRIPT, f"{path}.db")
     in_turns(1, run_own, run_peer)  # creates the directory and the file
-    own, peer = in_turns(scale.repeats, run_own, run_peer)
+    own, peer = in_turns(scale.repeats * scale.count(_SCRIPT_RUNS), run_own, run_peer)
     own_s, peer_s = [each.elapsed_s for each in own], [each.elapsed_s for each in peer]
     return Figure(
         "A script that appends one event to an existing store",
