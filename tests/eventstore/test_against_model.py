@@ -117,3 +117,4 @@ def test_a_store_behaves_as_its_model(
     model.check(store)
     assert followed == model.log
     assert [(each.stream, each.version, each.data) for each in store.read_all()] == model.log
+    assert list(store.read_all(reverse=True)) == list(store.read_all())[::-1]

@@ -61,6 +61,10 @@ class AsyncRecordReader:
         self._chunks.wanted = wanted
         self._limit = partial(Offset, self.end_offset)
 
+    def _end_at(self, offset: int) -> None:
+        self._chunks.end_offset = Offset(min(offset, self.end_offset))
+        self._limit = partial(Offset, self.end_offset)
+
     def wait_only_for(self, selectors: Collection[Selector]) -> None:
         """Let ``read`` with ``wait`` skip the records that none of ``selectors`` selects. A reader
         of one key keeps that key as its selector."""

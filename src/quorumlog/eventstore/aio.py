@@ -60,6 +60,7 @@ from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, Versio
 
 if TYPE_CHECKING:
     from quorumlog.eventstore.aggregates.api import AsyncAggregates
+    from quorumlog.eventstore.backward import Window
     from quorumlog.eventstore.subscription import AsyncSubscription
 
 S = TypeVar("S")
@@ -215,8 +216,9 @@ class AsyncEventStore:
 
     def read_all(
         self,
-        start: Start = "earliest",
+        start: Start | None = None,
         *,
+        reverse: bool = False,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         allow_follower: bool = False,
@@ -228,6 +230,10 @@ class AsyncEventStore:
         Deleted and truncated events are returned until compaction removes them.
 
         Args:
+            start: the first position to return, or a time: events appended from then on. None: from
+                the beginning.
+            reverse: return the newest event first. Then ``start`` is the newest position to return,
+                or events up to that time are returned.
             types: only events of these types: names, or registered classes.
             prefix: only events of streams whose names begin with this.
             allow_follower: on a cluster, read from a follower while one keeps up, to take load off
@@ -235,11 +241,9 @@ class AsyncEventStore:
             since, before: only events whose ``event_time`` is in ``[since, before)``.
         """
         wanted = ReadFilter.of(since, before, None, None)
-        return complete_items(
-            self._read_to_end(
-                start, EventFilter(self._types, types, prefix), allow_follower, wanted
-            )
-        )
+        chosen = EventFilter(self._types, types, prefix)
+        read = self._read_backward if reverse else self._read_to_end
+        return complete_items(read(start, chosen, allow_follower, wanted))
 
     def subscribe(
         self,
@@ -403,9 +407,13 @@ class AsyncEventStore:
         yield await self._events_of(page)
 
     async def _read_to_end(
-        self, start: Start, chosen: EventFilter, allow_follower: bool, wanted: ReadFilter | None
+        self,
+        start: Start | None,
+        chosen: EventFilter,
+        allow_follower: bool,
+        wanted: ReadFilter | None,
     ) -> AsyncIterator[Sequence[Event]]:
-        reader = await self._opener(allow_follower)(start, None)
+        reader = await self._opener(allow_follower)("earliest" if start is None else start, None)
         if wanted is not None:
             reader.filter_by(wanted)
         while reader.offset < reader.end_offset and (records := await reader.read(wait=False)):
@@ -413,6 +421,65 @@ class AsyncEventStore:
             if events is None:
                 events = await self._events_of(chosen.select(records))
             yield events
+
+    async def _read_backward(
+        self,
+        start: Start | None,
+        chosen: EventFilter,
+        allow_follower: bool,
+        wanted: ReadFilter | None,
+    ) -> AsyncIterator[Sequence[Event]]:
+        window = await self._last_window(start)
+        async for page in self._pages_backward(window, chosen, allow_follower, wanted):
+            yield page
+
+    async def _last_window(self, start: Start | None) -> "Window":
+        """Return the window with which a backward read from ``start`` begins."""
+        from quorumlog.eventstore.backward import Window, end_after
+
+        start = argument(start)
+        whole = await self._log._open_reader("earliest")
+        if isinstance(start, datetime):
+            end = await self._log.offset_for_time(time_bound(start, reverse=True))
+            return Window(whole.offset, min(end, whole.end_offset))
+        return Window(whole.offset, end_after(start, whole.offset, whole.end_offset))
+
+    async def _pages_backward(
+        self, window: "Window", chosen: EventFilter, allow_follower: bool, wanted: ReadFilter | None
+    ) -> AsyncIterator[Sequence[Event]]:
+        """Yield the events of ``window`` and of all earlier positions, the newest first."""
+        while window.start < window.end:
+            end = window.end
+            for records in await self._read_window(window, allow_follower, wanted):
+                events: Sequence[Event] | None = chosen.plain_events(records)
+                if events is None:
+                    within = [record for record in chosen.select(records) if record.offset < end]
+                    events = await self._events_of(within)
+                yield [event for event in reversed(events) if event.position < end]
+
+    async def _read_window(
+        self, window: "Window", allow_follower: bool, wanted: ReadFilter | None
+    ) -> list[Sequence[VersionedRecord]]:
+        """Return the result of ``window.advance``, or no pages if the window has changed."""
+        try:
+            reader = await self._opener(allow_follower)(window.start, None)
+            reader._end_at(window.end)
+            if wanted is not None:
+                reader.filter_by(wanted)
+            while reader.offset < window.end and not window.is_full:
+                records = await reader.read(wait=False)
+                if not records:
+                    break
+                window.add(records)
+        except OffsetOutOfRange:
+            # If retention has deleted the oldest events, the read ends with those that remain.
+            first = (await self._log._open_reader("earliest")).offset
+            if first <= window.start:
+                raise
+            window.first = first
+            window.clear()
+            return []
+        return window.advance(reader.offset)
 
     async def _events_of(self, records: Sequence[VersionedRecord]) -> Sequence[Event]:
         """Return the events of ``records``, decrypted if they have a subject."""

@@ -50,6 +50,11 @@ class RecordReader(Protocol):
         """Read only the matching records, and end at ``end_offset``. For readers of all keys."""
         ...
 
+    def _end_at(self, offset: int) -> None:
+        """Lower ``end_offset`` to ``offset``, and search no records beyond it. The last result of
+        ``read`` may still have some. Call this before ``filter_by``."""
+        ...
+
     def read(self, *, wait: bool, timeout_s: float | None = None) -> Sequence[VersionedRecord]:
         """The next records. Empty at the end of the log.
 
@@ -131,6 +136,8 @@ class AsyncRecordReader(Protocol):
     def wait_only_for(self, selectors: Collection[Selector]) -> None: ...
 
     def filter_by(self, wanted: ReadFilter) -> None: ...
+
+    def _end_at(self, offset: int) -> None: ...
 
     def release(self) -> None:
         """Give up what the reader keeps between two reads. It can still be used."""

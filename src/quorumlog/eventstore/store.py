@@ -20,8 +20,8 @@ written by hand, because they behave differently:
 
 - ``read``, ``read_all`` and ``subscribe`` find their start in the call, so ``"latest"`` means the
   time of the call. For asyncio they are no coroutines, and can only find it later.
-- ``_read`` and ``_read_to_end`` use ``islice`` and ``yield from``, which asynchronous generators
-  lack.
+- ``_read``, ``_read_to_end`` and ``_read_backward`` use ``islice`` and ``yield from``, which
+  asynchronous generators lack.
 - ``wait_for`` needs a timer thread for its time limit.
 """
 
@@ -70,6 +70,7 @@ from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, Versio
 
 if TYPE_CHECKING:
     from quorumlog.eventstore.aggregates.api import Aggregates
+    from quorumlog.eventstore.backward import Window
     from quorumlog.eventstore.subscription import Subscription
 
 S = TypeVar("S")
@@ -122,8 +123,9 @@ class EventStore:
 
     def read_all(
         self,
-        start: Start = "earliest",
+        start: Start | None = None,
         *,
+        reverse: bool = False,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
         allow_follower: bool = False,
@@ -135,6 +137,10 @@ class EventStore:
         Deleted and truncated events are returned until compaction removes them.
 
         Args:
+            start: the first position to return, or a time: events appended from then on. None: from
+                the beginning.
+            reverse: return the newest event first. Then ``start`` is the newest position to return,
+                or events up to that time are returned.
             types: only events of these types: names, or registered classes.
             prefix: only events of streams whose names begin with this.
             allow_follower: on a cluster, read from a follower while one keeps up, to take load off
@@ -143,7 +149,9 @@ class EventStore:
         """
         wanted = ReadFilter.of(since, before, None, None)
         chosen = EventFilter(self._types, types, prefix)
-        reader = self._opener(allow_follower)(start, None)
+        if reverse:
+            return self._read_backward(self._last_window(start), chosen, allow_follower, wanted)
+        reader = self._opener(allow_follower)("earliest" if start is None else start, None)
         if wanted is not None:
             reader.filter_by(wanted)
         return self._read_to_end(reader, chosen)
@@ -156,6 +164,13 @@ class EventStore:
             if events is None:
                 events = self._events_of(chosen.select(records))
             yield from events
+
+    @complete_read
+    def _read_backward(
+        self, window: "Window", chosen: EventFilter, allow_follower: bool, wanted: ReadFilter | None
+    ) -> Iterator[Event]:
+        for page in self._pages_backward(window, chosen, allow_follower, wanted):
+            yield from page
 
     def subscribe(
         self,
@@ -422,6 +437,54 @@ class EventStore:
         if allow_follower and self._open_at_follower is not None:
             return self._open_at_follower
         return self._log._open_reader
+
+    def _last_window(self, start: Start | None) -> "Window":
+        """Return the window with which a backward read from ``start`` begins."""
+        from quorumlog.eventstore.backward import Window, end_after
+
+        start = argument(start)
+        whole = self._log._open_reader("earliest")
+        if isinstance(start, datetime):
+            end = self._log.offset_for_time(time_bound(start, reverse=True))
+            return Window(whole.offset, min(end, whole.end_offset))
+        return Window(whole.offset, end_after(start, whole.offset, whole.end_offset))
+
+    def _pages_backward(
+        self, window: "Window", chosen: EventFilter, allow_follower: bool, wanted: ReadFilter | None
+    ) -> Iterator[Sequence[Event]]:
+        """Yield the events of ``window`` and of all earlier positions, the newest first."""
+        while window.start < window.end:
+            end = window.end
+            for records in self._read_window(window, allow_follower, wanted):
+                events: Sequence[Event] | None = chosen.plain_events(records)
+                if events is None:
+                    within = [record for record in chosen.select(records) if record.offset < end]
+                    events = self._events_of(within)
+                yield [event for event in reversed(events) if event.position < end]
+
+    def _read_window(
+        self, window: "Window", allow_follower: bool, wanted: ReadFilter | None
+    ) -> list[Sequence[VersionedRecord]]:
+        """Return the result of ``window.advance``, or no pages if the window has changed."""
+        try:
+            reader = self._opener(allow_follower)(window.start, None)
+            reader._end_at(window.end)
+            if wanted is not None:
+                reader.filter_by(wanted)
+            while reader.offset < window.end and not window.is_full:
+                records = reader.read(wait=False)
+                if not records:
+                    break
+                window.add(records)
+        except OffsetOutOfRange:
+            # If retention has deleted the oldest events, the read ends with those that remain.
+            first = (self._log._open_reader("earliest")).offset
+            if first <= window.start:
+                raise
+            window.first = first
+            window.clear()
+            return []
+        return window.advance(reader.offset)
 
     def _events_of(self, records: Sequence[VersionedRecord]) -> Sequence[Event]:
         """Return the events of ``records``, decrypted if they have a subject."""

@@ -160,6 +160,9 @@ class SyncTopicReader:
     def filter_by(self, wanted: ReadFilter) -> None:
         self._reader.filter_by(wanted)
 
+    def _end_at(self, offset: int) -> None:
+        self._reader._end_at(offset)
+
     def wait_only_for(self, selectors: Collection[Selector]) -> None:
         self._reader.wait_only_for(selectors)
 

@@ -41,6 +41,7 @@ from quorumlog.protocol.topic_config import COMPACT
 from quorumlog.protocol.topic_id import parse_topic_id
 from quorumlog.quoting import command_line
 from quorumlog.runtime.calling_thread import enter_loop
+from quorumlog.scalars import MAX_TIME_MS
 from quorumlog.types import (
     Appended,
     Conditions,
@@ -72,10 +73,19 @@ _FetchPages = Callable[[pb.FetchRequest], Awaitable[FetchedPages]]
 class AsyncTopicLog:
     """The ``AsyncEventLog`` (:mod:`quorumlog.eventstore.ports`) in a topic.
 
-    The topic is created with its first use, unless it exists. All writes carry ``fencing_token``.
+    A missing topic is created with its first use, or raises UnknownTopic without ``may_create``.
+    All writes carry ``fencing_token``.
     """
 
-    def __init__(self, client: ClientParts, topic: str, fencing_token: int | None = None) -> None:
+    def __init__(
+        self,
+        client: ClientParts,
+        topic: str,
+        fencing_token: int | None = None,
+        *,
+        may_create: bool = True,
+    ) -> None:
+        self._may_create = may_create
         self._client = client
         self._keyed = client._keyed_calls.in_partition(EVENT_PARTITION)
         self._topic = topic
@@ -186,7 +196,7 @@ class AsyncTopicLog:
 
     async def offset_for_time(self, timestamp_ms: int) -> Offset:
         topic_id = await self._open()
-        start = datetime.fromtimestamp(timestamp_ms / 1000, UTC)
+        start = datetime.fromtimestamp(min(timestamp_ms, MAX_TIME_MS) / 1000, UTC)
         return Offset(
             await self._client._fetch_calls.offset(
                 self._topic, EVENT_PARTITION, start, topic_id=topic_id
@@ -238,6 +248,8 @@ class AsyncTopicLog:
         try:
             topic = await self._client.describe_topic(self._topic)
         except UnknownTopic:
+            if not self._may_create:
+                raise
             topic = await self._client.create_topic(
                 self._topic, config={"key_index": True}, exist_ok=True
             )
@@ -337,6 +349,9 @@ class TopicReader:
 
     def filter_by(self, wanted: ReadFilter) -> None:
         self._wanted = wanted
+
+    def _end_at(self, offset: int) -> None:
+        self.end_offset = min(offset, self.end_offset)
 
     def wait_only_for(self, selectors: Collection[Selector]) -> None:
         self._selectors = self._selectors or selectors
