@@ -8,6 +8,7 @@ import pytest
 
 import quorumlog
 from quorumlog.eventstore import NewEvent, backward
+from support.waiting import wait_for
 
 DAY = datetime(2020, 1, 1, tzinfo=UTC)
 
@@ -166,3 +167,26 @@ def test_a_read_crosses_what_compaction_has_removed(filters):
             expected = [each for each in forward if start is None or each.position <= start]
             found = store.read_all(start, reverse=True, types=["t0", "t1", "t2"], **filters)
             assert list(found) == expected[::-1]
+
+
+@pytest.mark.slow
+def test_a_read_continues_in_object_storage(tmp_path):
+    data, bucket = tmp_path / "data", tmp_path / "bucket"
+    data.mkdir()
+    bucket.mkdir()
+    settings = f'object_storage = "{bucket}"\nretention_interval_ms = 100\n'
+    (data / "quorumlog.toml").write_text(settings)
+
+    def is_uploaded():
+        with quorumlog.follow(data / "groups/1") as log:
+            return log.start_offset == 276
+
+    with quorumlog.connect(f"file:{data}") as client:
+        client.create_topic("events", config={"key_index": True, "local_retention_ms": 200})
+        store = client.event_store("events")
+        fill(store)
+        wait_for("the upload", is_uploaded, 60)
+        fill(store, [30])
+        assert positions(store.read_all(reverse=True)) == list(range(305, -1, -1))
+        found = store.read_all(reverse=True, before=DAY + timedelta(1))
+        assert positions(found) == [276, 200, 100, 0]
