@@ -9,7 +9,7 @@ import pytest
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import ABSENT, AsyncClient, WrongExpectedVersion
 from quorumlog.eventstore import NewEvent
-from upgrade.release import RELEASE_0_2, RELEASE_0_3, source_of
+from upgrade.release import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, source_of
 
 
 @contextmanager
@@ -74,3 +74,24 @@ async def test_a_node_of_release_0_3_refuses_a_state_that_it_cannot_check(tmp_pa
         with running(RELEASE_0_3):
             await other.truncate("a", 2)
             assert (await totals.execute("a", count)).state == 3
+
+
+@pytest.mark.slow
+async def test_a_node_of_release_0_4_serves_backward_reads_and_versions_of_aggregates(tmp_path):
+    def count(total):
+        return NewEvent(total, "counted")
+
+    listen = free_address()
+    with _running(tmp_path, listen, free_address(), RELEASE_0_4):
+        async with AsyncClient(listen) as client:
+            store = client.event_store("events")
+            await store.append("a", *map(count, range(100)))
+            totals = store.aggregates(int, lambda total, _: total + 1)
+            for version in (99, 100):
+                await totals.execute("a", count, expected=version)
+            with pytest.raises(WrongExpectedVersion):
+                await totals.execute("a", count, expected=100)
+            assert (await totals.load("a", as_of=49)).state == 50
+            events = [event async for event in store.read_all(reverse=True)]
+            assert [event.data for event in events] == list(range(101, -1, -1))
+            assert (await totals.load("a", as_of=events[0].time)).state == 102

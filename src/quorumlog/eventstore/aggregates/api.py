@@ -11,6 +11,7 @@ commands of one store on one stream run one after the other, which only saves co
 """
 
 from collections.abc import Callable, Mapping
+from datetime import datetime
 from functools import partial
 from typing import Generic, TypeVarTuple
 from uuid import UUID
@@ -18,7 +19,7 @@ from uuid import UUID
 from quorumlog.eventstore.aggregates.calls import TaskCalls, ThreadCalls, finish
 from quorumlog.eventstore.aggregates.engine import Aggregate, Command, Engine
 from quorumlog.eventstore.aggregates.states import S
-from quorumlog.eventstore.models import Event
+from quorumlog.eventstore.models import Event, Expected
 from quorumlog.eventstore.translation import stream_key
 
 Arguments = TypeVarTuple("Arguments")
@@ -32,15 +33,24 @@ class Aggregates(Generic[S]):
         self._engine = engine
         self._calls = calls
 
-    def load(self, stream: str) -> Aggregate[S]:
-        """The state after all events of ``stream``."""
-        return finish(self._engine.load(stream))
+    def load(self, stream: str, *, as_of: int | datetime | None = None) -> Aggregate[S]:
+        """The state after all events of ``stream``.
+
+        Args:
+            as_of: only the events up to this version, or those that were appended up to this time.
+                They are all folded, without a snapshot. Beyond the end: the present state.
+
+        Raises:
+            NotFound: the stream has events, but those up to ``as_of`` were truncated or deleted.
+        """
+        return finish(self._engine.load(stream, as_of))
 
     def execute(
         self,
         stream: str,
         decide: Callable[[S, *Arguments], object],
         *arguments: *Arguments,
+        expected: Expected = None,
         command_id: str | UUID | None = None,
         caused_by: Event | None = None,
         metadata: Mapping[str, str] | None = None,
@@ -53,18 +63,21 @@ class Aggregates(Generic[S]):
         Args:
             decide: returns an event, a list of events or None, or yields events. It gets a copy of
                 the state.
+            expected: decide only if the stream has this version, or is ``ABSENT`` or ``PRESENT``.
+                Only with ``PRESENT`` is ``decide`` called again after another writer was faster.
             command_id: if a command with this id has appended to the stream, append nothing, and
-                return the present state with ``appended.is_duplicate``. The ids of the events are
-                derived from it.
+                return the present state with ``appended.is_duplicate``, whatever is expected. The
+                ids of the events are derived from it.
             caused_by, metadata: as in :meth:`EventStore.append`.
 
         Raises:
-            WrongExpectedVersion: other writers were faster in all attempts, or in one that has
-                consumed an input of ``decide``, such as a file. Nothing was appended.
+            WrongExpectedVersion: the stream is not as ``expected``. Or other writers were faster in
+                all attempts, or in one that has consumed an input of ``decide``, such as a file.
+                Nothing was appended.
             OutcomeUnknown: the events may have been appended. Repeat the call only with the same
                 ``command_id``.
         """
-        command = Command(stream, decide, arguments, command_id, caused_by, metadata)
+        command = Command(stream, decide, arguments, command_id, caused_by, metadata, expected)
         key = stream_key(stream)
         return self._calls.in_turn(key, partial(self._engine.execute, key, command))
 
@@ -78,15 +91,24 @@ class AsyncAggregates(Generic[S]):
         self._engine = engine
         self._calls = calls
 
-    async def load(self, stream: str) -> Aggregate[S]:
-        """The state after all events of ``stream``."""
-        return await self._engine.load(stream)
+    async def load(self, stream: str, *, as_of: int | datetime | None = None) -> Aggregate[S]:
+        """The state after all events of ``stream``.
+
+        Args:
+            as_of: only the events up to this version, or those that were appended up to this time.
+                They are all folded, without a snapshot. Beyond the end: the present state.
+
+        Raises:
+            NotFound: the stream has events, but those up to ``as_of`` were truncated or deleted.
+        """
+        return await self._engine.load(stream, as_of)
 
     async def execute(
         self,
         stream: str,
         decide: Callable[[S, *Arguments], object],
         *arguments: *Arguments,
+        expected: Expected = None,
         command_id: str | UUID | None = None,
         caused_by: Event | None = None,
         metadata: Mapping[str, str] | None = None,
@@ -99,17 +121,20 @@ class AsyncAggregates(Generic[S]):
         Args:
             decide: returns an event, a list of events or None, or yields events. It gets a copy of
                 the state.
+            expected: decide only if the stream has this version, or is ``ABSENT`` or ``PRESENT``.
+                Only with ``PRESENT`` is ``decide`` called again after another writer was faster.
             command_id: if a command with this id has appended to the stream, append nothing, and
-                return the present state with ``appended.is_duplicate``. The ids of the events are
-                derived from it.
+                return the present state with ``appended.is_duplicate``, whatever is expected. The
+                ids of the events are derived from it.
             caused_by, metadata: as in :meth:`EventStore.append`.
 
         Raises:
-            WrongExpectedVersion: other writers were faster in all attempts, or in one that has
-                consumed an input of ``decide``, such as a file. Nothing was appended.
+            WrongExpectedVersion: the stream is not as ``expected``. Or other writers were faster in
+                all attempts, or in one that has consumed an input of ``decide``, such as a file.
+                Nothing was appended.
             OutcomeUnknown: the events may have been appended. Repeat the call only with the same
                 ``command_id``.
         """
-        command = Command(stream, decide, arguments, command_id, caused_by, metadata)
+        command = Command(stream, decide, arguments, command_id, caused_by, metadata, expected)
         key = stream_key(stream)
         return await self._calls.in_turn(key, partial(self._engine.execute, key, command))

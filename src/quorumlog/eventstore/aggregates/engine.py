@@ -17,6 +17,9 @@ takes the usual way. So it presumes only if ``decide`` cannot consume its inputs
 With a *command id*, the ids of the events are derived from it. The log recognizes known ids, so a
 command that the program repeats appends nothing.
 
+With an *expected version*, a state of another version gives a conflict in place of a decision. Like
+any error of a decision, it counts only after a read, and not for a repeated command.
+
 The *fold* is the program's function that applies one event to a state. A ``Snapshot`` is a state
 with the last record that it includes. A ``KeySpan`` is the condition of a presumed append: the
 stream still has the same first and last record. A version would not show that old events were
@@ -29,6 +32,7 @@ The store for threads uses these coroutines too. Each call that can wait goes th
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
+from datetime import datetime
 from hashlib import sha256
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any, Final, Generic
@@ -36,6 +40,7 @@ from uuid import UUID
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import (
+    FailedVersion,
     InvalidArgument,
     OutcomeUnknown,
     RecordIdReused,
@@ -47,7 +52,7 @@ from quorumlog.eventstore.aggregates.states import S, States, Store
 from quorumlog.eventstore.event_ids import is_made_between
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.limits import MAX_ID_BYTES, encoded_name
-from quorumlog.eventstore.models import AppendedEvents, Event
+from quorumlog.eventstore.models import AppendedEvents, Event, Expected
 from quorumlog.eventstore.translation import (
     NO_POSITION,
     events_of,
@@ -55,11 +60,21 @@ from quorumlog.eventstore.translation import (
     stored_records,
     stream_key,
 )
+from quorumlog.log.key_index.conditions import checked_version, shown_expectation
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.runtime import callables, checks
 from quorumlog.runtime.backoff import delay_after
 from quorumlog.signal_handlers import reraise_interruption
-from quorumlog.types import ABSENT, MAX_VERSION, Expectation, KeySpan, KeyState, Receipt, RecordData
+from quorumlog.types import (
+    ABSENT,
+    MAX_VERSION,
+    PRESENT,
+    Expectation,
+    KeySpan,
+    KeyState,
+    Receipt,
+    RecordData,
+)
 
 if TYPE_CHECKING:
     from quorumlog.eventstore.aggregates.inputs import Inputs
@@ -97,12 +112,26 @@ class Command:
     id: str | UUID | None
     caused_by: Event | None
     metadata: Mapping[str, str] | None
+    expected: Expected = None
 
     def __post_init__(self) -> None:
         if not callable(self.decide):
             raise checks.wrong_type("decide", "a function that returns events", self.decide)
         if self.id is not None and not isinstance(self.id, UUID):
             encoded_name("command_id", self.id, MAX_ID_BYTES)
+        if self.expected is not None:
+            self.expected = checked_version(self.expected)
+
+    def conflict_with(self, base: Snapshot | None) -> WrongExpectedVersion | None:
+        """Return the error for a state on which this command must not decide."""
+        expected = self.expected
+        if expected is None or expected == _version_of(base):
+            return None
+        if expected is PRESENT and base is not None:
+            return None
+        actual = None if base is None else base.last.version
+        failed = FailedVersion(self.stream, shown_expectation(expected), actual)
+        return WrongExpectedVersion([failed])
 
     def events(
         self, state: object, arguments: tuple[object, ...], types: EventTypes
@@ -170,8 +199,11 @@ class Engine(Generic[S]):
         self._states = States(store, cls, fold, version, snapshot_every)
         self._max_attempts = checks.number("max_attempts", max_attempts)
 
-    async def load(self, stream: str) -> Aggregate[S]:
-        return self._aggregate(await self._states.current(stream_key(stream)))
+    async def load(self, stream: str, as_of: int | datetime | None) -> Aggregate[S]:
+        key = stream_key(stream)
+        if as_of is None:
+            return self._aggregate(await self._states.current(key))
+        return self._aggregate(await self._states.past(key, as_of))
 
     async def execute(self, key: bytes, command: Command) -> Aggregate[S]:
         """Run ``command``: first on a presumed state if there is one, and then after a read."""
@@ -251,7 +283,7 @@ class Engine(Generic[S]):
             except WrongExpectedVersion as conflict:
                 # Only this error proves that nothing was appended, or will be.
                 conflicts += 1
-                if attempts >= self._max_attempts:
+                if attempts >= self._max_attempts or command.expected not in (None, PRESENT):
                     raise
                 self._check_inputs(command, inputs, decision, conflict)
             else:
@@ -313,6 +345,8 @@ class Engine(Generic[S]):
         The new events are folded before they are appended, because a stored event that the fold
         refuses would block its stream for ever.
         """
+        if conflict := command.conflict_with(base):
+            return _Decision(base, [], error=conflict)
         types, states = self._store._types, self._states
         began_ms = time.time_ns() // 1_000_000
         try:

@@ -1,4 +1,4 @@
-"""Finds the present state of a stream, for the commands and loads of ``engine.py``.
+"""Finds the state of a stream, for the commands and loads of ``engine.py``.
 
 The *state* is what the program's *fold* function makes of all events of the stream. A *snapshot* is
 the state after some record. ``States.current`` takes the first of these ways that works:
@@ -8,6 +8,7 @@ the state after some record. ``States.current`` takes the first of these ways th
 3. Fold all events.
 
 The result is kept in memory, and is stored after every ``snapshot_every`` records.
+``States.past`` always folds the events, and keeps nothing.
 
 A snapshot is valid only if the stream still begins with its first record, still has its last
 record, and if the same subject keys exist. Each use checks this. So deletions, restores and
@@ -26,12 +27,13 @@ serve the blocking store.
 
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
+from datetime import datetime
 from functools import cached_property
 from hashlib import sha256
 from inspect import signature
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from quorumlog.errors import ConfigError, InvalidArgument
+from quorumlog.errors import ConfigError, InvalidArgument, NotFound
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import TaskCalls, ThreadCalls
 from quorumlog.eventstore.aggregates.snapshots import (
@@ -45,9 +47,17 @@ from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import AsyncEventLog, AsyncSnapshotStore, EventLog, SnapshotStore
 from quorumlog.eventstore.subjects import Subjects, used_keys
-from quorumlog.eventstore.translation import events_of, is_event, stored_records
+from quorumlog.eventstore.translation import events_of, is_event, stored_records, time_bound
 from quorumlog.runtime import callables, checks
-from quorumlog.types import ExpectedVersions, KeySpan, Receipt, RecordData, VersionedRecord
+from quorumlog.scalars import argument
+from quorumlog.types import (
+    MAX_VERSION,
+    ExpectedVersions,
+    KeySpan,
+    Receipt,
+    RecordData,
+    VersionedRecord,
+)
 
 S = TypeVar("S")
 
@@ -138,6 +148,27 @@ class States(Generic[S]):
         current = None if cached is None else await self._continued(key, cached)
         return await self._keep(key, current or await self._loaded(key))
 
+    async def past(self, key: bytes, as_of: int | datetime) -> Snapshot | None:
+        """The state after the events up to a version or a time. Errors as ``Aggregates.load``."""
+        log = self._store._log
+        until = await self._version_as_of(key, argument(as_of))
+        records = log.read_key(key)
+        past = await self._advanced(None, await self._page(records, until), records, until=until)
+        if past is not None and past.last.version == until:
+            return past
+        # Asked after the fold, because a truncation may have overtaken it.
+        oldest = await self._calls.result(log._oldest(key))
+        first = 0 if oldest is None else oldest.version + oldest.is_tombstone
+        if first <= max(until, 0):
+            return past
+        newest = await self._calls.result(log.newest(key))
+        if newest is None or newest.value is None:
+            return None
+        raise NotFound(
+            f"stream {key.decode()!r} has no state as of {as_of}: its events before version "
+            f"{first} were truncated or deleted"
+        )
+
     async def after_append(
         self, key: bytes, base: Snapshot | None, receipt: Receipt, *, is_only_writer: bool
     ) -> Snapshot | None:
@@ -178,6 +209,24 @@ class States(Generic[S]):
         return state
 
     # -- reading -------------------------------------------------------------------------------
+
+    async def _version_as_of(self, key: bytes, as_of: object) -> int:
+        """The newest version that ``as_of`` includes. -1 for a time before the first event."""
+        if isinstance(as_of, datetime):
+            log = self._store._log
+            offset = await self._calls.result(log.offset_for_time(time_bound(as_of, reverse=True)))
+            later: int = await self._calls.result(log.version_at(key, offset))
+            return later - 1
+        if type(as_of) is not int or as_of < 0:
+            raise InvalidArgument(f"as_of must be a version from 0 or a datetime, not {as_of!r}")
+        return as_of
+
+    async def _page(self, records: object, until: int) -> list[VersionedRecord]:
+        """The next records of ``read_key``, up to the version ``until``."""
+        page = await self._calls.page(records)
+        if page and page[-1].version > until:
+            return [record for record in page if record.version <= until]
+        return page
 
     async def _loaded(self, key: bytes) -> Snapshot | None:
         """The state, without a snapshot in memory.
@@ -237,6 +286,7 @@ class States(Generic[S]):
         page: list[VersionedRecord],
         rest: object = None,
         incarnation: int = 0,
+        until: int = MAX_VERSION,
     ) -> Snapshot | None:
         """Fold further records into ``base``. Returns None if the last one deletes the stream.
 
@@ -245,6 +295,7 @@ class States(Generic[S]):
             rest: the iterator of ``read_key`` with the records after ``page``, if there are any.
             incarnation: from the receipt, if ``page`` was just appended. It identifies the run of
                 the node that has appended. Unless it is 0, the result has a span.
+            until: the last version to take from ``rest``.
         """
         if not page:
             return base
@@ -285,7 +336,7 @@ class States(Generic[S]):
                 events = events_of(self._store._types, chosen)
             state = self.folded(state, events)
             unsaved += len(page)
-            page = [] if rest is None else await self._calls.page(rest)
+            page = [] if rest is None or last.version == until else await self._page(rest, until)
         if last.value is None:
             return None
         span = KeySpan(oldest_position, last.offset, incarnation) if incarnation else None
