@@ -96,7 +96,7 @@ SOURCES = {
     "dead letter": dead_letter,
     "lock": held_lock,
     "entry": lambda world, text: world.client.table("table").put(text, text.encode()),
-    "stream": lambda world, text: world.events.append(text, NewEvent({}, "type")),
+    "stream": lambda world, text: world.events.append(text, NewEvent(text, text)),
     "checkpoint": lambda world, text: world.client.commit_checkpoint("orders", text, {0: 0}),
     "rule": lambda world, text: world.client.permissions.add(Rule(text, "read", f"group:{text}")),
     "token": lambda world, text: world.client.permissions.create_token(
@@ -124,6 +124,9 @@ COMMANDS = [
     ("kv list table", "entry", "key value"),
     ("kv history -- table TEXT", "entry", "value"),
     ("kv get -- table TEXT", "entry", "key value"),
+    ("stream list events", "stream", "stream"),
+    ("stream read events", "stream", "stream type data"),
+    ("stream read -- events TEXT", "stream", "stream type data"),
     ("lock -- TEXT", "lock", "value"),
     ("permissions list", "rule", "principal"),
     ("can-i read topic:orders --as TEXT", None, ""),

@@ -53,6 +53,8 @@ produce t
 queue describe g
 quota delete prefix:a
 quota list
+stream list t
+stream read t
 token list
 topic alter t --partitions 2
 topic delete t --yes

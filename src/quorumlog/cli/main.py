@@ -42,6 +42,7 @@ from quorumlog.cli.records.consume import consume
 from quorumlog.cli.records.produce import produce
 from quorumlog.cli.serve import serve
 from quorumlog.cli.stopping import exit_within
+from quorumlog.cli.stream import stream
 from quorumlog.cli.topic import topic
 from quorumlog.cli.transaction import transaction
 from quorumlog.cli.work import work
@@ -69,6 +70,7 @@ def cli() -> None:
 
 cli.add_section("Most used commands", dev, serve, topic, produce, consume, cluster)
 cli.add_section("Consumer groups and queues", group, checkpoint, work, queue, dead_letters)
+cli.add_section("Event stores", stream)
 cli.add_section("Tables, locks, transactions and the outbox", kv, lock, elect, transaction, outbox)
 cli.add_section("Security and quotas", certs, token, permissions, quota, whoami, can_i)
 cli.add_section("Backups and files on disk", backup, restore, import_, log)

@@ -1,0 +1,212 @@
+"""``quorumlog stream``: lists the streams of an event store, and prints their events.
+
+Both commands print a line for each item as they read, because a store can have millions. They know
+neither the classes of the events nor the keys of subjects, and any producer may have written to the
+topic. So they print what is stored, and fail for no record.
+"""
+
+import base64
+import json
+import os
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Final
+from uuid import UUID
+
+import click
+
+from quorumlog.cli.connect import CliContext, pass_context, record_options, with_client
+from quorumlog.cli.output import local_time, print_json
+from quorumlog.cli.positions import parse_event_time
+from quorumlog.client.reports.documents import Document, as_base64, text_or_base64
+from quorumlog.errors import NotFound, QuorumlogError
+from quorumlog.quoting import escaped
+
+if TYPE_CHECKING:
+    from quorumlog.client.client import AsyncClient
+    from quorumlog.eventstore.aio import AsyncEventStore
+    from quorumlog.eventstore.models import Event
+    from quorumlog.types import VersionedRecord
+
+_NUMBER: Final = re.compile(r"\d{1,18}", re.ASCII)
+
+
+def _parse_start(
+    context: click.Context, parameter: click.Parameter, value: str | None
+) -> int | datetime | None:
+    if value is not None and _NUMBER.fullmatch(value):
+        return int(value)
+    time = parse_event_time(context, parameter, value)
+    return None if time is None else time.astimezone()
+
+
+@click.group()
+def stream() -> None:
+    """List the streams of an event store, and print their events."""
+
+
+@stream.command("list")
+@click.argument("topic")
+@click.argument("prefix", default="")
+@click.option("--count", type=click.IntRange(1), metavar="N", help="List at most N streams.")
+@record_options
+@pass_context
+def list_streams(context: CliContext, topic: str, prefix: str, count: int | None) -> None:
+    """List the streams whose names begin with PREFIX.
+
+    --json prints one object per line.
+    """
+
+    async def work(client: "AsyncClient") -> None:
+        printed = 0
+        async for key in _store_in(client, topic)._log.list_keys(os.fsencode(prefix)):
+            if context.json:
+                print_json(text_or_base64("stream", key))
+            else:
+                print(escaped(key))
+            printed += 1
+            if printed == count:
+                break
+
+    with_client(context, work)
+
+
+@stream.command("read")
+@click.argument("topic")
+@click.argument("name", metavar="[STREAM]", required=False)
+@click.option(
+    "--from",
+    "start",
+    callback=_parse_start,
+    metavar="N|TIME|-AGE",
+    help="Begin at version N of STREAM, at position N of all streams, or at this append time.",
+)
+@click.option("--reverse", is_flag=True, help="Print the newest event first.")
+@click.option("--prefix", default="", metavar="PREFIX", help="Read only streams with this prefix.")
+@click.option(
+    "--type", "types", multiple=True, metavar="TYPE", help="Print only this type. Repeatable."
+)
+@click.option("--count", type=click.IntRange(1), metavar="N", help="Print at most N events.")
+@record_options
+@pass_context
+def read(
+    context: CliContext,
+    topic: str,
+    name: str | None,
+    start: int | datetime | None,
+    reverse: bool,
+    prefix: str,
+    types: tuple[str, ...],
+    count: int | None,
+) -> None:
+    """Print the events of STREAM, or of all streams.
+
+    A line has the position, append time, stream, version, type and data, separated by tabs. --json
+    prints one object per line, also with ids and metadata. Binary data is printed as Base64, and
+    encrypted data is omitted. The command exits with 1 if STREAM does not exist.
+    """
+    if name is not None and prefix:
+        raise click.UsageError("pass either STREAM or --prefix, not both")
+    wanted = {os.fsencode(each) for each in types}
+
+    async def work(client: "AsyncClient") -> None:
+        from quorumlog.eventstore.models import TYPE
+        from quorumlog.eventstore.translation import stream_key
+
+        store = _store_in(client, topic)
+        if name is None:
+            events = store.read_all(start, reverse=reverse, prefix=prefix)
+        else:
+            newest = await store._log.newest(stream_key(name))
+            if newest is None or newest.value is None:
+                raise NotFound(f"topic {topic!r} has no stream {name!r}")
+            events = store.read(name, start, reverse=reverse)
+        printed = 0
+        async for event in events:
+            if wanted and event.record.headers[TYPE] not in wanted:
+                continue
+            if context.json:
+                print_json(_document(event))
+            else:
+                print(_line(event))
+            printed += 1
+            if printed == count:
+                break
+
+    with_client(context, work)
+
+
+def _store_in(client: "AsyncClient", topic: str) -> "AsyncEventStore":
+    """Return a store that creates no topic, and leaves events encrypted."""
+    from quorumlog.client.events.topic_log import AsyncTopicLog
+    from quorumlog.eventstore.aio import AsyncEventStore
+    from quorumlog.eventstore.translation import events_of
+
+    class StoreWithoutKeys(AsyncEventStore):
+        async def _events_of(self, records: "Sequence[VersionedRecord]") -> "Sequence[Event]":
+            return events_of(self._types, records)
+
+    return StoreWithoutKeys(AsyncTopicLog(client, topic, may_create=False))
+
+
+def _line(event: "Event") -> str:
+    from quorumlog.eventstore.models import SUBJECT, TYPE
+
+    record = event.record
+    if SUBJECT in record.headers:
+        data = "(encrypted)"
+    else:
+        data = _data_json(event) or f"base64:{base64.b64encode(record.value or b'').decode()}"
+    cells: tuple[str | bytes, ...] = (
+        str(record.offset),
+        local_time(record.timestamp_ms),
+        record.key or b"",
+        str(record.version),
+        record.headers[TYPE],
+        data,
+    )
+    return "\t".join(map(escaped, cells))
+
+
+def _document(event: "Event") -> Document:
+    from quorumlog.eventstore import models
+    from quorumlog.log.key_index.versions import RECORD_ID
+
+    record = event.record
+    headers = {name: data.decode(errors="replace") for name, data in record.headers.items()}
+    event_id = record.headers[RECORD_ID]
+    schema = headers.get(models.SCHEMA, "1")
+    is_encrypted = models.SUBJECT in headers
+    data: dict[str, Any] = {"data": None}
+    if not is_encrypted:
+        data = {"data": event.data} if _data_json(event) else as_base64("data", record.value)
+    return {
+        "position": record.offset,
+        **text_or_base64("stream", record.key),
+        "version": record.version,
+        "type": headers[models.TYPE],
+        **data,
+        "id": str(UUID(bytes=event_id)) if len(event_id) == 16 else event_id.hex(),
+        "timestamp_ms": record.timestamp_ms,
+        "event_time_ms": record.event_time_ms,
+        "metadata": {
+            name.removeprefix(models.METADATA_PREFIX): text
+            for name, text in headers.items()
+            if name.startswith(models.METADATA_PREFIX)
+        },
+        "correlation_id": headers.get(models.CORRELATION_ID),
+        "causation_id": headers.get(models.CAUSATION_ID),
+        "codec": headers.get(models.CODEC),
+        "type_version": int(schema) if schema.isdecimal() and len(schema) < 19 else None,
+        "subject": headers.get(models.SUBJECT),
+        "is_encrypted": is_encrypted,
+    }
+
+
+def _data_json(event: "Event") -> str | None:
+    """Return the data as JSON. None: it cannot be decoded here, or JSON cannot hold it."""
+    with suppress(QuorumlogError, KeyError, TypeError, ValueError, RecursionError):
+        return json.dumps(event.data, ensure_ascii=False, allow_nan=False)
+    return None
