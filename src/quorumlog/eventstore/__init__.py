@@ -6,7 +6,6 @@
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
-from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import (
     STREAM_DELETED,
     AppendedEvents,
@@ -16,13 +15,14 @@ from quorumlog.eventstore.models import (
     LoadedStream,
     NewEvent,
 )
-from quorumlog.eventstore.store import EventStore
-from quorumlog.eventstore.subject_keys import SqliteSubjectKeys, SubjectKey, SubjectKeys
 
 if TYPE_CHECKING:
     from quorumlog.eventstore.aggregates.api import Aggregates, AsyncAggregates
     from quorumlog.eventstore.aggregates.engine import Aggregate
     from quorumlog.eventstore.aio import AsyncEventStore
+    from quorumlog.eventstore.event_types import EventTypes
+    from quorumlog.eventstore.store import EventStore
+    from quorumlog.eventstore.subject_keys import SqliteSubjectKeys, SubjectKey, SubjectKeys
     from quorumlog.eventstore.subscription import AsyncSubscription, Subscription
 
 __all__ = [
@@ -52,10 +52,16 @@ _LAZY: Final = {
     "AsyncAggregates": "quorumlog.eventstore.aggregates.api",
     "AsyncEventStore": "quorumlog.eventstore.aio",
     "AsyncSubscription": "quorumlog.eventstore.subscription",
+    "EventStore": "quorumlog.eventstore.store",
+    "EventTypes": "quorumlog.eventstore.event_types",
+    "SqliteSubjectKeys": "quorumlog.eventstore.subject_keys",
+    "SubjectKey": "quorumlog.eventstore.subject_keys",
+    "SubjectKeys": "quorumlog.eventstore.subject_keys",
     "Subscription": "quorumlog.eventstore.subscription",
 }
-"""The module of each name that ``__getattr__`` imports at its first use. A script that only appends
-or loads events needs none of them."""
+"""The module of each name that ``__getattr__`` imports at its first use. A script imports
+``NewEvent`` before ``connect`` starts the process of its directory, so each module that this
+package imports at once delays that start."""
 
 
 def __dir__() -> list[str]:
@@ -67,4 +73,6 @@ if not TYPE_CHECKING:  # so that type checkers still report unknown names
     def __getattr__(name: str) -> Any:
         if name not in _LAZY:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(import_module(_LAZY[name]), name)
+        value = getattr(import_module(_LAZY[name]), name)
+        globals()[name] = value  # so Python does not call this function for the name again
+        return value
