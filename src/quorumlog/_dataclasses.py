@@ -11,6 +11,7 @@ a ``_DeferredMethod`` each. Type checkers see the standard decorator.
 import sys
 from dataclasses import MISSING, FrozenInstanceError, InitVar, fields, is_dataclass
 from dataclasses import dataclass as _standard_dataclass
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
@@ -92,14 +93,16 @@ def _standard_method(kind: type[Any], name: str) -> Any:
     """Let the standard decorator write the method ``name``, and return it.
 
     It decorates another class with the same fields. That is no subclass of ``kind``, so that
-    nothing else can find it.
+    nothing else can find it. Nor is it frozen, which would take two more methods.
     """
-    shared = ("__dataclass_fields__", "__dataclass_params__")
-    base = type("Fields", (), {each: getattr(kind, each) for each in shared})
+    inherited = {
+        "__dataclass_fields__": kind.__dataclass_fields__,
+        "__dataclass_params__": SimpleNamespace(frozen=False),
+    }
+    base = type("Fields", (), inherited)
     twin = type(kind.__name__, (base,), {"__module__": kind.__module__, "__doc__": name})
     options = _NO_METHODS | {_OPTION_OF_METHOD[name]: True}
-    is_frozen = kind.__dataclass_params__.frozen
-    return vars(_standard_dataclass(twin, frozen=is_frozen, **options))[name]
+    return vars(_standard_dataclass(twin, **options))[name]
 
 
 class _Factory:

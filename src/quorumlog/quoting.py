@@ -9,12 +9,13 @@ from collections.abc import Iterable
 from itertools import takewhile
 from typing import Final
 
-_PLAIN_WORD: Final = re.compile(r"(?![=%])[\w@%+=:,./-]+", re.ASCII)
+# `re` compiles these at their first use, because every program imports this module.
+_PLAIN_WORD: Final = r"(?![=%])[\w@%+=:,./-]+"
 """Needs no quotes. At the start of a word, zsh expands ``=``, and fish ``%``."""
-_QUOTED_PART: Final = re.compile(r"['\\]|[^'\\]+")
+_QUOTED_PART: Final = r"['\\]|[^'\\]+"
 _OUTSIDE_OF_QUOTES: Final = {"'": '"\'"', "\\": "\\\\"}
 """In fish, a backslash escapes even between single quotes, and so could end them early."""
-_SPECIAL_IN_PRINTF: Final = re.compile(rb"\A-|[^\w./:-]")
+_SPECIAL_IN_PRINTF: Final = rb"\A-|[^\w./:-]"
 
 
 def escaped(data: str | bytes, keep: str = "") -> str:
@@ -59,14 +60,15 @@ def shell_words(words: Iterable[str]) -> str:
 def shell_word(text: str) -> str:
     """Quote ``text`` as one word. The result is printable, and has no backtick, which would end a
     command in a message. For an argument of ``quorumlog``, use :func:`command_line`."""
-    if _PLAIN_WORD.fullmatch(text):
+    if re.fullmatch(_PLAIN_WORD, text, re.ASCII):
         return text
     # No argument can contain NUL. Shells drop it, which would leave another name.
     text = text.replace("\0", r"\x00")
     if text.isprintable() and "`" not in text:
-        parts = _QUOTED_PART.findall(text) or [""]
+        parts = re.findall(_QUOTED_PART, text) or [""]
         return "".join(_OUTSIDE_OF_QUOTES.get(part, f"'{part}'") for part in parts)
-    octal = _SPECIAL_IN_PRINTF.sub(lambda byte: b"\\%03o" % ord(byte[0]), _bytes_of(text)).decode()
+    data = _bytes_of(text)
+    octal = re.sub(_SPECIAL_IN_PRINTF, lambda byte: b"\\%03o" % ord(byte[0]), data).decode()
     # Only the second form works in fish, but it drops line breaks at the end.
     return f"$'{octal}'" if text.endswith("\n") else f"\"$(printf '{octal}')\""
 

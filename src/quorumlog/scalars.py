@@ -23,11 +23,11 @@ MAX_TIME_MS: Final = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // _MILLISECOND
 _FIRST_SECONDS: Final = 10**9
 _END_SECONDS: Final = 2**32
 """As seconds, these are the years 2001 to 2106. As milliseconds, they are 38 days in 1970."""
-_ISO: Final = re.compile(
-    r"\d{4}-?(?:\d\d-?\d\d|W\d\d(?:-?\d)?)"
-    r"(?:[Tt _]\d\d(?::?\d\d(?::?\d\d(?:[.,]\d+)?)?)? ?(?:Z|[-+][\d:]+)?)?",
-    re.ASCII,
+_ISO: Final = (
+    r"(?a)\d{4}-?(?:\d\d-?\d\d|W\d\d(?:-?\d)?)"
+    r"(?:[Tt _]\d\d(?::?\d\d(?::?\d\d(?:[.,]\d+)?)?)? ?(?:Z|[-+][\d:]+)?)?"
 )
+"""Not compiled here, which would take every program two milliseconds."""
 
 
 def builtin(value: Any) -> Any:
@@ -199,6 +199,6 @@ def parse_iso(text: str) -> datetime:
     ``fromisoformat`` alone would read ``10.30`` as 10:00:00.3, and the offset in
     ``2013-07-01+02:00`` as the time of day.
     """
-    if not _ISO.fullmatch(text):
+    if not re.fullmatch(_ISO, text):
         raise ValueError(text)
     return datetime.fromisoformat(text)
