@@ -4,6 +4,8 @@ import subprocess
 import sys
 from importlib.util import find_spec
 
+import pytest
+
 PROGRAM = """
 import sys
 from quorumlog import Client
@@ -58,6 +60,40 @@ def test_a_script_imports_only_what_a_lone_node_uses(tmp_path):
     ]
     assert all(find_spec(f"quorumlog.{it}") for it in rare)
     assert not modules & {"zoneinfo", *(f"quorumlog.{it}" for it in rare)}
+
+
+def test_a_script_imports_little_before_it_starts_the_process_of_its_directory():
+    program = (
+        "import sys, quorumlog.local.connect, quorumlog.client.directory.early_start\n"
+        "from quorumlog.eventstore import NewEvent\n"
+        "print(*sys.modules)"
+    )
+    modules = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60)
+    assert not {"asyncio", "msgpack", "sqlite3"}.intersection(modules.split())
+
+
+COLLECTOR = """
+import gc, quorumlog
+{preparation}
+def settings():
+    return gc.isenabled(), gc.get_threshold(), gc.get_freeze_count() > 0
+
+before = settings()
+quorumlog.connect("memory:").close()
+assert settings() == before
+
+gc.enable()
+gc.set_threshold(0)  # only `connect` can make an object old now
+young = []
+quorumlog.connect("memory:")
+assert not any(each is young for each in gc.get_objects(generation=2))
+"""
+
+
+@pytest.mark.parametrize("preparation", ["", "gc.freeze()", "gc.disable()"])
+def test_connect_leaves_the_garbage_collector_as_it_was(preparation):
+    program = COLLECTOR.format(preparation=preparation)
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
 
 
 def test_the_process_of_a_directory_imports_neither_the_client_nor_the_event_store():

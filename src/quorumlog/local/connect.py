@@ -8,6 +8,7 @@ needs, and does so inside its functions.
 """
 
 import gc
+import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -133,7 +134,7 @@ def place_at(address: Address) -> "list[str] | Connector":
 
         # Another process imports the node, while this one imports the client. It opens no data
         # before the client's first call, and ends by itself if no call follows soon.
-        with early_start(address):
+        with early_start(address), _without_collections():
             import_module("quorumlog.client.client")
             from quorumlog.client.directory.connector import directory_connector
         return directory_connector(address, partial(_back_up, [address.path]))
@@ -158,12 +159,19 @@ async def _back_up(
 
 @contextmanager
 def _without_collections() -> Iterator[None]:
-    """Turn the garbage collector off within the block. The import of the node leaves no garbage,
-    and would start hundreds of collections."""
+    """Keep the garbage collector from what the block imports. Modules leave little garbage, and
+    would start hundreds of collections."""
     was_enabled = gc.isenabled()
+    modules = len(sys.modules)
     gc.disable()
     try:
         yield
+        # The next two collections would visit all new objects, only to move them to the oldest
+        # generation. These calls do that at once. But they would also release what the program has
+        # frozen, and at each `connect` they would hide its garbage from the young collections.
+        if was_enabled and len(sys.modules) > modules and not gc.get_freeze_count():
+            gc.freeze()
+            gc.unfreeze()
     finally:
         if was_enabled:
             gc.enable()
