@@ -1,5 +1,6 @@
 """Errors of commands: one line that says what to do, and the right exit code."""
 
+import io
 import json
 import os
 import subprocess
@@ -11,6 +12,7 @@ import pytest
 
 from cli.runner import invoke
 from quorumlog.cli import topic as topic_module
+from quorumlog.cli.output import take_any_text
 from support.hooked_cluster import HookedCluster
 
 
@@ -188,6 +190,48 @@ def test_output_is_escaped_for_a_terminal_without_utf_8(
     assert "\\u" not in "".join(helps)
     assert text == "\\u2026 \u00fc"
     assert json.loads(document) == ["\U0001f600"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("encoding", "shown"),
+    [("", b"\\xe9\\u20ac"), ("latin-1", b"\xe9\\u20ac")],
+    ids=["C", "latin-1"],
+)
+def test_records_with_accents_are_printed_in_any_locale(
+    encoding: str, shown: bytes, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    variables = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
+    for name, value in {**variables, "PYTHONIOENCODING": encoding}.items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setenv("QUORUMLOG_SERVER", f"file:{tmp_path / 'data'}?exclusive=1")
+    (tmp_path / "both.txt").write_bytes("é€\n".encode())
+    (tmp_path / "latin.txt").write_bytes("é\n".encode())
+    script = """
+from quorumlog.cli.main import run
+for command in (
+    "topic create t",
+    "produce t latin.txt --dry-run --json",
+    "produce t both.txt --dry-run",
+    "produce t both.txt",
+    "consume t --from earliest --count 1 --output raw",
+):
+    assert run(command.split()) == 0, command
+"""
+    outcome = run_python("-c", script, encoding="latin-1", cwd=tmp_path)
+    assert outcome.returncode == 0, outcome.stderr
+    _, document, *lines, raw = outcome.stdout.encode("latin-1").splitlines()
+    assert json.loads(document)["first_records"][0]["value"] == "é"
+    assert any(line.endswith(shown) for line in lines)
+    assert raw == "é€".encode()
+
+
+def test_the_bytes_of_an_argument_are_printed_as_they_were(monkeypatch: pytest.MonkeyPatch) -> None:
+    output = io.BytesIO()
+    monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(output, "ascii", "surrogateescape"))
+    take_any_text()
+    print("é".encode().decode("ascii", "surrogateescape") + "é\ud83d", flush=True)
+    assert output.getvalue() == b"\xc3\xa9\\xe9\\ud83d\n"
 
 
 @pytest.mark.long

@@ -1,5 +1,6 @@
 """Prints the output of commands: tables, JSON and errors."""
 
+import codecs
 import io
 import json
 import re
@@ -16,11 +17,32 @@ _MAX_PADDED_WIDTH: Final = 100
 
 _LINE_BREAK: Final = re.compile(r"[\t\r\n]\s*")
 
+_BYTES_OR_ESCAPES: Final = "quorumlog.bytes_or_escapes"
+_SAFE_HANDLERS: Final[Mapping[str | None, str]] = {
+    "strict": "backslashreplace",
+    "surrogatepass": "backslashreplace",
+    "surrogateescape": _BYTES_OR_ESCAPES,  # Python's choice in the C locale
+}
+"""For each error handler of a stream that can raise, one that cannot."""
+
 
 def take_any_text() -> None:
-    """Let stdout print escapes for characters that its encoding does not have, as stderr does."""
-    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
-        sys.stdout.reconfigure(errors="backslashreplace")
+    """Let stdout and stderr print escapes for characters that their encoding does not have."""
+    codecs.register_error(_BYTES_OR_ESCAPES, _bytes_or_escapes)
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper) and stream.errors in _SAFE_HANDLERS:
+            stream.reconfigure(errors=_SAFE_HANDLERS[stream.errors])
+
+
+def _bytes_or_escapes(error: UnicodeError) -> tuple[str | bytes, int]:
+    """Replace one character as ``surrogateescape`` does, or else with an escape. So a path from the
+    arguments is printed with the bytes that it had."""
+    if not isinstance(error, UnicodeEncodeError):
+        raise error
+    character = error.object[error.start]
+    is_byte = "\udc80" <= character <= "\udcff"
+    replacement = character.encode("ascii", "surrogateescape" if is_byte else "backslashreplace")
+    return (replacement if is_byte else replacement.decode()), error.start + 1
 
 
 def print_bytes(data: bytes) -> None:
@@ -40,13 +62,10 @@ def print_line(text: str) -> None:
 
 
 def print_json(value: object) -> None:
-    """Print a JSON document on one line of stdout."""
-    text = json.dumps(value, ensure_ascii=False)
-    try:
-        text.encode(sys.stdout.encoding or "utf-8")
-    except UnicodeEncodeError:
-        text = json.dumps(value)
-    print(escaped_json(text))
+    """Print a JSON document on one line of stdout. JSON must be UTF-8, so with another encoding of
+    stdout, all characters beyond ASCII are escaped."""
+    is_utf_8 = codecs.lookup(sys.stdout.encoding or "utf-8").name == "utf-8"
+    print(escaped_json(json.dumps(value, ensure_ascii=not is_utf_8)))
 
 
 def escaped_json(text: str) -> str:
