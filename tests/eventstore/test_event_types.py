@@ -267,8 +267,8 @@ def test_data_that_does_not_fit_its_class_is_named_without_its_contents() -> Non
 
 
 @dataclass
-class WithSet:
-    names: set[str] = field(default_factory=set)
+class WithPairs:
+    names: dict[tuple[int, int], str] = field(default_factory=dict)
 
 
 def test_what_cannot_be_registered_is_refused_at_once() -> None:
@@ -277,7 +277,7 @@ def test_what_cannot_be_registered_is_refused_at_once() -> None:
     for cls, name, message in (
         (Line, "other", "Line is registered already, for 'line added'"),
         (Order, "line added", "'line added' is registered already"),
-        (WithSet, "set", r"WithSet.names has the type set\[str\]"),
+        (WithPairs, "pairs", r"WithPairs.names has the type dict\[tuple"),
         (str, "text", "must be a dataclass"),
         (Order, "", "1 to 256 bytes"),
     ):

@@ -1,16 +1,19 @@
 """The data of stored events, which an older program may have written."""
 
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import Final, Literal
+from uuid import UUID
 from zlib import crc32
 
 from fuzz.target import Target, expect
 from quorumlog.errors import ProtocolError, UndecodableEvent
 from quorumlog.eventstore import EventTypes
 from quorumlog.eventstore.aggregates.snapshots import Anchor, FrozenState, Snapshot, SnapshotCodec
+from quorumlog.eventstore.durations import duration_text, parse_duration
 from quorumlog.eventstore.subjects import Subjects
+from quorumlog.read_back import Misfit
 
 
 @dataclass(frozen=True)
@@ -43,6 +46,40 @@ def _target(codec: str) -> Target:
     return Target(f"events-{codec}", check, (UndecodableEvent,), lambda: [e.value for e in stored])
 
 
+@dataclass(frozen=True)
+class _Plan:
+    tags: frozenset[int | str]
+    waits: dict[UUID | int, timedelta]
+    then: "_Plan | list[int] | str | None" = None
+
+
+def _union_target() -> Target:
+    types = EventTypes()
+    types.add(_Plan, "planned")
+    last = _Plan(frozenset([1, "a"]), {7: timedelta(-1, 2, 3)}, [1])
+    stored = [
+        types.encode(None, it)
+        for it in (last, _Plan(frozenset(), {UUID(int=1): timedelta()}, last))
+    ]
+
+    def check(data: bytes) -> None:
+        plan = types.decode(stored[0]._replace(value=data))
+        expect(types.decode(types.encode(None, plan)) == plan, "an event comes back")
+
+    return Target("events-unions", check, (UndecodableEvent,), lambda: [e.value for e in stored])
+
+
+def _check_duration(data: bytes) -> None:
+    try:
+        duration = parse_duration(data.decode("latin-1"))
+    except Misfit as error:
+        raise ProtocolError(str(error)) from error
+    expect(parse_duration(duration_text(duration)) == duration, "a duration comes back")
+
+
+_DURATIONS: Final = [b"PT0S", b"-P999999999D", b"P1Y2W3DT4H5M6.000007S", b"PT-8H-0,123456789S"]
+
+
 def _snapshot_target() -> Target:
     codec = SnapshotCodec([_Payment], Subjects(None))
     part = _Payment(Decimal("1.50"), datetime(2026, 1, 2, tzinfo=UTC), "cash", ["ü"])
@@ -64,4 +101,10 @@ def _snapshot_target() -> Target:
     )
 
 
-EVENT_TARGETS: Final = (_target("json"), _target("msgpack"), _snapshot_target())
+EVENT_TARGETS: Final = (
+    _target("json"),
+    _target("msgpack"),
+    _union_target(),
+    Target("durations", _check_duration, (ProtocolError,), lambda: _DURATIONS),
+    _snapshot_target(),
+)

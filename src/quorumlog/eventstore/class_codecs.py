@@ -75,7 +75,7 @@ def class_codec(cls: Any, name: str, codec: Codec[Any]) -> ClassCodec:
     if isinstance(cls, type) and is_dataclass(cls):
         from quorumlog.eventstore.dataclass_codec import dataclass_converter
 
-        to_plain, from_plain, is_exact = dataclass_converter(cls)
+        to_plain, from_plain, _, is_exact = dataclass_converter(cls)
         return ClassCodec(
             name,
             lambda data: codec.encode(to_plain(data)),

@@ -8,20 +8,25 @@ annotation                                    plain data
 ============================================  ==================================================
 str, int, float, bool, None, Any, Literal     the same
 datetime, date, time, UUID, Decimal           str
+timedelta                                     str in ISO 8601 (``durations.py``)
 bytes                                         str in Base64
 Enum                                          its value
 another dataclass                             dict
 list, tuple, Sequence                         list
-dict, Mapping with keys of type str           dict
+set, frozenset, Set                           sorted list
+dict, Mapping                                 dict. A key that is no str becomes its text in JSON
 X | None                                      None, or as X
+other unions                                  as the member of the value (``unions.py``)
 ============================================  ==================================================
 """
 
 import base64
-from collections.abc import Iterable, Mapping, Sequence
+import json
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from dataclasses import MISSING, fields, is_dataclass
-from datetime import date, datetime, time
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from types import FunctionType, MemberDescriptorType, NoneType, UnionType
@@ -44,17 +49,21 @@ from quorumlog.read_back import Misfit, cause_of
 from quorumlog.scalars import builtin
 from quorumlog.signal_handlers import reraise_interruption
 
+_SCALARS: Final = (str, int, float, bool, NoneType)
+
 
 class Converter(NamedTuple):
     """The two functions for one annotation. Both raise an exception if the data does not fit.
 
     Attributes:
+        plain_types: the types that ``to_plain`` returns. ``object`` stands for any.
         is_exact: whatever ``to_plain`` accepts is read back the same from JSON and MessagePack, so
             that an append need not try it.
     """
 
     to_plain: Convert
     from_plain: Convert
+    plain_types: tuple[type, ...]
     is_exact: bool = False
 
 
@@ -75,9 +84,9 @@ def _of_dataclass(cls: type, known: dict[type, Converter]) -> Converter:
     if cls in known:
         # It contains itself. Its functions are complete before they are called.
         return Converter(
-            lambda value: known[cls].to_plain(value), lambda v: known[cls].from_plain(v)
+            lambda value: known[cls].to_plain(value), lambda v: known[cls].from_plain(v), (dict,)
         )
-    known[cls] = Converter(_same, _same)  # a placeholder, which ends the recursion
+    known[cls] = Converter(_same, _same, (dict,))  # a placeholder, which ends the recursion
     hints = get_type_hints(cls)
     parts = [
         (each, _of(hints[each.name], f"{cls.__name__}.{each.name}", known)) for each in fields(cls)
@@ -128,7 +137,7 @@ def _of_dataclass(cls: type, known: dict[type, Converter]) -> Converter:
         return instance
 
     is_exact = _only_stores_fields(cls) and all(part.is_exact for _, part in parts)
-    known[cls] = Converter(to_plain, from_plain, is_exact)
+    known[cls] = Converter(to_plain, from_plain, (dict,), is_exact)
     return known[cls]
 
 
@@ -218,22 +227,24 @@ def _datetime_text(value: Any) -> str:
 
 
 _SIMPLE: Final[dict[Any, Converter]] = {
-    Any: Converter(_same, _same),
-    object: Converter(_same, _same),
-    float: Converter(_exact_float, _float, True),
+    Any: Converter(_same, _same, (object,)),
+    object: Converter(_same, _same, (object,)),
+    float: Converter(_exact_float, _float, (float,), True),
     **{
-        each: Converter(_checked(each), _checked(each), True) for each in (str, int, bool, NoneType)
+        each: Converter(_checked(each), _checked(each), (each,), True)
+        for each in (str, int, bool, NoneType)
     },
     **{
-        each: Converter(_to_text(each, each.isoformat), each.fromisoformat, True)
+        each: Converter(_to_text(each, each.isoformat), each.fromisoformat, (str,), True)
         for each in (date, time)
     },
-    datetime: Converter(_datetime_text, datetime.fromisoformat, True),
-    UUID: Converter(_to_text(UUID, str), UUID, True),
-    Decimal: Converter(_to_text(Decimal, str), Decimal, True),
+    datetime: Converter(_datetime_text, datetime.fromisoformat, (str,), True),
+    UUID: Converter(_to_text(UUID, str), UUID, (str,), True),
+    Decimal: Converter(_to_text(Decimal, str), Decimal, (str,), True),
     bytes: Converter(
         _to_text(bytes, lambda value: base64.b64encode(value).decode()),
         lambda plain: base64.b64decode(plain, validate=True),
+        (str,),
         True,
     ),
 }
@@ -245,33 +256,79 @@ def _of(hint: Any, where: str, known: dict[type, Converter]) -> Converter:
         return _SIMPLE[hint]
     if isinstance(hint, NewType):
         return _of(hint.__supertype__, where, known)
+    if hint is timedelta:
+        # Imported here, as `unions` is, because most classes do not need it.
+        from quorumlog.eventstore.durations import duration_text, parse_duration
+
+        return Converter(duration_text, parse_duration, (str,), True)
     if isinstance(hint, type) and get_origin(hint) is None:
         if is_dataclass(hint):
             return _of_dataclass(hint, known)
         if issubclass(hint, Enum):
-            # With `_missing_`, a class finds members for other values than its own.
-            has_hook = any("_missing_" in vars(base) for base in hint.__mro__ if base is not Enum)
-            is_exact = not has_hook and _are_plain(each.value for each in hint)
-            return Converter(lambda value: hint(value).value, hint, is_exact)
+            return _of_enum(hint)
     origin, arguments = get_origin(hint) or hint, get_args(hint)
     if origin is Literal:
-        return Converter(_one_of(arguments), _one_of(arguments), _are_plain(arguments))
-    if origin in (Union, UnionType) and len(arguments) == 2 and NoneType in arguments:
-        return _optional(
-            _of(next(each for each in arguments if each is not NoneType), where, known)
-        )
+        check = _one_of(arguments)
+        return Converter(check, check, _types_of(arguments), _are_plain(arguments))
+    if origin in (Union, UnionType):
+        return _of_union(arguments, where, known)
+    if origin in (set, frozenset, AbstractSet):
+        item = _of(arguments[0] if arguments else Any, where, known)
+        return _set(set if origin is set else frozenset, item)
     if origin in (list, Sequence):
         return _sequence(list, _of(arguments[0] if arguments else Any, where, known))
     if origin is tuple and len(arguments) == 2 and arguments[1] is Ellipsis:
         return _sequence(tuple, _of(arguments[0], where, known))
     if origin is tuple and arguments:
         return _fixed_tuple([_of(each, where, known) for each in arguments])
-    if origin in (dict, Mapping) and (not arguments or arguments[0] is str):
-        return _mapping(_of(arguments[1] if arguments else Any, where, known))
+    if origin in (dict, Mapping):
+        key_hint, value_hint = arguments or (str, Any)
+        if key_hint in (str, Any):
+            return _mapping(_of(value_hint, where, known))
+        key = _of(key_hint, where, known)
+        if all(each in _SCALARS for each in key.plain_types):
+            return _mapping_with_keys(key, _of(value_hint, where, known))
     raise ConfigError(
         f"{where} has the type {hint}, which dataclasses of events cannot have: use another "
         "type, or a pydantic model"
     )
+
+
+def _of_enum(cls: type[Enum]) -> Converter:
+    values = [each.value for each in cls.__members__.values()]
+    # With `_missing_`, a class finds members for other values than its own.
+    has_hook = any("_missing_" in vars(base) for base in cls.__mro__ if base is not Enum)
+    is_exact = not has_hook and _are_plain(values)
+    return Converter(lambda value: cls(value).value, cls, _types_of(values), is_exact)
+
+
+def _of_union(hints: Sequence[Any], where: str, known: dict[type, Converter]) -> Converter:
+    if len(hints) == 2 and NoneType in hints:
+        return _optional(_of(next(each for each in hints if each is not NoneType), where, known))
+    from quorumlog.eventstore.unions import Member, UnionConverter
+
+    parts = {hint: _of(hint, where, known) for hint in _members_of(hints)}
+    union = UnionConverter(
+        [Member(hint, it.to_plain, it.from_plain, it.plain_types) for hint, it in parts.items()]
+    )
+    plain_types = tuple(each for part in parts.values() for each in part.plain_types)
+    is_exact = all(part.is_exact for part in parts.values())
+    return Converter(union.to_plain, union.from_plain, plain_types, is_exact)
+
+
+def _members_of(hints: Sequence[Any]) -> Iterator[Any]:
+    """The members of a union, each ``NewType`` replaced with what it stands for."""
+    for hint in hints:
+        if isinstance(hint, NewType):
+            yield from _members_of([hint.__supertype__])
+        elif get_origin(hint) in (Union, UnionType):
+            yield from _members_of(get_args(hint))
+        else:
+            yield hint
+
+
+def _types_of(values: Iterable[Any]) -> tuple[type, ...]:
+    return tuple({*map(type, values)})
 
 
 def _are_plain(values: Iterable[Any]) -> bool:
@@ -291,6 +348,7 @@ def _optional(part: Converter) -> Converter:
     return Converter(
         lambda value: None if value is None else part.to_plain(value),
         lambda plain: None if plain is None else part.from_plain(plain),
+        (*part.plain_types, NoneType),
         part.is_exact,
     )
 
@@ -299,6 +357,7 @@ def _sequence(cls: type, part: Converter) -> Converter:
     return Converter(
         lambda value: [part.to_plain(each) for each in _items(value)],
         lambda plain: cls([part.from_plain(each) for each in _items(plain)]),
+        (list,),
         part.is_exact,
     )
 
@@ -311,6 +370,7 @@ def _fixed_tuple(parts: Sequence[Converter]) -> Converter:
         lambda plain: tuple(
             part.from_plain(each) for part, each in zip(parts, _items(plain), strict=True)
         ),
+        (list,),
         all(part.is_exact for part in parts),
     )
 
@@ -322,10 +382,85 @@ def _items(value: Any) -> Sequence[Any]:
     raise Misfit("not a list or tuple")
 
 
+def _set(cls: type, part: Converter) -> Converter:
+    def from_plain(plain: Any) -> Any:
+        items = [part.from_plain(each) for each in _items(plain)]
+        try:
+            return cls(items)
+        except TypeError as error:
+            raise Misfit("its items are not hashable when they are read") from error
+
+    def to_plain(value: Any) -> list[Any]:
+        if not isinstance(value, AbstractSet):
+            raise Misfit("not a set")
+        # The order of a set differs between processes.
+        plain = sorted(map(part.to_plain, value), key=_sort_key)
+        if len(from_plain(plain)) != len(value):
+            raise Misfit("two items would be read back as one")
+        return plain
+
+    return Converter(to_plain, from_plain, (list,), part.is_exact)
+
+
+def _sort_key(plain: Any) -> tuple[Any, ...]:
+    """Order any plain data: first by its type, and then by its value."""
+    name = type(plain).__name__
+    if type(plain) in (list, tuple):
+        return name, [*map(_sort_key, plain)]
+    if type(plain) is dict:
+        return name, [*map(_sort_key, plain.items())]
+    if type(plain) is float and plain != plain:
+        return ("nan",)
+    return name, plain if type(plain) in (str, int, float) else repr(plain)
+
+
 def _mapping(part: Converter) -> Converter:
     check_key = _checked(str)
     return Converter(
         lambda value: {check_key(name): part.to_plain(each) for name, each in value.items()},
         lambda plain: {name: part.from_plain(each) for name, each in plain.items()},
+        (dict,),
         part.is_exact,
     )
+
+
+def _mapping_with_keys(key: Converter, part: Converter) -> Converter:
+    """As :func:`_mapping`, for keys of other types than str, which JSON does not have."""
+
+    def name_of(value: Any) -> str:
+        plain = key.to_plain(value)
+        name = plain if type(plain) is str else json.dumps(plain)
+        if type(_plain_key(name, key.plain_types)) is not type(plain):
+            raise Misfit("a key would be read back with another type")
+        return name
+
+    def key_of(name: Any) -> Any:
+        return key.from_plain(_plain_key(name, key.plain_types))
+
+    def to_plain(value: Any) -> dict[str, Any]:
+        plain = {name_of(each): part.to_plain(item) for each, item in value.items()}
+        if len({*map(key_of, plain)}) != len(value):
+            raise Misfit("two keys would be read back as one")
+        return plain
+
+    return Converter(
+        to_plain,
+        lambda plain: {key_of(name): part.from_plain(each) for name, each in plain.items()},
+        (dict,),
+        key.is_exact and part.is_exact,
+    )
+
+
+def _plain_key(name: Any, plain_types: tuple[type, ...]) -> Any:
+    """Return the number, bool or None that the key ``name`` stands for, or else ``name``."""
+    # The function of an upgrade, or MessagePack from another writer, may have the number itself.
+    if type(name) is not str or all(each is str for each in plain_types):
+        return name
+    try:
+        plain = json.loads(name)
+    except ValueError:
+        return name
+    if str not in plain_types:
+        return plain
+    is_other = type(plain) is not str and type(plain) in plain_types and json.dumps(plain) == name
+    return plain if is_other else name
