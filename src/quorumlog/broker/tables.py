@@ -27,6 +27,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from quorumlog.broker.metadata.events import Change, PartitionAdded, TopicChanged, TopicRemoved
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state import delivery_checkpoint
 from quorumlog.broker.partition.leader import Lead, LedPartition
@@ -144,7 +145,14 @@ class NodeTables:
         self._coordinate: Coordinate | None = None
         self._expiry: asyncio.Task[None] | None = None
         self._expiry_after_s = 0
-        known_metadata.on_change(lambda change: self._loop.trigger())
+        self._have_topics_changed = False
+        known_metadata.on_change(self._metadata_changed)
+
+    def _metadata_changed(self, change: Change) -> None:
+        self._have_topics_changed |= isinstance(
+            change, TopicChanged | TopicRemoved | PartitionAdded
+        )
+        self._loop.trigger()
 
     async def run(
         self,
@@ -204,6 +212,7 @@ class NodeTables:
     async def reconcile(self) -> float | None:
         """Start and stop servers to match the open replicas, and delete sealed tables. Returns the
         seconds until the next call, or None if only a change of the metadata needs one."""
+        self._announce_topics()
         names = self.names()
         for group, known in list(self._open.items()):
             if self._host.replicas.get(group) is not known.log.replica:
@@ -219,6 +228,15 @@ class NodeTables:
                 except Unavailable:
                     next_s = _OPEN_RETRY_S
         return next_s
+
+    def _announce_topics(self) -> None:
+        """Wake the groups and queues with members, which may read a topic that has changed."""
+        if self._have_topics_changed:
+            self._have_topics_changed = False
+            for known in self._open.values():
+                replica = known.server.replica
+                if replica.term and replica.state.leases:
+                    replica.wake_duties()
 
     def _follow_expiry_setting(self) -> None:
         after_s = self._known_metadata.settings.expire_groups_after_s
@@ -320,6 +338,8 @@ class NodeTables:
             queue = QueueServer(name, server.replica, server.first_token, self, self._clock)
             self._queues[server] = queue
             duties.append(queue.run())
+        if len(duties) > 1:
+            log.watch(server.replica.wake_duties)
         self._open[partition.group] = _Open(log, server, [*map(tasks.create_task, duties)])
         return server
 
@@ -345,6 +365,7 @@ class NodeTables:
 
     def _close(self, group: RaftGroupId) -> None:
         known = self._open.pop(group)
+        known.log.unwatch()
         self._deleting.discard(group)
         self._queues.pop(known.server, None)
         self._arrivals.pop(known.server, None)

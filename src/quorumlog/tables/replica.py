@@ -68,6 +68,7 @@ class TableReplica:
         self._on_change = on_change
         self._uncommitted: deque[tuple[Changes, asyncio.Future[Any]]] = deque()
         """The appended batches that may not be committed, oldest first, each with its outcome."""
+        self._duties: list[asyncio.Event] = []
         self._clear()
 
     def _clear(self) -> None:
@@ -99,6 +100,16 @@ class TableReplica:
         if self.term or self._last_missing < 0:
             return True
         return self._last_missing < self.log.compacted_to <= self.state.end
+
+    def add_duty(self) -> asyncio.Event:
+        """Return an event that :meth:`wake_duties` sets. A *duty* is a task that acts on the state
+        without a request, such as that of a queue's leader."""
+        self._duties.append(asyncio.Event())
+        return self._duties[-1]
+
+    def wake_duties(self) -> None:
+        for woken in self._duties:
+            woken.set()
 
     # -- following -----------------------------------------------------------------------------
 
@@ -189,6 +200,7 @@ class TableReplica:
         while self._uncommitted:
             newest, _ = self._uncommitted.pop()
             newest.undo()
+        self.wake_duties()
         self._on_change()
 
     def new_changes(self) -> Changes:

@@ -105,6 +105,21 @@ async def test_a_waiting_consumer_lets_the_node_sleep_and_gets_the_next_record()
 
 
 @simulated
+async def test_the_partitions_of_an_idle_queue_cost_nothing():
+    counts = []
+    for partitions in (1, 10):
+        async with node_and_client() as (_, client):
+            await client.create_topic("t", partitions=partitions)
+            async with client.queue("t", "q") as queue:
+                waiting = asyncio.create_task(queue.get())
+                await asyncio.sleep(20)
+                counts.append(len(await callbacks_within(20)))
+                await client.append_at("t", partitions - 1, 0, [b"a"])
+                await asyncio.wait_for(waiting, 0.1)
+    assert counts[1] <= counts[0] + 10
+
+
+@simulated
 async def test_an_idle_node_deletes_records_when_they_are_due():
     async with node_and_client() as (node, client):
         await client.create_topic("t", retention_ms=1_000_000)

@@ -30,7 +30,7 @@ from quorumlog.tables.clock import deadline_ms
 from quorumlog.tables.replica import TableReplica
 from quorumlog.tables.state import TableState
 
-_LAYOUT_CHECK_S: Final = 1.0
+_LONGEST_REST_S: Final = 1.0
 _REST_PER_KEY_S: Final = 0.0002
 """Each step looks at all keys, and then rests for about ten times as long. So in a large group one
 step covers the changes of many members, and the node has time to renew their leases."""
@@ -83,12 +83,10 @@ class Assignor:
     async def run(self) -> None:
         await control(self._table, self._replica, self._step)
 
-    async def _step(self) -> float | None:
+    async def _step(self) -> None:
         """Append the next writes, if the keys or the topics have changed.
 
-        Returns the seconds until the next step. None: only a change of the table needs one. While
-        members have leases, the step is repeated, because a topic can get more partitions without
-        a change of the table. A *layout* is the identity of a topic and its number of partitions.
+        A *layout* is the identity of a topic and its number of partitions.
         """
         replica = self._replica
         state = replica.state
@@ -110,8 +108,7 @@ class Assignor:
                 changes.write(key.encode(), value, expires_at_ms=expires_at_ms)
             replica.append(changes)
             self._settled = None if writes else (replica.courier, state.keys.version, layouts)
-            await asyncio.sleep(min(state.keys.count() * _REST_PER_KEY_S, _LAYOUT_CHECK_S))
-        return _LAYOUT_CHECK_S if state.leases else None
+            await asyncio.sleep(min(state.keys.count() * _REST_PER_KEY_S, _LONGEST_REST_S))
 
     def _layouts(self) -> dict[str, Layout]:
         found = {topic: self._topics.layout(topic) for topic in self._subscribed}

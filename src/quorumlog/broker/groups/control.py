@@ -10,20 +10,19 @@ share, the keys of each group begin with its *scope*.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 from typing import Final
 
 from quorumlog.errors import Closed, InvariantViolation, QuorumlogError, Unavailable
 from quorumlog.protocol import group_keys as keys
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
-from quorumlog.tables.ports import LONGEST_WAIT_S
 from quorumlog.tables.replica import TableReplica
 from quorumlog.tables.rows import Row
 from quorumlog.tables.state import TableState
 
 _log = get_logger(__name__)
 
-_IDLE_S: Final = 30.0
 POLL_S: Final = 0.1
 _REST_S: Final = 0.02
 """Between two steps, so that one step covers many changes of a busy table."""
@@ -37,31 +36,29 @@ async def control(
     replica: TableReplica,
     step: Callable[[], Awaitable[float | None]],
     follow: Callable[[], None] = lambda: None,
-    may_have_work: Callable[[TableReplica], bool] | None = None,
 ) -> None:
-    """Call ``step`` while ``replica`` leads, and ``follow`` otherwise, until its log is closed.
+    """Call ``step`` while ``replica`` leads, and ``follow`` otherwise, until this is cancelled.
 
-    ``step`` returns the time after which it is due again, unless the table changes before.
-    None: nothing is due until it changes. ``may_have_work`` tells at a follower whether a new
-    leader would have something to do. The default is for groups and queues.
+    ``step`` returns the time after which it is due again, unless the duties of the table are woken
+    before. None: nothing is due until then. ``broker/tables.py`` wakes them when the table, its
+    leader or a topic has changed, so an idle duty needs no timer.
     """
-    may_have_work = may_have_work or _may_have_work
     log = replica.log
     warnings = RateLimit(_WARNING_INTERVAL_S)
+    woken = replica.add_duty()
     while True:
         try:
-            # Read before the step, so that a change during the step ends the wait below.
-            end = log.end
+            # Cleared before the step, so that a change during the step ends the wait below.
+            woken.clear()
             # This node leads, and its state has caught up with the log.
             if log.term and replica.advance() and replica.term:
                 due_s = await step()
-                if due_s is None:
-                    due_s = LONGEST_WAIT_S if log.is_alone else _IDLE_S
             else:
                 follow()
-                # An election does not wake this task, so it polls if a new leader would have work.
-                due_s = POLL_S if log.term or may_have_work(replica) else _IDLE_S
-            await log.wait_above(end, due_s)
+                due_s = POLL_S if log.term else None
+            with suppress(TimeoutError):
+                async with asyncio.timeout(due_s):
+                    await woken.wait()
             await asyncio.sleep(_REST_S)
         except Closed:
             return
@@ -72,12 +69,6 @@ async def control(
             if not isinstance(error, Unavailable) and warnings.allows(now_s):
                 _log.warning("group_stalled", table=table, error=str(error))
             await asyncio.sleep(_RETRY_S)
-
-
-def _may_have_work(replica: TableReplica) -> bool:
-    """Whether the table has unread changes, members, or dead letters that wait."""
-    state = replica.state
-    return bool(state.end < replica.log.end or state.leases or any(rows_of(state, keys.DEAD, 1)))
 
 
 def rows_of(state: TableState, prefix: str, limit: int = 1 << 62) -> Iterator[tuple[str, Row]]:

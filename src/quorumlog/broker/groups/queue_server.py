@@ -29,6 +29,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
+from math import inf
 from typing import Final, TypeVar
 
 from quorumlog.broker.groups.control import POLL_S, control, rows_of, value_of
@@ -79,6 +80,8 @@ _FIRST_READ_S: Final = 0.2
 """The longest wait for the first reads of all lanes, before a queue delivers."""
 _UNREADABLE_MS: Final = 5000
 """The delay of a record whose content cannot be read now."""
+_CLOCK_CHECK_S: Final = 1.0
+"""The longest wait of a queue with delayed records, because the wall clock can jump."""
 _WARNING_INTERVAL_S: Final = 60.0
 
 
@@ -106,6 +109,14 @@ class _Open:
         """Wake the request that has waited longest. When it has its records, it wakes the next."""
         if self.waiters and self.state.has_work:
             next(iter(self.waiters)).set()
+
+    @property
+    def needs_polling(self) -> bool:
+        """Whether records wait for something that wakes no duty. A woken request may not be allowed
+        to take them, so that another one is next. And a limit can rise with the feature level."""
+        state = self.state
+        is_blocked = any(lane.is_reported for lane in state.lanes.values())
+        return is_blocked or (bool(self.waiters) and state.has_work)
 
     def close(self) -> None:
         for task in self.tasks:
@@ -430,9 +441,19 @@ class QueueServer:
         for source in sorted(ends, key=self._last_moved):
             for _ in state.add_lane(replica.state, source):
                 await asyncio.sleep(0)  # other tasks run between two steps
+
+        def on_read() -> None:
+            queue.wake()
+            replica.wake_duties()  # the lane may be at a limit now, which the next step reports
+
         for source, end in ends.items():
             reader = LaneReader(
-                state.lanes[source], self._topics, end, queue.wake, self._positions.check
+                state.lanes[source],
+                self._topics,
+                end,
+                on_read,
+                self._positions.check,
+                is_alone=replica.log.is_alone,
             )
             queue.readers.append(reader)
             queue.tasks.append(tasks.create_task(reader.run()))
@@ -443,6 +464,7 @@ class QueueServer:
         state.pass_time(replica.now_ms(), self._clock.wall_ms())
         queue.loading = None
         queue.wake()
+        replica.wake_duties()  # the steps have skipped this queue
 
     def _last_moved(self, source: Source) -> int:
         """Where in the table's log the position of ``source`` was last written; 0: never."""
@@ -483,14 +505,14 @@ class QueueServer:
     async def _step(self) -> float | None:
         """Take back the records of lost consumers, and offer those whose time has come.
 
-        ``control`` calls this while this node leads, also after each change of the table. Returns
-        the seconds until the next step is due, or None if only a change makes it due.
+        ``control`` calls this while this node leads, after each change of the table or of a topic.
+        Returns the seconds until the next step is due, or None if only a change makes it due.
         """
         replica = self._replica
         if not replica.state.leases:
             self._close_all()
             return None
-        due_s = POLL_S
+        due_s = inf
         for topic in list(self._open):
             # The topic may have been dropped, so only the call of a consumer opens it again.
             is_reset = self._open[topic].reset != self._last_reset()
@@ -508,7 +530,9 @@ class QueueServer:
             for reader in queue.readers:
                 reader.wake()
             queue.wake()
-        return due_s
+            if queue.needs_polling:
+                due_s = min(due_s, POLL_S)
+        return None if due_s == inf else min(due_s, _CLOCK_CHECK_S)
 
     def _take_back(self, state: QueueState, changes: Changes) -> None:
         """Release some records whose consumers' leases have ended. That counts as an attempt."""

@@ -50,6 +50,9 @@ _RECORDS_PER_TURN: Final = 1000
 _REREAD_BYTES: Final = 8 * 1024
 """Small batches are read again together, because their records are often due together."""
 _WAIT_S: Final = 2.0
+"""A fetch waits this long for records, and the next one looks for the leader again."""
+_WAIT_ALONE_S: Final = 600.0
+"""The same on a node without a network, where no other leader can have the records."""
 _RETRY_S: Final = 0.2
 _WARNING_INTERVAL_S: Final = 10.0
 _PREFIX: Final = b"quorumlog-del"
@@ -67,6 +70,8 @@ class LaneReader:
         end: Callable[[], int] | None,
         on_read: Callable[[], None],
         on_beyond_end: Callable[[Source, int], Awaitable[None]],
+        *,
+        is_alone: bool,
     ) -> None:
         """``end`` is for dead letters: it returns the offset up to which they are redriven.
         ``on_read`` is called after ``lane.fresh`` has grown.
@@ -82,6 +87,7 @@ class LaneReader:
         self._end = end
         self._on_read = on_read
         self._on_beyond_end = on_beyond_end
+        self._wait_s = _WAIT_ALONE_S if is_alone else _WAIT_S
         self._offset = lane.position
         """The next offset to read."""
         self._ahead = _AHEAD_RECORDS
@@ -106,7 +112,7 @@ class LaneReader:
                 self._may_read.clear()
                 await self._may_read.wait()
             try:
-                wait_s = _WAIT_S if self.has_begun.is_set() else 0.0
+                wait_s = self._wait_s if self.has_begun.is_set() else 0.0
                 await self._accept(await self._fetch(wait_s))
                 self.has_begun.set()
             except InvariantViolation:

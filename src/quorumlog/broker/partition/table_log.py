@@ -38,6 +38,24 @@ class PartitionTableLog:
         self._partition = partition
         self._seal = seal_checkpoint(cluster_id)
         self._report_damage = report_damage
+        self._on_change: Callable[[], None] = lambda: None
+        self._was_leader = self.replica.core.leadership is not None
+
+    def watch(self, on_change: Callable[[], None]) -> None:
+        """Call ``on_change`` at each commit while this replica leads, and when it ceases to lead.
+        The first commit of a term is that of its no-op. ``on_change`` may only wake tasks."""
+        self._on_change = on_change
+        self._partition.machine.watchers.add(self._changed)
+
+    def unwatch(self) -> None:
+        self._partition.machine.watchers.discard(self._changed)
+
+    def _changed(self) -> None:
+        self._partition.machine.watchers.add(self._changed)
+        is_leader = self.replica.core.leadership is not None
+        if is_leader or self._was_leader:
+            self._on_change()
+        self._was_leader = is_leader
 
     @property
     def end(self) -> int:

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorumlog.broker.groups.control import control, rows_of
+from quorumlog.broker.groups.control import control
 from quorumlog.broker.transactions import rules
 from quorumlog.broker.transactions.deliveries import Send
 from quorumlog.broker.transactions.led_table import LedTable
@@ -26,7 +26,7 @@ from quorumlog.broker.transactions.rules import (
     TransactionRefused,
 )
 from quorumlog.protocol.names import KAFKA_TRANSACTIONS
-from quorumlog.protocol.transaction_keys import ENDING, ONGOING, OPEN, Entry, Producer, Target
+from quorumlog.protocol.transaction_keys import ONGOING, Entry, Producer, Target
 from quorumlog.runtime.logger import get_logger
 from quorumlog.tables.replica import TableReplica
 
@@ -231,7 +231,7 @@ class Coordinator:
 
     async def run(self) -> None:
         try:
-            await control(KAFKA_TRANSACTIONS, self.replica, self._step, self._follow, _has_work)
+            await control(KAFKA_TRANSACTIONS, self.replica, self._step, self._follow)
         finally:
             self._follow()
 
@@ -267,13 +267,6 @@ class Coordinator:
                 timeout_ms=entry.timeout_ms,
             )
         return 0.0
-
-
-def _has_work(replica: TableReplica) -> bool:
-    """Whether a new leader would have unfinished transactions, or rows that may show some."""
-    state = replica.state
-    is_behind = state.end < replica.log.end
-    return is_behind or any(rows_of(state, OPEN, 1)) or any(rows_of(state, ENDING, 1))
 
 
 def _busy() -> TransactionRefused:
