@@ -3,5 +3,5 @@ on.
 
 It is derived from the log, and can be built again from it. In reading order: ``versions``,
 ``store`` with ``sqlite_store`` and ``buffered_store``, ``index``, then ``appends`` for writers and
-``reading`` for readers.
+``reading`` for readers. ``building`` is for restores.
 """

@@ -157,6 +157,14 @@ class KeyIndex:
         return self._covered.last_index
 
     @property
+    def missing_records(self) -> int:
+        """About how many records of the log are not in the index yet."""
+        offset = 0
+        if len(self._covered.identity) == _IDENTITY.size:
+            _, offset, _ = _IDENTITY.unpack(self._covered.identity)
+        return self._log.end_offset - max(offset, self._log.start_offset)
+
+    @property
     def start_offset(self) -> Offset:
         return self._start.start_offset
 

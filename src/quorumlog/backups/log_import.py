@@ -42,7 +42,7 @@ from quorumlog.log.backup.log_copy import LogCopy
 from quorumlog.log.config import FSYNC_NEVER, LogConfig
 from quorumlog.log.format.batch import BatchHeader, Draft, Kind
 from quorumlog.log.format.transaction_end import is_transaction_end
-from quorumlog.log.key_index.versions import versions_of
+from quorumlog.log.key_index.building import has_versions
 from quorumlog.log.log import Log
 from quorumlog.log.ownership import check_not_owned
 from quorumlog.log.segments.mark import MarkPages
@@ -60,7 +60,6 @@ if TYPE_CHECKING:
     from quorumlog.log.segments.key_ring import KeyRing
 
 _SCRATCH: Final = "copy"
-_READ_BYTES: Final = 64 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,6 +177,7 @@ class _Import:
         begin = LogOrigin(Index(2), Offset(0), EMBEDDED_TERM, self._clock.wall_ms(), Offset(0))
         cluster = self._cluster
         cluster.finish(metadata, begin)
+        cluster.build_key_indexes()
         return ImportedLogs(
             cluster.node_id,
             cluster.cluster_id,
@@ -255,7 +255,7 @@ class _Import:
             with closing(self._open(path)) as log:
                 is_foreign = any(_is_of_a_cluster(log, it) for it in log.headers(log.start_index))
                 # Backups of a log do not contain its index.
-                has_index = has_index_file or _has_versions(log)
+                has_index = has_index_file or has_versions(log)
                 compaction = _compaction_of(log) if is_table else NOT_COMPACTED
             if copied.start_offset:
                 uploads = find_uploads(disk, path, self._keys)
@@ -267,7 +267,7 @@ class _Import:
             # On a full disk, SQLite leaves a part of a closed index in its write-ahead log.
             is_index_whole = has_index_file and not disk.exists(f"{source}/{KEY_INDEX_NAME}-wal")
             if is_index_whole and not is_foreign and _is_closed(disk, source):
-                # The node would need minutes to build it. It does so if the copy is damaged.
+                # Building it takes minutes. That still happens if the copy is damaged.
                 index = SqliteKeyStores(f"{self._data_dir}/{KEY_INDEXES}").path_of(group)
                 index.parent.mkdir(exist_ok=True)
                 shutil.copyfile(f"{source}/{KEY_INDEX_NAME}", index)
@@ -299,17 +299,6 @@ def _is_of_a_cluster(log: Log, header: BatchHeader) -> bool:
         or header.producer_id != 0
         or header.kind in (Kind.NOOP, Kind.CONFIG)
     )
-
-
-def _has_versions(log: Log) -> bool:
-    """Whether the newest batch of records has the versions of their keys."""
-    index = log.next_index
-    while batches := log.batches_before(index, _READ_BYTES):
-        for batch in reversed(batches):
-            if batch.header.kind is Kind.RECORDS:
-                return bool(versions_of(batch)[1])
-        index = batches[0].header.index
-    return False
 
 
 def _compaction_of(log: Log) -> CompactionState:

@@ -9,10 +9,13 @@ The node then starts like any other: it registers its name and address, and more
 The feature level is the newest one, unless the caller sets ``level``.
 """
 
+import os
 from collections.abc import Iterable, Sequence
+from contextlib import closing
 from dataclasses import replace
 from hashlib import sha256
 
+from quorumlog.backups.uploads import find_uploads
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
 from quorumlog.broker.metadata.capacity import PartitionCapacity, descriptors_of
 from quorumlog.broker.metadata.growth import count_machines, with_target
@@ -24,8 +27,11 @@ from quorumlog.broker.metadata.model import (
     PartitionInfo,
     Topic,
 )
+from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
 from quorumlog.log.config import LogConfig
 from quorumlog.log.hard_state import HardState, HardStateFile
+from quorumlog.log.key_index.building import build_key_index
+from quorumlog.log.log import Log
 from quorumlog.log.opening.install import create_first_segment
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, save_snapshot
 from quorumlog.node.identity import Identity, IdentityFile, Seat, random_id
@@ -46,7 +52,8 @@ class NewCluster:
     """The data directory of a first node of a new cluster, while it is written.
 
     Create the log of each partition in :meth:`path_of` its Raft group, and call :meth:`save_term`
-    for it. Then call :meth:`finish`. All calls block.
+    for it. Then call :meth:`finish`, and :meth:`build_key_indexes` when the logs are final. All
+    calls block.
     """
 
     def __init__(
@@ -71,6 +78,7 @@ class NewCluster:
         self._clock = clock
         self._config = config
         self._data_dir = data_dir
+        self._topics: Sequence[Topic] = ()
 
     def path_of(self, group: RaftGroupId) -> str:
         return f"{self._data_dir}/{GROUPS_NAME}/{group}"
@@ -154,6 +162,27 @@ class NewCluster:
         )
         IdentityFile(disk, self._data_dir).save(identity)
         _warn_of_open_files(contents.topics)
+        self._topics = contents.topics
+
+    def build_key_indexes(self) -> None:
+        """Build the key indexes of this node's partitions, so that it serves them at its start."""
+        if not os.path.isdir(self._data_dir):
+            return  # the disk is simulated, and SQLite needs real files
+        for topic in self._topics:
+            for partition in topic.partitions:
+                if topic.config.key_index and self._disk.exists(self.path_of(partition.group)):
+                    self._build_key_index(partition.group)
+
+    def _build_key_index(self, group: RaftGroupId) -> None:
+        disk, directory = self._disk, self.path_of(group)
+        with closing(Log.open(disk, directory, self._config, self._clock, is_complete=True)) as log:
+            if log.start_index > 1:
+                uploads = find_uploads(disk, directory, self._config.keys)
+                if uploads.left_out(directory, log.start_offset, had_bucket=True):
+                    return  # the index covers the records in the bucket too, which the node reads
+            path = SqliteKeyStores(f"{self._data_dir}/{KEY_INDEXES}").path_of(group)
+            disk.make_directory(str(path.parent))
+            build_key_index(log, str(path))
 
     def _copy_of_directory(
         self, contents: metadata_snapshot.Contents, original: NodeInfo

@@ -4,7 +4,7 @@
 2. It copies the newest copy of each partition's log.
 3. It shortens the logs until they agree with each other (:mod:`.repair`).
 4. It *takes over* each Raft group: it appends the new members, and what the repair requires.
-5. It writes the metadata and the identity of the node, and gives the directory its name.
+5. It writes the metadata, the identity and the key indexes, and gives the directory its name.
 
 Two other commands present their logs as backups of nodes, and then use these steps too:
 ``quorumlog cluster recover``, which rebuilds a cluster from one surviving node, calls
@@ -291,6 +291,8 @@ class _Restore:
             restored, went_back = self.write(
                 cluster, metadata, end, keep_all=keep_all, removed=removed
             )
+            if not self._links:  # a survivor keeps its key indexes
+                cluster.build_key_indexes()
             destination.finish()
         warn_of(self._left_out)
         if self._notes or self._left_out:

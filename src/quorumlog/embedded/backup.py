@@ -10,22 +10,24 @@
 
 import os
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files, key_ring
-from quorumlog.errors import KeyMissing
+from quorumlog.errors import KeyMissing, QuorumlogError
 from quorumlog.log.backup.destination import read_manifest
 from quorumlog.log.backup.kinds import BackupKind, check_restorable
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.backup.log_backup import KIND, back_up_log, restore_log
 from quorumlog.log.backup.log_copy import CopiedLog
 from quorumlog.log.config import LogConfig
+from quorumlog.log.key_index.building import build_key_index, has_versions
 from quorumlog.log.log import Log
 from quorumlog.log.ownership import node_of, node_through_links
+from quorumlog.log.segments.paths import KEY_INDEX_NAME
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, absolute_path, real_path
 
 if TYPE_CHECKING:
@@ -115,7 +117,7 @@ def restore(
 
             ring = key_files(keys)
             left_out = left_out_of_restore(path, manifest, ring)
-        copied = restore_log(SystemDisk(), path, copy, partial(_continue_table, copy))
+        copied = restore_log(SystemDisk(), path, copy, partial(_complete, copy))
         return replace(copied, left_out=(*left_out, *copied.left_out))
 
 
@@ -126,10 +128,10 @@ def _is_place_of_table(path: str) -> bool:
     return SystemDisk().exists(f"{parent}/{name.partition('-')[0]}.used")
 
 
-def _continue_table(target: str, directory: str, copied: CopiedLog, backup_ms: int) -> CopiedLog:
-    """Skip the lost revisions, if the log is that of a table, and return what the copy contains
-    then. The copy is still in ``directory``, and will be renamed to ``target``. ``backup_ms`` is
-    the time of the backup."""
+def _complete(target: str, directory: str, copied: CopiedLog, backup_ms: int) -> CopiedLog:
+    """Build the key index of a log that had one, or skip the lost revisions of a table. Return what
+    the copy contains then. It is still in ``directory``, and will be renamed to ``target``.
+    ``backup_ms`` is the time of the backup."""
     # Not at the top: a backup does not need the engine of tables.
     from quorumlog.tables.restoring import LostTime, is_table, skip_lost_revisions
 
@@ -137,10 +139,13 @@ def _continue_table(target: str, directory: str, copied: CopiedLog, backup_ms: i
     try:
         log = Log.open(SystemDisk(), directory, LogConfig(), clock, is_complete=True)
     except KeyMissing:
-        return copied  # embedded tables are not encrypted
+        return copied  # tables are not encrypted, and the first read by key builds the index
     with closing(log):
         has_table = is_table(log) if log.end_offset else _is_place_of_table(target)
         if not has_table:
+            with suppress(QuorumlogError):  # a copy needs no codec or key for its records
+                if has_versions(log):
+                    build_key_index(log, f"{directory}/{KEY_INDEX_NAME}")
             return copied
         skip_lost_revisions(log, log.last_term, LostTime(backup_ms, clock.wall_ms()))
         # The batches that skip the revisions must count as committed.

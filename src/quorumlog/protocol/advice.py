@@ -26,6 +26,12 @@ SLOW_COMMIT: Final = (
 )
 """The advice when a write is not committed in time."""
 
+INDEX_IS_BUILT: Final = "the key index of this partition is being built"
+
+_KEEP_THE_INDEX: Final = (
+    ". Try again, or raise request_timeout_s. A read-only client builds it at each opening, so "
+    "read a copy from client.backup instead, which has the index"
+)
 _NAME_THE_KEY_FILE: Final = ". To name that file, set keys in the quorumlog.toml of the directory"
 
 _ACTIONS: Final = {
@@ -67,6 +73,8 @@ def advise_locally(error: Error) -> Error:
         message = "the partition is not open"
     elif isinstance(error, Unavailable) and message == SHUTTING_DOWN:
         message = "the store is shutting down"
+    elif message.startswith(INDEX_IS_BUILT) and message.endswith("batches are done"):
+        message += _KEEP_THE_INDEX
     elif isinstance(error, KeyMissing | WrongKey):
         message = message.removesuffix(_NAME_THE_KEY_FILE) + _NAME_THE_KEY_FILE
     error.args = (message,)

@@ -33,6 +33,7 @@ from quorumlog.log.key_index.store import DamagedIndex, Entry, KeyStore
 from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.log.pacer import Stopped
 from quorumlog.ports import Executor
+from quorumlog.protocol.advice import INDEX_IS_BUILT
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import PAGE_BYTES, ExpectedVersions, Offset
@@ -47,6 +48,15 @@ new leader reads them in one turn of the event loop."""
 
 _KEYS_PER_QUERY: Final = 32
 """Few, because a key can be as large as a record."""
+
+_BUILD_RECORDS: Final = 20_000
+"""If a store lacks more records than these when it is opened or cleared, it is being *built*. Calls
+by key then wait for it, although there may be few batches: reading them would block the event loop,
+and do the work twice."""
+
+_BUILD_WAIT_S: Final = 2.0
+"""After this much of a build, calls are refused at once. A call that waited longer would run into
+the timeout of its attempt, and its client would not learn the cause."""
 
 _CATCH_UP_TIMEOUT_S: Final = 5.0
 _RETRY_S: Final = 0.05
@@ -82,10 +92,23 @@ class PartitionKeyIndex:
         self._damage: DamagedIndex | None = None
         """Damage that was found. The next :meth:`advance` discards the store and rebuilds it."""
         self._advancing: asyncio.Task[None] | None = None
+        self._build_index = 0
+        """The last batch of the latest build. 0: there was none."""
+        self._build_deadline_s = 0.0
 
     async def open(self) -> None:
         """Raises StorageError."""
         await self._executor.run(self._index.open)
+        self._note_build()
+
+    def _note_build(self) -> None:
+        if self._index.missing_records > _BUILD_RECORDS:
+            self._build_index = self.replica.log.last_index
+            self._build_deadline_s = asyncio.get_running_loop().time() + _BUILD_WAIT_S
+
+    def _is_building(self) -> bool:
+        covered_index = self._index.covered_index
+        return covered_index < self._build_index and covered_index < self.replica.applied_index
 
     async def close(self) -> None:
         self._is_closing = True
@@ -101,6 +124,8 @@ class PartitionKeyIndex:
         what that method raises, except DamagedIndex. After IndexBehind, the caller awaits
         :meth:`catch_up` and tries again.
         """
+        if self._build_index and conditions is not None and self._is_building():
+            raise IndexBehind
         self._follow_term()
         try:
             return self._appends.prepare(draft, conditions)
@@ -133,6 +158,7 @@ class PartitionKeyIndex:
                     await self._executor.run(partial(self._index.discard, self._damage))
                 finally:
                     self._damage = None  # not earlier, or a read could find the store empty
+                self._note_build()
             if await self._add_uploaded():
                 await self._executor.run(partial(self._add_through, self.replica.applied_index))
                 self._stall = ""
@@ -173,8 +199,11 @@ class PartitionKeyIndex:
             Unavailable: it does not within some seconds, because it is being rebuilt.
         """
         wanted = self.replica.applied_index
+        deadline_s = asyncio.get_running_loop().time() + _CATCH_UP_TIMEOUT_S
         try:
-            async with asyncio.timeout(_CATCH_UP_TIMEOUT_S):
+            async with asyncio.timeout_at(
+                self._build_deadline_s if self._is_building() else deadline_s
+            ):
                 while self._index.covered_index < wanted or self._damage is not None:
                     covered = self._index.covered_index
                     self.advance()
@@ -184,8 +213,8 @@ class PartitionKeyIndex:
                         await asyncio.sleep(_RETRY_S)
         except TimeoutError:
             raise Unavailable(
-                f"the key index of this partition is being built: {self._index.covered_index} of "
-                f"{wanted} batches are done{self._stall}"
+                f"{INDEX_IS_BUILT}: {self._index.covered_index} of {wanted} batches are done"
+                f"{self._stall}"
             ) from None
 
     async def read(
@@ -258,6 +287,8 @@ class PartitionKeyIndex:
         call costs a change of threads and a transaction, which is several times a read."""
         replica = self.replica
         if self._damage is not None or not replica.serving:
+            return None
+        if self._build_index and self._is_building():
             return None
         self._follow_term()
         committed = range(min_offset, replica.high_watermark.value)

@@ -8,7 +8,7 @@
 4. It writes the records that were in object storage to the bucket of the new cluster, and not to
    the disk. Each of their logs gets a command that lists the new objects.
    If no bucket is named, the logs keep their lists of the old cluster's objects instead.
-5. The directory gets its name. Until then, no node can start on it.
+5. It builds the key indexes, and the directory gets its name. Until then, no node can start on it.
 
 Every node does all this by itself, and computes the same batches from the backups and the *plan*,
 which the operator passes to each. So the nodes start with equal replicas, and copy nothing from
@@ -156,6 +156,7 @@ async def restore_cluster(
         replace(restored, expired=expired), notes, list(partitions.values()), inherited
     )
     on_end(restored)
+    cluster.build_key_indexes()
     disk.sync_directory(destination.path)
     destination.finish()
     return restored

@@ -1,0 +1,171 @@
+"""A restored directory has its key indexes, and one without them says that it builds them."""
+
+import shutil
+import sqlite3
+from contextlib import closing
+from threading import Event
+
+import pytest
+
+import quorumlog
+from quorumlog.backups import back_up_node, restore_node
+from quorumlog.backups.one_replica import listed_records
+from quorumlog.broker.partition import key_index as partition_index
+from quorumlog.cli.main import run
+from quorumlog.errors import DiskFull
+from quorumlog.eventstore import NewEvent
+from quorumlog.log.key_index import appends
+from quorumlog.log.key_index.index import KeyIndex
+from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
+from support.waiting import wait_for
+
+EVENTS = 30
+
+
+def connect(path, mode="rwc", **options):
+    return quorumlog.connect(path, mode=mode, exclusive=True, **options)
+
+
+def fill(store):
+    for _ in range(EVENTS // 10):
+        store.append_batch([(f"order-{number}", NewEvent({}, "paid")) for number in range(10)])
+
+
+def entries_in(path):
+    assert path.exists()
+    with closing(sqlite3.connect(path)) as index:
+        return index.execute("SELECT count(*) FROM entries").fetchone()[0]
+
+
+@pytest.fixture
+def data(tmp_path):
+    with connect(tmp_path / "data") as client:
+        fill(client.event_store("shop"))
+    return tmp_path / "data"
+
+
+def by_client(data, copy):
+    with connect(data) as client:
+        client.backup(copy)
+
+
+def by_node_backup(data, copy):
+    back_up_node(data, data.with_name("backup"))
+    restore_node([data.with_name("backup")], copy)
+
+
+def by_cluster_backup(data, copy):
+    location = str(data.with_name("backups"))
+    assert run(["cluster", "backup", location, "--server", f"file:{data}?exclusive=1"]) == 0
+    assert run(["cluster", "restore", location, str(copy)]) == 0
+
+
+def by_import(data, copy):
+    with quorumlog.open_event_store(data.with_name("log")) as store:
+        fill(store)
+    quorumlog.backup(data.with_name("log"), data.with_name("backup"))
+    quorumlog.import_logs({"shop": data.with_name("backup")}, copy)
+
+
+@pytest.mark.parametrize("make_copy", [by_client, by_node_backup, by_cluster_backup, by_import])
+def test_a_copy_is_read_by_key_without_indexing_its_records(data, make_copy, monkeypatch):
+    copy = data.with_name("copy")
+    make_copy(data, copy)
+    assert entries_in(copy / "key-indexes/1.sqlite") == EVENTS
+    written, write = [], SqliteKeyStore.write
+
+    def counted(self, changes, covered):
+        written.extend(changes.entries)
+        write(self, changes, covered)
+
+    monkeypatch.setattr(SqliteKeyStore, "write", counted)
+    for mode in ("ro", "rw"):
+        with connect(copy, mode) as client:
+            assert len(list(client.list_keys("shop"))) == 10  # this waits for the index
+            assert [each.version for each in client.event_store("shop").load("order-7")] == [
+                0,
+                1,
+                2,
+            ]
+    assert not written
+
+
+@pytest.mark.parametrize("make_copy", [by_client, by_node_backup])
+def test_the_index_of_a_copy_begins_where_its_log_does(data, make_copy):
+    with connect(data) as client:
+        client.delete_before("shop", 0, 10, force=True)
+    copy = data.with_name("copy")
+    make_copy(data, copy)
+    assert entries_in(copy / "key-indexes/1.sqlite") >= EVENTS - 10
+    with connect(copy) as client:
+        assert [each.version for each in client.read_key("shop", b"order-7")] == [1, 2]
+
+
+@pytest.mark.slow
+def test_the_node_indexes_a_restored_topic_with_records_in_object_storage(tmp_path):
+    data, copy, bucket = tmp_path / "data", tmp_path / "copy", tmp_path / "bucket"
+    settings = f"object_storage = '{bucket}'\nretention_interval_ms = 100"
+    for folder in (data, bucket):
+        folder.mkdir()
+    (data / "quorumlog.toml").write_text(settings)
+    with connect(data) as client:
+        client.create_topic("shop", config={"key_index": True, "local_retention_ms": 1})
+        fill(client.event_store("shop"))
+        wait_for("an upload", lambda: listed_records(f"{data}/groups/1", None), 60)
+    location = str(tmp_path / "backups")
+    assert run(["cluster", "backup", location, "--server", f"file:{data}?exclusive=1"]) == 0
+    assert run(["cluster", "restore", location, str(copy), f"--object-storage={bucket}"]) == 0
+    assert not (copy / "key-indexes").exists()
+    (copy / "quorumlog.toml").write_text(settings)
+    with connect(copy) as client:
+        assert len(client.event_store("shop").load("order-7")) == 3
+
+
+def test_a_copy_succeeds_without_space_for_its_index(data, monkeypatch):
+    def refuse(self, changes, covered):
+        raise DiskFull("no space")
+
+    copy = data.with_name("copy")
+    with monkeypatch.context() as patch:
+        patch.setattr(SqliteKeyStore, "write", refuse)
+        by_node_backup(data, copy)
+    assert not list((copy / "key-indexes").iterdir())
+    with connect(copy) as client:
+        assert len(client.event_store("shop").load("order-7")) == 3
+
+
+def test_a_restored_embedded_log_has_its_index(tmp_path):
+    with quorumlog.open_event_store(tmp_path / "log") as store:
+        fill(store)
+    quorumlog.backup(tmp_path / "log", tmp_path / "backup")
+    quorumlog.restore(tmp_path / "backup", tmp_path / "copy")
+    assert entries_in(tmp_path / "copy/keys.sqlite") == EVENTS
+    with quorumlog.open_event_store(tmp_path / "copy") as store:
+        assert len(store.load("order-7")) == 3
+
+
+@pytest.mark.parametrize("mode", ["ro", "rw"])
+def test_a_call_names_the_build_that_it_waits_for(data, mode, monkeypatch):
+    shutil.rmtree(data / "key-indexes")
+    may_build, advance, parsed = Event(), KeyIndex.advance, []
+
+    def held(self, *arguments):
+        may_build.wait()
+        advance(self, *arguments)
+
+    monkeypatch.setattr(KeyIndex, "advance", held)
+    monkeypatch.setattr(partition_index, "_BUILD_RECORDS", EVENTS - 1)
+    monkeypatch.setattr(partition_index, "_BUILD_WAIT_S", 0)
+    monkeypatch.setattr(appends.KeyedAppends, "_add_records", lambda *call: parsed.append(call))
+    # Each error ends the call, so that the test waits for no timeout.
+    monkeypatch.setattr("quorumlog.client.routing.leader_calls.can_retry", lambda error: False)
+    with connect(data, mode) as client:
+        store = client.event_store("shop")
+        try:
+            with pytest.raises(quorumlog.Unavailable, match=r"being built: 0 of .*read-only"):
+                store.load("order-7")
+        finally:
+            may_build.set()
+        assert not parsed, "the event loop has read the log too"
+        monkeypatch.undo()
+        assert len(store.load("order-7")) == 3
